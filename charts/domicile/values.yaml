@@ -132,8 +132,8 @@ networkPolicy:
   # get through in any case with most network plug-ins.
   from: []
   # What the operator may reach, as in a NetworkPolicy's egress. It needs the API server (its real address and port,
-  # not the Service's), DNS, port 8008 of stores' pods, and 8008 and 8443 of drills'. Empty: everything, since a chart can't know
-  # where your API server is.
+  # not the Service's), DNS, ports 5432 and 8008 of stores' pods, 8008 and 8443 of drills', and the buckets of backups. Empty:
+  # everything, since a chart can't know where your API server is.
   egress: []
   # Whether each store and workflow brings NetworkPolicies that admit what it needs, for namespaces where nothing is admitted by
   # default. Where there are no such namespaces, they would only keep out what they don't list (docs/install.md).

@@ -12,7 +12,7 @@ spec:
       {{- include "domicile.selector" . | nindent 6 }}
   policyTypes:
   - Ingress
-  {{- if .Values.networkPolicy.egress }}
+  {{- if or .Values.networkPolicy.egress .Values.networkPolicy.workloads }}
   - Egress
   {{- end }}
   ingress:
@@ -26,5 +26,11 @@ spec:
   {{- with .Values.networkPolicy.egress }}
   egress:
   {{- toYaml . | nindent 2 }}
+  {{- else }}
+  {{- if .Values.networkPolicy.workloads }}
+  # Where nothing is admitted by default, it would reach nothing at all.
+  egress:
+  - {}
+  {{- end }}
   {{- end }}
 {{- end }}

@@ -258,6 +258,11 @@ fn the_operator_is_told_of_its_platform() {
     ] {
         assert!(environment.contains(&json!({ "name": name, "value": value })));
     }
+    // In a namespace that admits nothing, the operator couldn't reach the API server otherwise.
+    let policy = made.iter().find(|o| o["kind"] == "NetworkPolicy");
+    let policy = &policy.expect("a NetworkPolicy")["spec"];
+    assert_eq!(policy["policyTypes"], json!(["Ingress", "Egress"]));
+    assert_eq!(policy["egress"], json!([{}]));
 }
 
 #[test]
