@@ -9,7 +9,7 @@ use jiff::Timestamp;
 
 use crate::bucket::BucketObject;
 use crate::layout::{LogObject, Lsn, segment};
-use crate::log::ON_THEIR_WAY;
+use crate::log::{ON_THEIR_WAY, rank};
 
 /// What a line has of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -259,10 +259,11 @@ impl Extent {
         };
         let begun = self.begun.get(&file);
         let best = match self.stretch(file) {
-            Some((_, stretch)) => Some((None, stretch.term)),
-            None => begun.map(|begun| (Some(begun.upto), begun.term)),
+            Some((_, stretch)) => Some(rank(None, stretch.term)),
+            None => begun.map(|begun| rank(Some(begun.upto), begun.term)),
         };
-        let replaced = best.is_some_and(|best| best != (parsed.upto, parsed.term));
+        // It may be newer than what is known here: the log goes on while somebody tidies.
+        let replaced = best.is_some_and(|best| best > rank(parsed.upto, parsed.term));
         (file.1 + 1) * self.segment_bytes <= upto || replaced
     }
 }
@@ -298,6 +299,23 @@ mod tests {
             prop_assert_eq!(&done, &log.done_with(&objects, from).collect::<Vec<_>>());
             prop_assert!(done.is_empty() || extent.has_done_with(from));
         }
+    }
+
+    /// Whoever tidies goes by what was there an hour ago.
+    #[test]
+    fn what_was_sent_since_has_taken_nobodys_place() {
+        let known = [object(1, 1, 5, None), object(1, 1, 6, Some(9))];
+        let (log, extent) = (Log::new(&known, BYTES), Extent::of(&known, BYTES));
+        let since = [
+            object(1, 1, 6, Some(10)),
+            object(1, 1, 6, None),
+            object(2, 1, 5, None),
+        ];
+        for object in &since {
+            assert!(!extent.is_done_with(object, 5 * BYTES), "{object:?}");
+        }
+        assert_eq!(log.done_with(&since, 5 * BYTES).count(), 0);
+        assert!(extent.is_done_with(&object(1, 1, 6, Some(8)), 5 * BYTES));
     }
 
     #[test]

@@ -59,7 +59,7 @@ impl Log {
                 written: object.written,
             };
             let place = log.files.entry((number, timeline)).or_insert(found.clone());
-            if rank(&found.object) > rank(&place.object) {
+            if found.object.rank() > place.object.rank() {
                 *place = found;
             }
         }
@@ -160,14 +160,21 @@ impl Log {
                 return false;
             };
             let best = self.files.get(&(number, timeline));
-            (number + 1) * bytes <= upto || best.is_some_and(|best| best.object != parsed)
+            (number + 1) * bytes <= upto
+                || best.is_some_and(|best| best.object.rank() > parsed.rank())
         })
     }
 }
 
 /// The more of a file an object has, the higher; of the same, the later term's.
-fn rank(object: &LogObject) -> (u64, u64) {
-    (object.upto.unwrap_or(u64::MAX), object.term)
+pub(crate) fn rank(upto: Option<u64>, term: u64) -> (u64, u64) {
+    (upto.unwrap_or(u64::MAX), term)
+}
+
+impl LogObject {
+    fn rank(&self) -> (u64, u64) {
+        rank(self.upto, self.term)
+    }
 }
 
 #[cfg(test)]
