@@ -257,6 +257,8 @@ pub struct Contents {
     pub unreadable: Option<Unreadable>,
     /// Folders of lines that somebody else writes.
     pub others: Vec<String>,
+    /// Nobody else can have written what is in the store's folder.
+    pub is_ours_alone: bool,
     /// What may go, by line.
     pub goes: BTreeMap<String, Goes>,
     /// When the oldest backup was begun that stays.
@@ -274,6 +276,12 @@ pub fn look(lines: &[LineSeen], of: &Of<'_>, now: Timestamp) -> Contents {
         let since = of.made.and_then(|made| made.checked_add(LAST_WORDS).ok());
         !is_ours(line) && since.is_some_and(|since| line.last > Some(since))
     };
+    // Whether somebody else goes on writing is only seen after that time.
+    let is_too_early = of
+        .made
+        .and_then(|made| made.checked_add(LAST_WORDS).ok())
+        .is_some_and(|since| now < since);
+    let may_be_foreign = |line: &LineSeen| is_too_early && !is_ours(line);
     let (foreign, lines): (Vec<&LineSeen>, Vec<&LineSeen>) =
         lines.iter().partition(|line| is_foreign(line));
     let ours = lines.iter().copied().filter(|line| is_ours(line));
@@ -305,13 +313,16 @@ pub fn look(lines: &[LineSeen], of: &Of<'_>, now: Timestamp) -> Contents {
     let mut contents = Contents {
         oldest_backup,
         others: foreign.iter().map(|line| line.folder.clone()).collect(),
+        is_ours_alone: foreign.is_empty() && !lines.iter().any(|line| may_be_foreign(line)),
         ..Contents::default()
     };
     for line in lines.iter().copied() {
         let ids = |all: &[Done]| all.iter().map(|done| done.id.clone()).collect();
         if over(line) {
             let all = Goes::All(ids(&line.backups));
-            contents.goes.insert(line.folder.clone(), all);
+            if !may_be_foreign(line) {
+                contents.goes.insert(line.folder.clone(), all);
+            }
             continue;
         }
         let oldest = oldest_backup.unwrap_or(Timestamp::MIN);
@@ -328,7 +339,8 @@ pub fn look(lines: &[LineSeen], of: &Of<'_>, now: Timestamp) -> Contents {
             .flatten()
             .min();
         let old = line.lists.is_some_and(|(first, _)| first < cut.lists);
-        if !cut.bases.is_empty() || old || cut.log > 0 && line.log.has_done_with(cut.log) {
+        let any = !cut.bases.is_empty() || old || cut.log > 0 && line.log.has_done_with(cut.log);
+        if any && !may_be_foreign(line) {
             let part = Goes::Part(cut, line.log.clone());
             contents.goes.insert(line.folder.clone(), part);
         }
@@ -550,6 +562,16 @@ mod tests {
         };
         let seen = super::look(&lines, &of, at(30));
         assert_eq!(seen.others, ["theirs_00000001/"]);
+        assert!(!seen.is_ours_alone);
+        // A store that was just made can't know yet.
+        let young = [line("theirs", 1, 1..=20), line("u", 1, 20..=20)];
+        let just = Of {
+            made: at(20).checked_sub(LAST_WORDS / 2).ok(),
+            ..of
+        };
+        let seen = super::look(&young, &just, at(20));
+        assert!(seen.goes.is_empty() && !seen.is_ours_alone, "{seen:?}");
+        let seen = super::look(&lines, &of, at(30));
         assert!(!seen.goes.contains_key("theirs_00000001/"));
         assert_eq!(seen.oldest_backup, Some(at(29)), "its keys aren't ours");
         // One that had ended before is the store's own past.

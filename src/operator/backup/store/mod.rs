@@ -533,7 +533,9 @@ async fn tidy(
     workflows: &[OfWorkflow],
     promised: Timestamp,
 ) -> Option<String> {
-    let oldest = catalogue.contents.as_ref().and_then(|c| c.oldest_object);
+    let contents = catalogue.contents.as_ref();
+    let is_ours_alone = contents.is_some_and(|c| c.is_ours_alone);
+    let oldest = contents.and_then(|c| c.oldest_object);
     let oldest = oldest.map(|oldest| oldest.min(promised));
     let work = async {
         let bucket =
@@ -546,8 +548,11 @@ async fn tidy(
                 tracing::info!(store = owned.name(), ?days, "destroyed keys of backups");
             }
         }
-        let expired = catalogue.safe.expire(&bucket, workflows, oldest);
-        expired.await?;
+        // Another cluster's copies of keys have the same names. If it is lost, they are all that opens its backups.
+        if is_ours_alone {
+            let expired = catalogue.safe.expire(&bucket, workflows, oldest);
+            expired.await?;
+        }
         let gone = gone.map_err(|e| format!("old backups can't be deleted: {}", e.detail))?;
         if gone > 0 {
             tracing::info!(store = owned.name(), objects = gone, "deleted old backups");
