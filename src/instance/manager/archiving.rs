@@ -22,6 +22,11 @@ const AGAIN: Duration = Duration::from_secs(5);
 /// A bucket that is away for a moment is nobody's business.
 const TOLD_AFTER: Duration = Duration::from_secs(60);
 
+/// So much of the log is always on its way.
+const ON_ITS_WAY: u64 = 128 << 20;
+const FAR_BEHIND: &str =
+    "more than 128 MiB wait, since it is written faster than it can be sent, or since an outage";
+
 /// The process, and what is known of it.
 #[derive(Default)]
 pub(super) struct Archiving {
@@ -41,7 +46,9 @@ impl Archiving {
         let lasts = self
             .trouble_since
             .is_some_and(|at| at.elapsed() >= TOLD_AFTER);
-        self.state.trouble.as_deref().filter(|_| lasts)
+        let why = self.state.trouble.as_deref();
+        why.or((self.state.behind > ON_ITS_WAY).then_some(FAR_BEHIND))
+            .filter(|_| lasts)
     }
 
     /// The last base backup that it couldn't make.
@@ -53,7 +60,8 @@ impl Archiving {
     fn hear(&mut self, state: ArchivingState) {
         let since = self.trouble_since;
         let now = || since.unwrap_or_else(Instant::now);
-        self.trouble_since = state.trouble.is_some().then(now);
+        let lacks = state.trouble.is_some() || state.behind > ON_ITS_WAY;
+        self.trouble_since = lacks.then(now);
         match &state.base {
             Some(BaseState::Failed { id, why }) => {
                 self.failed = Some(FailedBackup {
@@ -161,5 +169,26 @@ impl Manager {
                 warn!("can't drop the replication slot {SLOT}: {e:#}");
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_that_stays_far_behind_is_trouble_though_nothing_fails() {
+        let mut archiving = Archiving::default();
+        let behind = |behind| ArchivingState {
+            behind,
+            ..ArchivingState::default()
+        };
+        archiving.hear(behind(ON_ITS_WAY + 1));
+        assert_eq!(archiving.trouble(), None, "a load may be over in a moment");
+        archiving.trouble_since = Instant::now().checked_sub(TOLD_AFTER);
+        archiving.hear(behind(ON_ITS_WAY + 1));
+        assert_eq!(archiving.trouble(), Some(FAR_BEHIND));
+        archiving.hear(behind(ON_ITS_WAY));
+        assert_eq!(archiving.trouble(), None);
     }
 }
