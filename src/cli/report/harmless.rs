@@ -118,8 +118,11 @@ pub fn hidden_names(store: &PrivacyDataStore) -> BTreeSet<&str> {
     let databases = spec.databases.iter().map(|d| d.name.as_str());
     let roles = spec.roles.iter().map(|r| r.name.as_str());
     let own = [own.name.as_str(), own.owner.as_str()];
+    let said = store.status.iter().flat_map(|s| &s.instances);
+    let left = said.flat_map(|i| &i.left_databases).map(String::as_str);
     databases
         .chain(roles)
+        .chain(left)
         .filter(|name| !own.contains(name))
         .collect()
 }
@@ -250,6 +253,10 @@ mod tests {
             "  storage:\n    size: 1Gi\n- name: (left out)\n  owner: '(left out)'\n\
              of app: books-role-(left out), \"(left out)\", jo_smithson"
         );
+        // One that has left the specification is still in the status.
+        let left = json!({ "instances": [{ "name": "books-1", "leftDatabases": ["millers"] }] });
+        store.status = serde_json::from_value(left).unwrap();
+        assert!(hidden_names(&store).contains("millers"));
     }
 
     #[test]

@@ -88,8 +88,8 @@ fn render(store: &PrivacyDataStore, parts: &[Part], now: Timestamp) -> String {
         env!("CARGO_PKG_VERSION")
     );
     out.push_str(
-        "Left out: Secrets, rows, statements, names of tables, roles, databases and clients, parameters that are text,\n\
-         and lines of logs that could quote any of these.\n",
+        "Left out: Secrets, rows, statements, names of tables, clients, declared roles and databases, parameters that\n\
+         are text, and lines of logs that could quote any of these.\n",
     );
     for part in parts {
         if let Err(why) = &part.content {
