@@ -67,7 +67,7 @@ impl Growth {
             || (lasting > held.size / 2 && today.over(HOUR * 24) >= left);
         if let Some((size, asked)) = self.asked
             && size == held.size
-            && (full_soon || lasting > held.size / 5 * 3)
+            && (full_soon || lasting > held.size / 2)
         {
             return Some(asked);
         }
@@ -184,8 +184,8 @@ mod tests {
         assert_eq!(growth.look(at, held(5, 80)), None);
         assert_eq!(growth.look(at, held(5, 10)), Some(125 * GIB));
         // It stands until the volume has grown, or somebody has made room.
-        assert_eq!(growth.look(at, held(30, 1)), Some(125 * GIB));
-        assert_eq!(growth.look(at, held(50, 1)), None);
+        assert_eq!(growth.look(at, held(40, 1)), Some(125 * GIB));
+        assert_eq!(growth.look(at, held(60, 1)), None);
         let grown = Held {
             size: 124 * GIB,
             free: 100 * GIB,
