@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use domicile_rules::deadlines::rules::Kind;
+use unicode_normalization::UnicodeNormalization as _;
 
 use crate::Understood;
 use crate::columns::Meaning;
@@ -11,29 +12,35 @@ use crate::words::plain;
 /// The longest word that a person is asked about, in bytes; and how many.
 const WORD_MAX: usize = 60;
 const WORDS_MAX: usize = 12;
+/// Of how many words what is asked for is at most: "Right to erasure (right to be forgotten)" has seven. What is longer is a sentence.
+const LABEL: usize = 8;
 
-/// Beginnings of words that stand for a kind, wherever they are in a cell.
+/// Beginnings of what stands for a kind, at the beginning of a word and of those behind it. None may begin another word that people
+/// write there: "forgot", "cancellation", "wissen", which is to know in German.
 const STEMS: [(Kind, &str); 4] = [
     (
         Kind::Deletion,
-        "delet eras forget forgotten losch entfern vergessen effac droitaloubli supprimer suppressiondesdonnees supres suprim \
-         borra elimin cancella oblio verwijder wissen vergeten exclus apag esquecim usun skasow slett radera slette poista \
-         削除 删除 刪除 삭제 удал",
+        "delet eras forgetme tobeforgotten losch datenlosch kontolosch entfern vergessenwerden effac droitaloubli supprimer \
+         suppressiondesdonnees supres suprim borra elimin cancellazion cancellare oblio verwijder wistgegevens gegevenswissen \
+         vergetelheid vergetenteworden exclusao excluir apag esquecim usun skasow slett radera slette poista 削除 删除 刪除 삭제 удал",
     ),
     (
         Kind::Access,
-        "access auskunft acces accesso inzage dostep innsyn indsigt registerutdrag copyof copyofdata kopie righttoknow \
-         requesttoknow dsar 開示 访问 查阅 열람 доступ",
+        "access auskunft selbstauskunft datenauskunft acces accesso inzage dostep innsyn indsigt registerutdrag copyof copyofdata \
+         datenkopie kopie righttoknow requesttoknow dsar 開示 访问 查阅 열람 доступ",
     ),
     (
         Kind::Correction,
-        "correct rectif berichtig korrektur korrig rettif corregir correg corrig rettelse sprostow rattelse 訂正 更正 정정 исправ",
+        "correct rectif berichtig datenberichtig korrektur korrig rettif corregir correg corrig rettelse sprostow rattelse 訂正 更正 \
+         정정 исправ",
     ),
     (
         Kind::OptOut,
-        "optout donotsell dontsell dontshare donotshare nosell widerspr oppos object bezwaar sprzeciw optar 利用停止 退出",
+        "optout donotsell dontsell dontshare donotshare nosell widerspr werbewiderspr oppos object bezwaar sprzeciw optar 利用停止 退出",
     ),
 ];
+/// Words that turn what follows into its opposite. Only who opts out says so.
+const NOT: &str = "not no don dont never nicht kein keine keinen nie ne pas non jamais nunca niet geen nao nie ej inte ikke ei не";
 
 /// The same as they are compared: made once, since every row is looked at.
 static PLAIN: LazyLock<Vec<(Kind, Vec<String>)>> = LazyLock::new(|| {
@@ -42,37 +49,84 @@ static PLAIN: LazyLock<Vec<(Kind, Vec<String>)>> = LazyLock::new(|| {
         .collect()
 });
 
-/// The kind that a text names; none: none, or more than one. `own`: words that a person has decided on.
+/// A text as it is compared: its words.
+fn words(text: &str) -> Vec<String> {
+    // Some programs write a letter and its accent apart.
+    let text: String = text.nfkc().collect();
+    let words = text.split(|c: char| !c.is_alphanumeric()).map(plain);
+    words.filter(|word| !word.is_empty()).collect()
+}
+
+/// Whether a stem is in scripts that set no spaces between words.
+fn is_unspaced(stem: &str) -> bool {
+    stem.chars().all(|c| c >= '\u{1100}')
+}
+
+/// The kind that a text names; none: none, more than one, or the text is a sentence. `own`: words that a person has decided on.
 #[must_use]
 pub fn kind(text: &str, own: &[(String, Kind)]) -> Option<Kind> {
-    let text = plain(text);
-    if let Some((_, kind)) = own.iter().find(|(word, _)| plain(word) == text) {
+    let whole = plain(text);
+    if let Some((_, kind)) = own.iter().find(|(word, _)| plain(word) == whole) {
         return Some(*kind);
     }
-    let says = |stems: &[String]| stems.iter().any(|stem| text.contains(stem));
-    let mut found = PLAIN.iter().filter(|(_, stems)| says(stems));
-    match (found.next(), found.next()) {
-        (Some((kind, _)), None) => Some(*kind),
-        _ => None,
+    let words = words(text);
+    if words.len() > LABEL {
+        return None;
     }
+    let ends: Vec<String> = (0..words.len())
+        .map(|n| words.get(n..).unwrap_or_default().concat())
+        .collect();
+    let says = |stem: &String| {
+        ends.iter().any(|end| end.starts_with(stem)) || is_unspaced(stem) && whole.contains(stem)
+    };
+    let mut found = PLAIN.iter().filter(|(_, stems)| stems.iter().any(says));
+    let (Some((kind, _)), None) = (found.next(), found.next()) else {
+        return None;
+    };
+    let denied = words
+        .iter()
+        .any(|word| NOT.split(' ').any(|not| not == word));
+    (!denied || *kind == Kind::OptOut).then_some(*kind)
+}
+
+/// Texts of a table's column of kinds that are known, as they stand there, with what they were taken for: nobody is to be erased by a
+/// misunderstanding.
+#[must_use]
+pub fn known(understood: &Understood, own: &[(String, Kind)]) -> Vec<(String, Kind)> {
+    let mut found: Vec<(String, String, Kind)> = Vec::new();
+    for text in cells(understood) {
+        let same = plain(text);
+        if found.iter().all(|(_, known, _)| *known != same)
+            && let Some(kind) = kind(text, own)
+        {
+            found.push((text.to_owned(), same, kind));
+        }
+    }
+    found
+        .into_iter()
+        .map(|(text, _, kind)| (text, kind))
+        .collect()
+}
+
+/// What stands below the header in the column of kinds.
+fn cells(understood: &Understood) -> impl Iterator<Item = &str> {
+    let mut columns = understood.columns.iter();
+    let column = columns.find(|c| c.meaning == Meaning::Kind);
+    let grid = understood.grid.rows.iter();
+    let below = grid.filter(|row| Some(row.number) > understood.header);
+    let cells = below.filter_map(move |row| row.cell(column?.at));
+    cells.map(|cell| cell.text.trim())
 }
 
 /// Words of a table's column of kinds that aren't known, as they stand there: a person can say what each means.
 #[must_use]
 pub fn unknown(understood: &Understood, own: &[(String, Kind)]) -> Vec<String> {
     let mut columns = understood.columns.iter();
-    let Some(column) = columns.find(|c| c.meaning == Meaning::Kind) else {
-        return Vec::new();
-    };
-    let grid = &understood.grid.rows;
-    let below = grid
-        .iter()
-        .filter(|row| Some(row.number) > understood.header);
-    let cells = below.filter_map(|row| row.cell(column.at));
-    let header = column.name.as_deref().map(plain).unwrap_or_default();
+    let column = columns.find(|c| c.meaning == Meaning::Kind);
+    let header = column.and_then(|c| c.name.as_deref());
+    let header = header.map(plain).unwrap_or_default();
     let mut found: Vec<(String, String)> = Vec::new();
-    for cell in cells {
-        let text = cell.text.trim();
+    for text in cells(understood) {
         // What is longer is a sentence.
         let is_word = text.len() <= WORD_MAX && !text.contains(['\n', '\r']);
         let same = plain(text);
@@ -109,6 +163,23 @@ mod tests {
             // In English, it stands for being left alone, and in French for deletion.
             ("suppression", None),
             ("", None),
+            (
+                "Right to erasure (\u{201c}right to be forgotten\u{201d})",
+                Some(Kind::Deletion),
+            ),
+            ("Lo\u{308}schung", Some(Kind::Deletion)),
+            ("個人情報の削除", Some(Kind::Deletion)),
+            ("Recht auf Vergessenwerden", Some(Kind::Deletion)),
+            // Whoever guessed here would erase somebody who never asked for it.
+            ("Customer asks what data we hold about him", None),
+            ("Customer asks", None),
+            ("User asks to update the address", None),
+            ("Möchte wissen, was Sie gespeichert haben", None),
+            ("Passwort vergessen", None),
+            ("Do not delete my account", None),
+            ("Bitte nicht löschen", None),
+            ("Cancellation of the subscription", None),
+            ("She wants to know whether we ever delete anything", None),
         ] {
             assert_eq!(kind(text, &[]), expected, "{text}");
         }

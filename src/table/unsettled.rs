@@ -17,7 +17,7 @@ impl Reading<'_> {
     pub(crate) fn look_at_dates(&mut self, rows: &[&Row], doubts: &mut Vec<Doubt>) {
         let Some(column) = self.column(&Meaning::Received) else {
             if self.settings.received.is_none() && self.settled {
-                let what = "nothing says when the requests came in, and their deadlines run from then: name the day, such as today";
+                let what = "nothing says when the requests came in, and their deadlines run from then: name the day. If part of the list was filed before, the same day as then, or those people are filed twice";
                 doubts.push(Doubt::new(what, "received", [self.today.to_string()]));
             }
             return;

@@ -103,6 +103,9 @@ async fn a_table_is_filed_as_the_page_shows_it_and_nobody_twice() {
         for said in ["File 1 request<", "1 for deletion", "Row 3, column A (E-Mail): this is no e-mail address", "Weg damit means deletion"] {
             assert!(shown.text.contains(said), "{said}: {}", shown.text);
         }
+        // Nobody is erased by a word that was misunderstood unseen.
+        let (_, known) = asks.text.split_once("id=\"known\"").unwrap();
+        assert!(known.contains(">Auskunft</label>"), "{known}");
         // What isn't shown isn't filed.
         let changed = press(&bed, &shown, ADDRESS, &[("column.1", "B="), ("do", "file")]).await;
         assert!(changed.text.contains("Look again"), "{}", changed.text);

@@ -8,7 +8,7 @@ use domicile_rules::deadlines::rules;
 use domicile_table::Understood;
 use domicile_table::columns::{Column, Meaning};
 use domicile_table::grid::letters;
-use domicile_table::kinds::unknown;
+use domicile_table::kinds::{known, unknown};
 use domicile_table::settings::{Doubt, Settings};
 use domicile_table::summary::Summary;
 
@@ -85,6 +85,8 @@ pub(super) struct Shown {
     pub(super) more_columns: usize,
     /// Words that aren't known as kinds of requests, with what they may mean.
     pub(super) unknown: Vec<Question>,
+    /// Words that are, with what they were taken for.
+    pub(super) known: Vec<Question>,
     pub(super) to_file: usize,
     pub(super) kinds: String,
     pub(super) days: Option<(String, String)>,
@@ -109,10 +111,14 @@ impl Shown {
         let kinds = summary.kinds.iter();
         let kinds = kinds.map(|(kind, n)| format!("{n} for {}", asked(kind)));
         let kinds: Vec<String> = kinds.collect();
-        let words = match settings.kind {
-            None => unknown(table, &settings.kinds),
-            Some(_) => Vec::new(),
+        let (words, taken) = match settings.kind {
+            None => (
+                unknown(table, &settings.kinds),
+                known(table, &settings.kinds),
+            ),
+            Some(_) => Default::default(),
         };
+        let first = words.len();
         Self {
             read_as: table.read_as.join(", "),
             rows: table.rows.len(),
@@ -125,7 +131,12 @@ impl Shown {
             unknown: words
                 .iter()
                 .enumerate()
-                .map(|(n, word)| about_word(n, word))
+                .map(|(n, word)| about_word(n, word, "nothing that can be filed"))
+                .collect(),
+            known: taken
+                .iter()
+                .enumerate()
+                .map(|(n, (word, kind))| about_word(first + n, word, asked(&kind.to_string())))
                 .collect(),
             to_file: summary.to_file(),
             kinds: kinds.join(", "),
@@ -167,10 +178,12 @@ fn line(column: &Column, choices: &Choices, identifiers: &[String]) -> Line {
     }
 }
 
-fn about_word(n: usize, word: &str) -> Question {
+/// What a word of the table asks for. `taken`: what it was taken for.
+fn about_word(n: usize, word: &str, taken: &str) -> Question {
     let kinds = ["deletion", "access", "correction", "opt-out"];
     let kinds = kinds.map(|kind| Choice::new(format!("{word}={kind}"), asked(kind), false));
-    let none = Choice::new("", "nothing that can be filed", true);
+    let none = Choice::new("", taken, true);
+    let kinds = kinds.into_iter().filter(|kind| kind.label != taken);
     Question {
         what: word.to_owned(),
         field: format!("say.kind.w{n}"),
