@@ -35,6 +35,18 @@ impl<I: Id> Default for Durable<I> {
 }
 
 impl<I: Id> Durable<I> {
+    /// The same for who is another voter from now on, since the disk is another one, perhaps made from a snapshot: it has promised nothing,
+    /// and what it holds may lack what was acknowledged since.
+    #[must_use]
+    pub fn on_another_disk(self) -> Self {
+        Self {
+            promised: 0,
+            coordinator: None,
+            rebuilding: true,
+            ..self
+        }
+    }
+
     /// (term, version) of the configuration, (0, 0) if there is none.
     #[must_use]
     pub fn at(&self) -> (Term, u64) {

@@ -186,16 +186,14 @@ impl World {
             self.lose(i);
             let kept = self.clusters.as_ref().and_then(|c| c.kept.get(i)).cloned();
             let slot = &mut self.slots[i];
+            (slot.disk, slot.pg.wal) = kept.unwrap_or_default();
+            slot.pg.copy = !slot.pg.wal.recs.is_empty();
             if self.mistake == Some(Mistake::SnapshotVotes) {
-                (slot.disk, slot.pg.wal) = kept.unwrap_or_default();
-                slot.pg.copy = !slot.pg.wal.recs.is_empty();
                 continue;
             }
             let old = slot.id;
             slot.id = old + 100;
-            slot.disk = Durable::default();
-            slot.pg.wal = Wal::default();
-            slot.pg.copy = false;
+            slot.disk = slot.disk.clone().on_another_disk();
             for set in [&mut self.wish.voters, &mut self.wish.may_be_primary] {
                 set.remove(&old);
                 set.insert(old + 100);

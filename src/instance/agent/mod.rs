@@ -61,7 +61,7 @@ pub use clusters::ClusterLink;
 use departure::Departure;
 use directory::Directory;
 use domicile_api::stand_still::StandStill;
-use domicile_failover::{Durable, Event, Node, Role, Timing};
+use domicile_failover::{Event, Node, Role, Timing};
 use domicile_shared::clock::boottime_ms;
 use domicile_shared::tls::Certificate;
 use failover_story::FailoverStory;
@@ -135,12 +135,14 @@ struct Agent {
     stood_still: Option<StandStill>,
 }
 
-/// Has the voter of this folder begin with `state`, whatever it has promised.
+/// Has the voter of this folder begin as another one, whatever it has promised. Its copy counts for nothing until it is level with a primary,
+/// or a person accepts what it lacks.
 ///
 /// # Errors
 /// As the disk's.
-pub fn forget_votes(dir: &Path, state: &Durable<String>) -> anyhow::Result<()> {
-    StateFile::begin_anew(dir, state)
+pub fn forget_votes(dir: &Path) -> anyhow::Result<()> {
+    let before = StateFile::open(dir)?.1.unwrap_or_default();
+    StateFile::begin_anew(dir, &before.on_another_disk())
 }
 
 /// Starts the agent.

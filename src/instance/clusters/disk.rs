@@ -9,7 +9,6 @@ use tracing::{info, warn};
 use crate::agent::forget_votes;
 use crate::postgres::volume::Volume;
 use domicile_api::names::env;
-use domicile_failover::Durable;
 
 /// The fact on the volume with its disk's mark.
 const FACT: &str = "disk.json";
@@ -46,14 +45,10 @@ pub fn compare(volume: &Volume, disk: Option<&str>) -> anyhow::Result<()> {
 
 fn begin_anew(volume: &Volume) -> anyhow::Result<()> {
     warn!(
-        "the volume is on another disk than before, perhaps from a snapshot: its copy is made anew"
+        "the volume is on another disk than before, perhaps from a snapshot: its copy counts for nothing until it is level with the primary"
     );
     volume.forget_identity()?;
-    let rebuilding = Durable {
-        rebuilding: true,
-        ..Durable::default()
-    };
-    forget_votes(&volume.root().join("state"), &rebuilding)
+    forget_votes(&volume.root().join("state"))
 }
 
 /// Notes the disk's mark, as the store's object has it: a volume has none before its first pod is there.
