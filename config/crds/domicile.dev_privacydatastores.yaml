@@ -1453,11 +1453,11 @@ spec:
                       minimum: 0
                       type: integer
                     volumeWanted:
-                      description: How large its volume should become, and with it all others (primary only).
+                      description: How large its volume is or should become, and with it all others (primary only).
                       maxLength: 32
                       type: string
                     witnessSilent:
-                      description: Whether the witness in a bucket doesn't vote for it now (primary only).
+                      description: Whether the witness in a bucket doesn't answer it now.
                       type: boolean
                   required:
                   - name
@@ -1691,7 +1691,7 @@ spec:
                       description: Whether it is a voter of that configuration. By the instance.
                       type: boolean
                     witnessSilent:
-                      description: Whether the witness in a bucket doesn't vote for it now. By the primary.
+                      description: Whether the witness in a bucket doesn't answer it now. By the instance.
                       type: boolean
                     zone:
                       description: The zone it is placed in. By the operator.

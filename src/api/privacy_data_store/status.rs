@@ -475,7 +475,7 @@ pub struct InstanceStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leaving: Option<bool>,
 
-    /// Whether the witness in a bucket doesn't vote for it now. By the primary.
+    /// Whether the witness in a bucket doesn't answer it now. By the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub witness_silent: Option<bool>,
 
@@ -529,7 +529,7 @@ pub struct InstanceElsewhere {
     #[schemars(length(max = 32))]
     pub system_identifier: Option<String>,
 
-    /// How large its volume should become, and with it all others (primary only).
+    /// How large its volume is or should become, and with it all others (primary only).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub volume_wanted: Option<String>,
@@ -539,7 +539,7 @@ pub struct InstanceElsewhere {
     #[schemars(length(max = 64))]
     pub declared: Option<String>,
 
-    /// Whether the witness in a bucket doesn't vote for it now (primary only).
+    /// Whether the witness in a bucket doesn't answer it now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub witness_silent: Option<bool>,
 

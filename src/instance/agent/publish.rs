@@ -49,7 +49,10 @@ impl Agent {
             self.story.note_primary();
         }
         let serves = self.node.serving().is_some();
-        let no_witness = self.witness.bucket_trouble().filter(|_| serves);
+        let no_witness = match serves {
+            true => self.witness.bucket_trouble().map(str::to_owned),
+            false => self.witness.standbys_trouble(),
+        };
         let view = AgentView {
             source: primary.as_deref().and_then(|name| self.source(name)),
             told: self.clusters.told(primary.as_deref()),
@@ -61,7 +64,7 @@ impl Agent {
             sessions: self.postgres.relay.ready(),
             fenced: self.requests.fenced,
             stuck: self.why_stuck(),
-            no_witness: no_witness.map(str::to_owned),
+            no_witness,
             failover: self.story.last().cloned(),
             left: self.departure.complete(self.node.serving().is_some()),
             ..AgentView::of(&self.node, &self.postgres.me)

@@ -22,6 +22,7 @@ const PASSING: Duration = Duration::from_secs(10);
 /// The witness, as the agent has it.
 pub(super) struct WitnessLink {
     witness: Witness,
+    shelf: Arc<dyn Shelf>,
     /// The voter that the object is, once it was read; within that, none if there is no object.
     voter: Option<Option<String>>,
     read_at: Option<Instant>,
@@ -37,7 +38,8 @@ pub(super) struct WitnessLink {
 impl WitnessLink {
     pub(super) fn start(me: String, shelf: Arc<dyn Shelf>) -> Self {
         Self {
-            witness: Witness::start(me, shelf),
+            witness: Witness::start(me, shelf.clone()),
+            shelf,
             voter: None,
             read_at: None,
             trouble: None,
@@ -94,6 +96,11 @@ impl WitnessLink {
             self.troubled = Instant::now();
         }
         self.trouble = trouble;
+    }
+
+    /// Why a standby couldn't ask it if it had to take over now.
+    pub(super) fn standbys_trouble(&self) -> Option<String> {
+        self.shelf.trouble()
     }
 
     pub(super) fn trouble(&self) -> Option<&str> {

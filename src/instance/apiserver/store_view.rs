@@ -42,6 +42,11 @@ pub trait Shelf: Send + Sync + std::fmt::Debug {
     /// Writes it, on the condition that it is still the one read: same uid, same resourceVersion. False if not.
     fn replace(&self, object: ConfigMap) -> BoxFuture<'_, anyhow::Result<bool>>;
 
+    /// Why it can't be read now, as far as that is known without a try.
+    fn trouble(&self) -> Option<String> {
+        None
+    }
+
     /// Where that is, in words.
     fn place(&self) -> &'static str {
         "the API server"

@@ -55,10 +55,12 @@ fn the_operators_fields_are_not_ours() {
         name: "s-1".into(),
         region: Some("r".into()),
         node: Some("n".into()),
+        shared_secret: Some("s".into()),
         ready: Some(true),
         ..InstanceStatus::default()
     };
     let own = own_fields(&entry);
+    assert_eq!(own.shared_secret, None);
     assert_eq!((own.region, own.node, own.ready), (None, None, Some(true)));
 }
 

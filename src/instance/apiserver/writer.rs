@@ -279,6 +279,7 @@ pub(super) fn own_fields(entry: &InstanceStatus) -> InstanceStatus {
         may_be_primary: None,
         leaving: None,
         disk: None,
+        shared_secret: None,
         ..entry.clone()
     }
 }

@@ -196,6 +196,10 @@ impl Shelf for BucketWitness {
         .boxed()
     }
 
+    fn trouble(&self) -> Option<String> {
+        lock(&self.known).as_ref()?.bucket.as_ref().err().cloned()
+    }
+
     fn place(&self) -> &'static str {
         match &*lock(&self.known) {
             Some(_) => "the bucket",

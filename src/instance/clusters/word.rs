@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use domicile_api::privacy_data_store::InstanceStatus;
+use domicile_api::privacy_data_store::{InstanceStatus, PrivacyDataStoreStatus};
 use domicile_api::{PrivacyDataStore, names};
 
 /// One cluster's part of a store, as its API server has it.
@@ -51,7 +51,7 @@ impl ClusterWord {
             term: status.term.unwrap_or(0),
             primary: status.primary.clone(),
             system_identifier: status.system_identifier.clone(),
-            instances: ours.map(told).collect(),
+            instances: ours.map(|entry| told(entry, &status)).collect(),
             detection_seconds: Some(store.spec.failover.detection_seconds),
         })
     }
@@ -87,7 +87,10 @@ pub fn listed(store: &PrivacyDataStore) -> BTreeMap<u32, String> {
 }
 
 /// What others need of an entry.
-fn told(entry: &InstanceStatus) -> InstanceStatus {
+fn told(entry: &InstanceStatus, status: &PrivacyDataStoreStatus) -> InstanceStatus {
+    // Once the primary's volume has grown, copies elsewhere have to fit, too.
+    let volume = entry.volume_wanted.as_ref().or(status.volume_size.as_ref());
+    let is_primary = status.primary.as_ref() == Some(&entry.name);
     InstanceStatus {
         name: entry.name.clone(),
         region: entry.region.clone(),
@@ -102,7 +105,7 @@ fn told(entry: &InstanceStatus) -> InstanceStatus {
         voter: entry.voter,
         may_be_primary: entry.may_be_primary,
         leaving: entry.leaving,
-        volume_wanted: entry.volume_wanted.clone(),
+        volume_wanted: volume.filter(|_| is_primary).cloned(),
         // What couldn't be made is said where the primary is.
         declared: entry
             .declared
@@ -119,6 +122,21 @@ mod tests {
     use super::*;
     use crate::peers::LIMIT;
     use domicile_api::privacy_data_store::InstanceRole;
+
+    /// A cluster that comes later makes its volumes by it.
+    #[test]
+    fn the_primary_tells_how_large_its_volume_has_become() {
+        let cluster = |name: &str, first: i32| serde_json::json!({ "name": name, "firstInstance": first, "placement": [], "address": "{instance}.example.com" });
+        let store = serde_json::json!({
+            "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "metadata": { "name": "s" },
+            "spec": { "residencyPolicyRef": { "name": "p" }, "storage": { "size": "1Gi" },
+                      "clusters": [cluster("west", 1), cluster("east", 101)] },
+            "status": { "primary": "s-2", "volumeSize": "7Gi", "instances": [{ "name": "s-1" }, { "name": "s-2" }] },
+        });
+        let word = ClusterWord::of(&serde_json::from_value(store).unwrap()).unwrap();
+        let sizes = word.instances.iter().map(|i| i.volume_wanted.as_deref());
+        assert_eq!(Vec::from_iter(sizes), [None, Some("7Gi")]);
+    }
 
     #[test]
     fn the_longest_word_fits_a_frame() {
@@ -142,12 +160,16 @@ mod tests {
             message: long(512),
             ..InstanceStatus::default()
         };
+        let status = PrivacyDataStoreStatus {
+            primary: long(63),
+            ..PrivacyDataStoreStatus::default()
+        };
         let word = ClusterWord {
             clusters: (0..5).map(|n| (n, "x".repeat(63))).collect(),
             term: i64::MAX,
             primary: long(63),
             system_identifier: long(32),
-            instances: vec![told(&entry); 32],
+            instances: vec![told(&entry, &status); 32],
             detection_seconds: Some(300),
         };
         let body = word.encode().unwrap();

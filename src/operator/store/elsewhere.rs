@@ -94,7 +94,7 @@ pub fn differing_secret(observed: &Observed) -> Option<String> {
     })
 }
 
-/// Whether the witness in a bucket doesn't answer the primary, wherever that is.
+/// Whether the witness in a bucket doesn't answer an instance, wherever that is.
 fn is_witness_silent(store: &PrivacyDataStore) -> bool {
     let status = store.status.iter();
     let here = status.clone().flat_map(|s| &s.instances);
@@ -117,8 +117,8 @@ pub fn lacks_witness(store: &PrivacyDataStore) -> Option<String> {
     let votes = agreed.has_witness_in_bucket() && !is_witness_silent(store);
     let needed = instances.count().is_multiple_of(2);
     (needed && !votes).then(|| {
-        "the witness in the bucket doesn't vote (yet): without it, no half of the instances goes on when the other is lost. The primary's \
-         message says what is wrong"
+        "the witness in the bucket doesn't vote (yet), or not for each instance: without it, no half of them goes on when the other is lost. \
+         The messages of the instances say what is wrong"
             .to_owned()
     })
 }
@@ -185,15 +185,16 @@ pub fn lets_one_go(observed: &Observed, now: Timestamp) -> bool {
     let clusters = i64::try_from(others.len() + 1).unwrap_or(1);
     let at = now.as_second();
     let ours = (at / TURN) % clusters == i64::try_from(before).unwrap_or(0);
-    // The vote of one that is replaced would be missing beside the witness's.
-    if is_witness_silent(store) {
-        return false;
-    }
     // Whoever doesn't vote yet may still be on their way: that holds up nobody.
     let agreed = store.status.as_ref().and_then(|s| s.configuration.as_ref());
     let Some(agreed) = agreed else {
         return false;
     };
+    // The vote of one that is replaced would be missing beside the witness's. One that doesn't vote yet may wait for just that: pods of
+    // before don't know the way to it.
+    if agreed.has_witness_in_bucket() && is_witness_silent(store) {
+        return false;
+    }
     let voters = agreed.voters.iter();
     let instances = voters.filter(|voter| Some(*voter) != agreed.witness.as_ref());
     let mut away = instances.map(|voter| instance_of(voter));

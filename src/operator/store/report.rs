@@ -66,6 +66,7 @@ fn operators_part(status: &PrivacyDataStoreStatus) -> PrivacyDataStoreStatus {
         may_be_primary: i.may_be_primary,
         leaving: i.leaving,
         disk: i.disk.clone(),
+        shared_secret: i.shared_secret.clone(),
         ..Default::default()
     };
     let mut part = PrivacyDataStoreStatus {

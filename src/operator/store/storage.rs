@@ -69,8 +69,14 @@ pub fn largest(observed: &Observed) -> Option<&str> {
 /// The size of a volume that is made now: what it's a copy of must fit into it.
 fn size_of_new(observed: &Observed) -> &str {
     let wanted = wanted_size(&observed.store, &observed.claims);
+    let elsewhere = observed.store.status.iter().flat_map(|s| &s.elsewhere);
+    let elsewhere = elsewhere.filter_map(|e| e.volume_wanted.as_deref());
     largest(observed)
-        .filter(|held| amount(held) > amount(wanted))
+        .into_iter()
+        .chain(elsewhere)
+        // The last of equals is taken: the one that a person wrote.
+        .chain([wanted])
+        .max_by_key(|text| amount(text))
         .unwrap_or(wanted)
 }
 

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::super::build;
 use super::super::child_kinds::ChildKind;
-use super::super::elsewhere::look_from_here;
+use super::super::elsewhere::{lets_one_go, look_from_here};
 use super::super::shared_secret::SharedFacts;
 use super::world::World;
 use domicile_api::conditions::{AVAILABLE, DECLARED, READY, STALLED};
@@ -183,6 +183,17 @@ fn a_witness_in_a_bucket_holds_up_nobody_unless_it_is_silent() {
     silent(&mut east, false);
     east.settle();
     assert_ne!(uid(&east), before);
+
+    // One that was just added has no vote before pods are replaced by those that know the way to it.
+    silent(&mut east, true);
+    let turn = east.now;
+    assert!(!lets_one_go(&east.seen, turn));
+    east.store(|s| {
+        let agreed = s.status.as_mut().unwrap().configuration.as_mut().unwrap();
+        agreed.voters.pop();
+        agreed.witness = None;
+    });
+    assert!(lets_one_go(&east.seen, turn));
 }
 
 /// Without the way to it, those who are left couldn't even agree to do without: the first to be replaced would end the store.
@@ -244,6 +255,16 @@ fn what_the_primary_says_counts_in_every_cluster() {
         ready.0 == "False" && ready.2.contains("other passwords here than in us-west"),
         "{ready:?}"
     );
+}
+
+/// Without `growTo`, too: somebody may have enlarged the primary's by hand.
+#[test]
+fn a_new_volume_has_room_for_the_primary_elsewhere() {
+    let mut east = seen_from("us-east");
+    hear(&mut east, "consumers-1", true);
+    east.store(|s| s.status.as_mut().unwrap().elsewhere[0].volume_wanted = Some("7Gi".into()));
+    east.settle();
+    assert_eq!(super::super::storage::asked(&east.seen.claims[0]), "7Gi");
 }
 
 #[test]
