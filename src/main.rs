@@ -274,8 +274,8 @@ fn main() -> ExitCode {
     }
     let cli = Cli::parse();
     let runtime = match &cli.command {
-        // One thread: an instance manager is beside a database that needs the cores.
-        Command::Instance(_) => tokio::runtime::Builder::new_current_thread()
+        // One thread: an instance manager is beside a database that needs the cores, and a pooler beside PgBouncer, which has one, too.
+        Command::Instance(_) | Command::Pooler(_) => tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build(),
         _ => tokio::runtime::Builder::new_multi_thread()

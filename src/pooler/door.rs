@@ -165,7 +165,10 @@ async fn repeat(
             break;
         }
     }
-    sleep(MOMENT.saturating_sub(last.elapsed())).await;
+    // A sleep of no time takes a millisecond or two all the same, in which PgBouncer would give the dead session to a client.
+    if let Some(rest) = MOMENT.checked_sub(last.elapsed()) {
+        sleep(rest).await;
+    }
 }
 
 /// A connection to the primary, as soon as there is one. None: this pooler ends.
@@ -211,5 +214,17 @@ mod tests {
         }
         let told = timeout(PAUSE, pgbouncer.read_u8()).await;
         assert!(told.is_err(), "{told:?}");
+    }
+
+    /// Until PgBouncer knows, it gives the session to clients, who get an error.
+    #[tokio::test]
+    async fn the_end_of_an_idle_session_is_told_without_a_pause() {
+        let (postgres, mut answers) = tokio::io::duplex(64);
+        let (mut hears, asked) = (tokio::io::sink(), AtomicBool::new(false));
+        let mut repeats = std::pin::pin!(repeat(&mut answers, &mut hears, &asked));
+        assert!(timeout(MOMENT * 2, &mut repeats).await.is_err());
+        drop(postgres);
+        let mut now = std::task::Context::from_waker(std::task::Waker::noop());
+        assert!(repeats.poll(&mut now).is_ready());
     }
 }

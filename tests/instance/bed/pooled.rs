@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use domicile::pooler::{Args, run};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::writer::connect;
 use super::{Bed, Node, PASSWORD, PORT, until};
@@ -22,7 +22,7 @@ const CLIENTS: usize = 8;
 
 /// A pooler in front of all instances.
 pub struct Pooler {
-    stop: CancellationToken,
+    stop: DropGuard,
     task: JoinHandle<anyhow::Result<()>>,
 }
 
@@ -62,12 +62,20 @@ impl Pooler {
             instances_http: 18008,
         };
         let stop = CancellationToken::new();
-        let task = tokio::spawn(run(args, stop.clone()));
-        Self { stop, task }
+        let pooler = run(args, stop.clone());
+        // On one thread of its own, as in its pod.
+        let task = tokio::task::spawn_blocking(|| {
+            let mut runtime = tokio::runtime::Builder::new_current_thread();
+            runtime.enable_all().build()?.block_on(pooler)
+        });
+        Self {
+            stop: stop.drop_guard(),
+            task,
+        }
     }
 
     pub async fn end(self) {
-        self.stop.cancel();
+        drop(self.stop);
         self.task.await.unwrap().unwrap();
     }
 }
