@@ -13,6 +13,7 @@ use domicile_ledger::acts::Several;
 use domicile_ledger::desk::Work;
 use domicile_ledger::model::State as Stand;
 use domicile_ledger::{Act, LedgerError, patiently};
+use jiff::Timestamp;
 use tracing::warn;
 use uuid::Uuid;
 
@@ -89,6 +90,8 @@ struct Sent {
     all: Option<u16>,
     /// The same, as somebody has typed it.
     number: String,
+    /// When the page said so.
+    until: Option<Timestamp>,
 }
 
 impl Sent {
@@ -100,11 +103,21 @@ impl Sent {
                 "deed" => sent.deed = value.into_owned(),
                 "r" => sent.ticked.push(value.parse().ok()?),
                 "all" => sent.all = Some(value.parse().ok()?),
+                "until" => sent.until = Some(value.parse().ok()?),
                 "number" => sent.number = value.chars().filter(char::is_ascii_digit).collect(),
                 _ => {}
             }
         }
         Some(sent)
+    }
+
+    /// Whether a request was there when the page was. Its id says when it was filed.
+    fn has_seen(&self, id: Uuid) -> bool {
+        let filed = id.get_timestamp().map(|at| at.to_unix().0);
+        let until = self.until.map(|until| until.as_second());
+        filed
+            .zip(until)
+            .is_none_or(|(filed, until)| i64::try_from(filed).is_ok_and(|filed| filed <= until))
     }
 
     /// Whether somebody said the number who had to.
@@ -144,15 +157,21 @@ pub(super) async fn act(
     if !sent.is_meant() {
         return nothing("Type how many they are, so that nobody does this by mistake.");
     }
-    let ids = match sent.all {
+    let ids: Vec<Uuid> = match sent.all {
         Some(all) => match desk.ledger.to_do(&[work], None, all).await {
-            Ok(list) => list.what.entries.iter().map(|entry| entry.id).collect(),
+            Ok(list) => {
+                let ids = list.what.entries.iter().map(|entry| entry.id);
+                ids.filter(|id| sent.has_seen(*id)).collect()
+            }
             Err(e) => return away(&e),
         },
         None => sent.ticked,
     };
     if ids.is_empty() {
-        return nothing("No request is ticked.");
+        return nothing(match sent.all {
+            Some(_) => "Those that are there now came in since. Look at them first.",
+            None => "No request is ticked.",
+        });
     }
     let mut tally = Several::default();
     for some in ids.chunks(AT_ONCE) {
@@ -220,6 +239,16 @@ mod tests {
         assert_eq!((sent.what, sent.ticked), (Some(Work::Approve), vec![id]));
         assert_eq!(Sent::read(b"what=everything"), None);
         assert_eq!(Sent::read(b"r=1"), None);
+    }
+
+    #[test]
+    fn who_came_in_since_was_seen_by_nobody() {
+        let at = |second| Uuid::new_v7(uuid::Timestamp::from_unix(uuid::NoContext, second, 0));
+        let sent = Sent::read(b"all=2&until=2026-12-24T10:00:00.5Z").unwrap();
+        let until = 1_798_106_400;
+        assert!(sent.has_seen(at(until)) && !sent.has_seen(at(until + 1)));
+        // A page of an earlier version.
+        assert!(Sent::read(b"all=2").unwrap().has_seen(at(until + 1)));
     }
 
     #[test]

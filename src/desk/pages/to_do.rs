@@ -109,10 +109,12 @@ struct Together {
     all: u32,
     /// Whether somebody has to type that.
     many: bool,
+    /// When that was so: who came in since, nobody has seen.
+    until: Timestamp,
 }
 
 impl Together {
-    fn of(list: &ToDo, what: Option<Work>, visitor: &Visitor) -> Option<Self> {
+    fn of(list: &ToDo, what: Option<Work>, visitor: &Visitor, until: Timestamp) -> Option<Self> {
         let work = what.filter(|_| !list.entries.is_empty())?;
         let offers = Offer::of(work, visitor.may);
         let all = list.counts.get(&work).copied().unwrap_or(0);
@@ -121,6 +123,7 @@ impl Together {
             offers,
             all,
             many: all > MANY,
+            until,
         })
     }
 }
@@ -187,7 +190,8 @@ pub(super) async fn page(
             .map(|t| Obstacle::of(t, &desk, now))
             .collect(),
         sorts: sorts_of(&list, what),
-        together: Together::of(&list, what, &visitor).filter(|_| !truth.remembered),
+        together: Together::of(&list, what, &visitor, truth.at.unwrap_or(now))
+            .filter(|_| !truth.remembered),
         first: after.is_none() || truth.remembered,
         next: (list.entries.len() > usize::from(PAGE) && !truth.remembered)
             .then(|| list.entries.get(usize::from(PAGE) - 1))

@@ -100,6 +100,8 @@ function announce() {
 let trueSince = NaN
 
 function isTrue(at) {
+  // Who is done with all of a sort means those who were there then.
+  for (const it of document.getElementsByName('until')) it.value = at
   const it = document.createElement('time')
   it.textContent = time.format(new Date(at))
   truth.className = ''
@@ -217,6 +219,18 @@ for (const it of document.querySelectorAll('input[data-most]')) {
   })
 }
 
+// Says why nothing was done, such as that somebody is signed out, above what they have filled in.
+function keepForm(form, why) {
+  const said = document.createElement('section')
+  Object.assign(said, { id: 'said', className: 'said', tabIndex: -1 })
+  said.setAttribute('role', 'alert')
+  said.append(...why.childNodes)
+  for (const it of said.querySelectorAll('a')) it.target = '_blank'
+  document.getElementById('said')?.remove()
+  form.before(said)
+  said.focus()
+}
+
 // ---- A browser writes down what was posted to the page that it shows. What this sends, it doesn't.
 
 document.addEventListener('submit', async event => {
@@ -230,6 +244,10 @@ document.addEventListener('submit', async event => {
       return
     }
     const page = new DOMParser().parseFromString(await answer.text(), 'text/html')
+    if (!page.getElementById(form.id)) {
+      keepForm(form, document.adoptNode(page.querySelector('main')))
+      return
+    }
     main.replaceChildren(...document.adoptNode(page.querySelector('main')).childNodes)
     localise(main)
     main.querySelector('#said')?.focus()

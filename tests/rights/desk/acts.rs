@@ -390,6 +390,9 @@ async fn several_are_approved_at_once_and_others_are_left_alone() {
             .press(&page, "/several", "deed=approve&all=1000&number=")
             .await;
         assert_eq!(many.status, 400);
+        let earlier = "deed=approve&all=2&until=2020-01-01T00:00:00Z";
+        let unseen = bed.press(&page, "/several", earlier).await;
+        assert!(unseen.text.contains("came in since"), "{}", unseen.text);
         let rest = bed.press(&page, "/several", "deed=approve&all=2").await;
         assert!(rest.text.contains("2 requests approved"), "{}", rest.text);
         assert_eq!(states().await, [Open, Withdrawn, Open, Open]);

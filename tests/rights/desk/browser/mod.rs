@@ -224,6 +224,30 @@ async fn pages_need_no_script() {
     .await;
 }
 
+/// Such as that somebody is signed out meanwhile.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_was_filled_in_outlives_an_answer_without_the_form() {
+    bounded(async {
+        let office = Office::of(super::bed::lead("ada")).await;
+        office.go("/file").await;
+        let send = "
+            const form = document.getElementById('file')
+            Object.assign(form, { action: '/requests/x/approve', noValidate: true })
+            form.elements.message.value = 'by letter'
+            form.requestSubmit()";
+        office.browser.run(send).await;
+        until("it is said above the form", async || {
+            let said = "return document.querySelector('#said + #file') !== null";
+            office.browser.run(said).await == true
+        })
+        .await;
+        let kept = "return document.getElementById('file').elements.message.value";
+        assert_eq!(office.browser.run(kept).await, "by letter");
+        office.browser.close().await;
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_of_who_asked_stays_in_the_browser() {
     bounded(async {
