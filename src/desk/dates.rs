@@ -4,7 +4,7 @@
 //! or computes a deadline.
 
 use domicile_api::rights_workflow::Regime;
-use domicile_rules::deadlines::{Kind, Rules, clocks, rules};
+use domicile_rules::deadlines::{Kind, Rules, clocks, received_on, rules};
 use jiff::civil::Date;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ToSpan as _, Unit};
@@ -85,6 +85,12 @@ impl Claim<'_> {
         let law = self.law(deadline);
         let zone = law.and_then(|law| zone(law.zones.ends_in));
         day_in(at, &zone.unwrap_or(TimeZone::UTC))
+    }
+
+    /// The day on which the request was received, as its law counts it: the one that somebody wrote down, if it was filed by day.
+    #[must_use]
+    pub fn received_on(&self) -> Date {
+        received_on(self.regimes, self.kind, self.received)
     }
 
     /// The date as people read it.

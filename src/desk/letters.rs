@@ -50,6 +50,10 @@ pub fn drafts(view: &RequestView, now: Timestamp) -> Vec<Draft> {
             facts: facts(view, now, [("section", section.map(said))]),
         }];
     }
+    if is_filed_anew(view) {
+        // The other request has the answer.
+        return Vec::new();
+    }
     if view.state.has_ended() {
         return answer(view, now).into_iter().collect();
     }
@@ -58,12 +62,12 @@ pub fn drafts(view: &RequestView, now: Timestamp) -> Vec<Draft> {
         title,
         text: text(view, body),
         names: vec![format!("{name}-{}", view.kind), name.to_owned()],
-        facts: facts(view, now, [("answer-by", Some(Fact::Day(day(view, by))))]),
+        facts: facts(view, now, [("answer-by", Some(Fact::Day(by)))]),
     };
-    let by = view.deadline();
+    let by = day(view, view.deadline());
     let receipt = format!(
         "We have it, and answer by {}. If we need to know more before that, we write to you again.",
-        written(view, by)
+        written(by)
     );
     let receipt = draft(Letter::Receipt, "It has arrived", "receipt", by, &receipt);
     let to = match view.extended_to {
@@ -71,9 +75,11 @@ pub fn drafts(view: &RequestView, now: Timestamp) -> Vec<Draft> {
         None => extendable_to(view, now, now).ok(),
     };
     let later = to.map(|to| {
+        // Another law may be the one by which it is due then, whose days end elsewhere.
+        let to = claim(view, true).day_of(to, to);
         let body = format!(
             "We need more time for it than we had thought, since [it is complex, or: we have many requests at present]. We answer by {}.",
-            written(view, to)
+            written(to)
         );
         draft(Letter::Extension, "It takes longer", "extension", to, &body)
     });
@@ -96,7 +102,7 @@ fn facts<const N: usize>(
 ) -> Facts {
     let always = [
         ("reference", Some(Fact::Text(view.id.to_string()))),
-        ("received", Some(Fact::Day(day(view, view.received_at)))),
+        ("received", Some(Fact::Day(received(view)))),
         ("today", Some(Fact::Day(day(view, now)))),
     ];
     always.into_iter().chain(more).collect()
@@ -111,6 +117,12 @@ pub fn sent(deeds: &[Deed], letter: Letter) -> Option<&Deed> {
         .find(|deed| deed.act == "letter" && deed.details.get("letter") == Some(&word))
 }
 
+/// When the person was told that it takes longer; now, if they weren't yet.
+#[must_use]
+pub fn told_of_extension(deeds: &[Deed], now: Timestamp) -> Timestamp {
+    sent(deeds, Letter::Extension).map_or(now, |deed| deed.at)
+}
+
 fn opening(view: &RequestView) -> String {
     let asked = match view.kind {
         Kind::Deletion => "to delete your data",
@@ -118,10 +130,7 @@ fn opening(view: &RequestView) -> String {
         Kind::Correction => "to correct your data",
         Kind::OptOut => "not to sell or share your data",
     };
-    format!(
-        "On {} you asked us {asked}.",
-        written(view, view.received_at)
-    )
+    format!("On {} you asked us {asked}.", written(received(view)))
 }
 
 fn refusal(reason: &str, section: Option<&str>) -> String {
@@ -182,7 +191,7 @@ fn deleted(view: &RequestView) -> String {
     if let Some(until) = last_copies(view) {
         text.push_str(&format!(
             " It leaves our last copies by {}.",
-            written(view, until)
+            written(day(view, until))
         ));
     }
     if let Some(kept) = kept(view) {
@@ -203,30 +212,53 @@ fn last_copies(view: &RequestView) -> Option<Timestamp> {
     last.max()
 }
 
-/// By which sections of laws something of theirs is kept.
+/// Whether the person was filed again, with something that this request lacked.
+#[must_use]
+pub fn is_filed_anew(view: &RequestView) -> bool {
+    let mut steps = view.steps.iter();
+    view.state.has_ended()
+        && steps.any(|step| {
+            let evidence = step.evidence.as_ref().map(|e| e.0.get("reason"));
+            evidence.flatten() == Some(&"filed-anew".into())
+        })
+}
+
+/// By which sections of laws, or for which reasons that somebody gave, something of theirs is kept.
 fn kept(view: &RequestView) -> Option<String> {
     let outcomes = view.steps.iter().filter_map(|step| step.outcome.as_ref());
     let sections = outcomes.filter_map(|outcome| match outcome {
         Outcome::Excepted { section } => Some(section.as_str()),
         _ => None,
     });
-    let sections: BTreeSet<&str> = sections.collect();
+    let omissions = view.steps.iter().flat_map(|step| &step.omissions);
+    let accepted = omissions.filter_map(|omission| omission.accepted.as_ref());
+    let knowingly = accepted.filter(|a| a.reason == "KeptKnowingly");
+    let reasons = knowingly.map(|a| a.because.as_deref().unwrap_or("[why]"));
+    let sections: BTreeSet<&str> = sections.chain(reasons).collect();
     (!sections.is_empty()).then(|| Vec::from_iter(sections).join("; "))
+}
+
+fn claim(view: &RequestView, extended: bool) -> Claim<'_> {
+    Claim {
+        kind: view.kind,
+        regimes: &view.regimes,
+        received: view.received_at,
+        extended,
+    }
 }
 
 /// A day as it is where the request's law holds.
 fn day(view: &RequestView, at: Timestamp) -> Date {
-    let claim = Claim {
-        kind: view.kind,
-        regimes: &view.regimes,
-        received: view.received_at,
-        extended: view.extended_to.is_some(),
-    };
-    claim.day_of(at, view.deadline())
+    claim(view, view.extended_to.is_some()).day_of(at, view.deadline())
 }
 
-fn written(view: &RequestView, at: Timestamp) -> String {
-    day(view, at).strftime("%-d %B %Y").to_string()
+/// The day on which they asked.
+fn received(view: &RequestView) -> Date {
+    claim(view, view.extended_to.is_some()).received_on()
+}
+
+fn written(day: Date) -> String {
+    day.strftime("%-d %B %Y").to_string()
 }
 
 #[cfg(test)]
@@ -297,5 +329,38 @@ mod tests {
         );
         // Who took it back needs no answer.
         assert_eq!(texts(&json!({"state": "withdrawn"})), []);
+    }
+
+    fn done(more: &Value) -> Value {
+        let mut step = json!({"target": "a", "regions": ["here"], "state": "done", "attempts": 1, "failures": 0});
+        let more = more.as_object().unwrap().clone();
+        step.as_object_mut().unwrap().extend(more);
+        json!({"state": "closed", "steps": [step]})
+    }
+
+    #[test]
+    fn an_answer_says_what_is_kept_knowingly() {
+        let accepted = json!({"reason": "KeptKnowingly", "because": "tax law, ten years"});
+        let all = texts(&done(
+            &json!({"omissions": [{"about": "orders", "accepted": accepted}]}),
+        ));
+        assert!(all[0].1.contains("tax law, ten years"), "{}", all[0].1);
+    }
+
+    /// It would say that they are erased, while the other request is still at work.
+    #[test]
+    fn who_was_filed_again_gets_no_answer_from_the_first_request() {
+        assert_eq!(texts(&done(&json!({}))).len(), 1);
+        assert_eq!(
+            texts(&done(&json!({"evidence": {"reason": "filed-anew"}}))),
+            []
+        );
+    }
+
+    /// A request that is filed by its day counts from the end of it, where it ends last.
+    #[test]
+    fn a_letter_names_the_day_that_was_written_down() {
+        let all = texts(&json!({"received_at": "2026-12-02T03:59:59Z"}));
+        assert!(all[0].1.starts_with("On 1 December 2026"), "{}", all[0].1);
     }
 }

@@ -10,6 +10,7 @@ use domicile_ledger::{RequestView, StepState, StepView};
 use jiff::Timestamp;
 
 use crate::dates::Claim;
+use crate::letters::told_of_extension;
 use crate::visitor::Permissions;
 
 /// A way to end what waits for a person.
@@ -59,7 +60,7 @@ impl Offers {
             ends: ends(view.kind, work, may),
             supersede: may.update && work == Some(Work::FileAgain),
             retry: retry(view, work).filter(|_| may.update),
-            extend: extension(view, now).filter(|_| may.update),
+            extend: extension(case, now).filter(|_| may.update),
             withdraw: may.update && untouched,
             refuse: may.approve && untouched,
         }
@@ -105,11 +106,12 @@ fn retry(view: &RequestView, work: Option<Work>) -> Option<&'static str> {
 }
 
 /// The last day after an extension, if there may be one.
-fn extension(view: &RequestView, now: Timestamp) -> Option<String> {
+fn extension(case: &Case, now: Timestamp) -> Option<String> {
+    let (view, told) = (&case.view, told_of_extension(&case.deeds, now));
     if view.extended_to.is_some() {
         return None;
     }
-    let to = extendable_to(view, now, now).ok()?;
+    let to = extendable_to(view, told, told).ok()?;
     let claim = Claim {
         kind: view.kind,
         regimes: &view.regimes,
@@ -130,4 +132,28 @@ fn is_untouched(view: &RequestView) -> bool {
         _ => !step.settling,
     };
     view.kind != Kind::Deletion || view.steps.iter().all(untouched)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    /// The law asks that the person is told in time, and the record says when they were.
+    #[test]
+    fn who_was_told_in_time_can_be_extended_afterwards() {
+        let offered = |deeds: Value| {
+            let case = json!({
+                "id": "019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11", "kind": "deletion", "regimes": ["eu-gdpr"], "channel": "api", "state": "open",
+                "received_at": "2026-11-02T10:00:00Z", "answer_by": "2026-12-02T21:59:59Z", "steps": [], "deeds": deeds, "last_entry": 0,
+            });
+            let now = "2026-12-10T10:00:00Z".parse().unwrap();
+            extension(&serde_json::from_value(case).unwrap(), now).is_some()
+        };
+        let told =
+            |at: &str| json!([{ "at": at, "act": "letter", "details": { "letter": "extension" } }]);
+        assert!(offered(told("2026-11-20T10:00:00Z")));
+        assert!(!offered(told("2026-12-09T10:00:00Z")));
+        assert!(!offered(json!([])));
+    }
 }

@@ -24,6 +24,7 @@ use uuid::Uuid;
 use super::notice::Notice;
 use super::{Guest, away, forbidden, nowhere, place, place_of, request};
 use crate::deeds;
+use crate::letters::told_of_extension;
 use crate::state::Desk;
 use crate::visitor::{Permissions, Visitor};
 use crate::words;
@@ -185,11 +186,12 @@ async fn extension(desk: &Desk, id: Uuid, sent: &Sent) -> Result<Act, Box<Respon
         Ok(read) => read.what.ok_or_else(|| Box::new(request::unknown()))?,
         Err(e) => return Err(Box::new(away(&e))),
     };
-    let now = Timestamp::now();
+    // They may have been told before, which is on record.
+    let told = told_of_extension(&case.deeds, Timestamp::now());
     let to = match case.view.extended_to {
         // The ledger tells what was sent twice from a second time.
         Some(to) => to,
-        None => extendable_to(&case.view, now, now).map_err(|why| {
+        None => extendable_to(&case.view, told, told).map_err(|why| {
             let why = format!("Its deadline can't be extended: {why}.");
             Box::new(undone(id, why))
         })?,

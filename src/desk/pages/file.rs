@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use askama::Template;
 use axum::Extension;
-use axum::extract::{Path, RawForm, State};
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, RawForm, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use domicile_ledger::desk::Case;
@@ -22,6 +23,7 @@ use domicile_rights::gateway::validate::Sent;
 use domicile_rights::log_fields::Requests;
 use domicile_rules::deadlines::rules;
 use jiff::Timestamp;
+use serde::Deserialize;
 use tokio::time::sleep;
 use tracing::{info, warn};
 use uuid::Uuid;
@@ -77,15 +79,33 @@ impl Body<'_> {
     }
 }
 
+#[derive(Default, Deserialize)]
+pub(super) struct Wanted {
+    /// A request that lacks something, and is filed once more.
+    again: Option<Uuid>,
+}
+
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
     Extension(visitor): Guest,
+    wanted: Result<Query<Wanted>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
     if let Some(instead) = closed(&desk, &visitor) {
         return instead;
     }
-    let form = Form::new(new_key());
+    let mut form = Form::new(new_key());
+    let again = wanted.ok().and_then(|Query(wanted)| wanted.again);
+    if let Some(first) = again.filter(|_| visitor.may.get) {
+        match desk.ledger.request(first).await {
+            Ok(read) => {
+                if let Some(case) = read.what {
+                    form.ask_again(&case.view);
+                }
+            }
+            Err(e) => return away(&e),
+        }
+    }
     show(&desk, &visitor, &headers, &form, None, &[])
 }
 

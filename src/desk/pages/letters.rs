@@ -44,6 +44,8 @@ struct Body {
     /// No list is gone on with after a letter.
     among: Option<String>,
     may_say: bool,
+    /// The request has its later date.
+    extended: bool,
 }
 
 #[derive(Deserialize)]
@@ -100,6 +102,7 @@ pub(super) async fn page(
         seen: act::shown(case.seen()),
         among: None,
         may_say: visitor.may.update,
+        extended: case.view.extended_to.is_some(),
     };
     let page = Page {
         title: &format!("Letters, request {}", short(id)),

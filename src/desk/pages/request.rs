@@ -23,7 +23,7 @@ use super::steps::Step;
 use super::{Guest, Page, Truth, act, away, forbidden, person};
 use crate::dates::{Claim, Due, moment};
 use crate::deeds;
-use crate::letters::sent;
+use crate::letters::{is_filed_anew, sent};
 use crate::offers::Offers;
 use crate::state::Desk;
 use crate::visitor::Visitor;
@@ -83,7 +83,7 @@ struct Body {
     ending: Option<&'static str>,
     due: Due,
     extension: Option<String>,
-    received: Moment,
+    received: String,
     channel: &'static str,
     acknowledge_by: Option<Moment>,
     acknowledged: Option<Moment>,
@@ -251,7 +251,12 @@ fn body(case: Case, before: Option<Before>, visitor: &Visitor, now: Timestamp) -
         id: view.id,
         heading: words::heading(view.kind),
         state: words::state_of(view.state, outcome.as_deref()),
-        ending: ended.then(|| words::ending(view.state, outcome.as_deref())),
+        ending: ended.then(|| match is_filed_anew(&view) {
+            true => {
+                "It was filed again, with what it lacked: the other request says what came of it."
+            }
+            false => words::ending(view.state, outcome.as_deref()),
+        }),
         due: claim.due(deadline, now),
         extension: view.extension_reason.as_ref().map(|r| r.replace('-', " ")),
         task: work.map(|work| Task {
@@ -263,7 +268,7 @@ fn body(case: Case, before: Option<Before>, visitor: &Visitor, now: Timestamp) -
             },
         }),
         waits: waits(&view),
-        received: view.received_at.into(),
+        received: claim.received_on().strftime("%a %-d %b %Y").to_string(),
         channel: words::channel(view.channel),
         acknowledge_by: view
             .acknowledge_by

@@ -27,4 +27,4 @@ pub use clocks::{Clocks, Extendable, ExtensionRefusal, NoClocks, clocks, extend}
 pub use proof::{needs_approval_allowed, verification};
 pub use regimes::rules;
 pub use rules::{Kind, Rules, Verification};
-pub use year::{year, year_of};
+pub use year::{received_on, year, year_of};

@@ -1,4 +1,4 @@
-//! When a year begins and ends where a law holds, for reports on one.
+//! When days and years begin where a law holds: for letters, and for reports on a year.
 //!
 //! Owns in whose time that is: a request is received on the day that it is in the law's west, as for its deadline.
 
@@ -8,8 +8,23 @@ use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 
-use super::clocks::zone;
-use super::rules::Rules;
+use domicile_api::rights_workflow::Regime;
+
+use super::clocks::{clocks, zone};
+use super::regimes::{ALL, rules};
+use super::rules::{Kind, Rules};
+
+/// The day on which a request was received, as the law counts it by which it is due. `laws`: their ids. None that is known here: in UTC.
+#[must_use]
+pub fn received_on(laws: &[String], kind: Kind, received: Timestamp) -> Date {
+    let known = ALL.iter().filter(|law| laws.iter().any(|id| id == law.id));
+    let known: Vec<Regime> = known.map(|law| law.regime).collect();
+    let governing = clocks(&known, kind, received).map(|clocks| rules(clocks.governing));
+    let zone = governing
+        .ok()
+        .and_then(|law| zone(law.zones.received_in).ok());
+    zone.unwrap_or(TimeZone::UTC).to_datetime(received).date()
+}
 
 /// The calendar year that it is.
 #[must_use]
@@ -35,6 +50,19 @@ mod tests {
     use crate::deadlines::regimes::ALL;
     use crate::deadlines::rules;
     use domicile_api::rights_workflow::Regime;
+
+    /// As the desk files what came by letter.
+    #[test]
+    fn a_day_that_was_written_down_stays_that_day() {
+        for (law, at) in [
+            ("eu-gdpr", "2026-12-04T03:59:59Z"),
+            ("us-ca-ccpa", "2026-12-04T07:59:59Z"),
+            ("unheard-of", "2026-12-03T23:59:59Z"),
+        ] {
+            let on = received_on(&[law.to_owned()], Kind::Deletion, at.parse().unwrap());
+            assert_eq!(on.to_string(), "2026-12-03", "{law}");
+        }
+    }
 
     #[test]
     fn a_year_begins_at_midnight_where_the_law_holds() {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use domicile::api::rights_desk::RequestKind;
 use domicile::ledger::model::{Channel, Kind, State};
+use jiff::{ToSpan as _, Zoned};
 
 use super::bed::{Bed, CANARY, Page, desk, lead, visitor};
 use crate::bounded;
@@ -171,6 +172,34 @@ async fn what_is_wrong_is_said_at_its_field_and_nothing_is_lost() {
         let closed = bed.press(&form, "/file", &fields("deletion")).await;
         assert_eq!(closed.status, 503);
         assert!(bed.ledger.counts().await.empty, "nothing was filed");
+    })
+    .await;
+}
+
+/// The legal date runs from the first request.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_is_filed_again_keeps_the_day_on_which_they_asked() {
+    bounded(async {
+        let mut bed = Bed::new().await;
+        bed.visitor(lead("ada"));
+        let day = Zoned::now().date() - 10.days();
+        let fields = fields("access").replace("received=", &format!("received={day}"));
+        let id = filed(&bed.press(&bed.get("/file").await, "/file", &fields).await);
+        let request = bed.get(&format!("/requests/{id}")).await;
+        let shown = day
+            .strftime("<dt>Received</dt><dd>%a %-d %b %Y")
+            .to_string();
+        assert!(request.text.contains(&shown), "{}", request.text);
+
+        let again = bed.get(&format!("/file?again={id}")).await;
+        for said in [
+            &format!("value=\"{day}\""),
+            "value=\"access\" required checked",
+        ] {
+            assert!(again.text.contains(said), "{said}: {}", again.text);
+        }
+        assert!(!again.text.contains(CANARY), "{}", again.text);
+        assert_eq!(bed.get("/file?again=nothing").await.status, 200);
     })
     .await;
 }

@@ -5,9 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use domicile_api::rights_workflow::Regime;
+use domicile_ledger::RequestView;
 use domicile_ledger::model::Kind;
 use domicile_ledger::workflow_file::Workflow;
 use domicile_rights::gateway::problem::Fault;
+use domicile_rules::deadlines::received_on;
 use domicile_table::dates::Received;
 use domicile_table::grid::Cell;
 use domicile_table::requests::Request;
@@ -19,7 +21,7 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan as _};
 use serde_json::Value;
 
-use crate::pages::act::of_word;
+use crate::pages::act::{of_word, word};
 
 /// What stands before an identifier's name in the name of its field.
 pub(super) const WHO: &str = "who.";
@@ -75,6 +77,16 @@ impl Form {
             key,
             channel: "operator".to_owned(),
             ..Self::default()
+        }
+    }
+
+    /// The same as another request asks for, from the day on which that came in: deadlines run from then. Nothing of the person.
+    pub(super) fn ask_again(&mut self, first: &RequestView) {
+        self.kind = word(&first.kind);
+        self.channel = word(&first.channel);
+        self.received = received_on(&first.regimes, first.kind, first.received_at).to_string();
+        if let [law] = first.regimes.as_slice() {
+            self.law.clone_from(law);
         }
     }
 

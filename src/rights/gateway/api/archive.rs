@@ -19,6 +19,7 @@ use crate::gateway::sending::send;
 use crate::log_fields::call_is_about;
 use domicile_ledger::Act;
 use domicile_ledger::model::{Kind as Asked, State as Stand};
+use domicile_rules::deadlines::received_on;
 
 /// Archives that a gateway sends at a time: each takes a thread, and some MiB.
 pub const AT_A_TIME: usize = 4;
@@ -104,6 +105,7 @@ pub async fn fetch(
     let contents = Contents {
         request: id,
         received_at: view.received_at,
+        received_on: received_on(&view.regimes, view.kind, view.received_at),
         ready_at: archive.ready_at,
         parts: archive.parts,
     };

@@ -21,6 +21,7 @@ mod pages;
 use std::io::{self, Write};
 
 use jiff::Timestamp;
+use jiff::civil::Date;
 use serde::Serialize;
 use serde_json::Value;
 use uuid::Uuid;
@@ -51,6 +52,8 @@ pub struct Contents {
     pub request: Uuid,
     /// When it came.
     pub received_at: Timestamp,
+    /// On which day that was where its law holds.
+    pub received_on: Date,
     /// When the last target was read.
     pub ready_at: Timestamp,
     /// What each target had.
@@ -288,7 +291,7 @@ fn write_index(out: &mut impl Write, contents: &Contents, targets: &[Summary]) -
         out,
         "<p>You asked on {} for a copy of your data. This is what was found on {}.</p>\n<table>\n<tr><th>system</th><th>records</th>\
          <th>files</th><th>read on</th></tr>",
-        day(contents.received_at),
+        contents.received_on,
         day(contents.ready_at),
     )?;
     for target in targets {

@@ -51,6 +51,7 @@ fn archive(targets: &[(&str, Vec<Frame>)]) -> (Contents, Kept) {
     let contents = Contents {
         request: Uuid::nil(),
         received_at: at("2027-01-01T10:00:00Z"),
+        received_on: "2027-01-01".parse().unwrap(),
         ready_at: at("2027-01-02T10:00:00Z"),
         parts,
     };
