@@ -33,8 +33,10 @@ fn policy() -> Value {
 /// The store over these clusters, of which the first makes the database.
 fn manifest(scope: &Scope, regions: &[Region]) -> Value {
     let clusters = regions.iter().zip([1, 101, 201]).map(|(region, first)| {
+        // Stores of other namespaces have instances of the same names.
+        let address = format!("{{instance}}.{}.{}.example.com", scope.namespace, region.name);
         json!({
-            "name": region.name, "firstInstance": first, "address": format!("{{instance}}.{}.example.com", region.name),
+            "name": region.name, "firstInstance": first, "address": address,
             "placement": [{ "region": region.name, "instances": 1 }], "service": { "type": "LoadBalancer" },
         })
     });

@@ -2,6 +2,7 @@
 //!
 //! `make soak PART=each_region` brings it up, once in each shape, and takes it down.
 
+mod changes;
 mod store;
 
 use std::time::Duration;

@@ -2,7 +2,7 @@
 //!
 //! People bring a whole cluster back from last night's snapshots. An instance that then voted as who it was would know nothing of what it has
 //! promised and acknowledged since, and could elect a primary without that. On another disk it is another voter, whose copy counts for
-//! nothing until it is made anew. Owns that comparison, once for each pod. Never: judges a disk of which nothing is said.
+//! nothing until it is level with a primary. Owns that comparison, once for each pod. Never: judges a disk of which nothing is said.
 
 use tracing::{info, warn};
 

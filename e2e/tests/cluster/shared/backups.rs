@@ -8,7 +8,6 @@ use e2e::object_store::{ObjectStore, SIGNING_REGION, endpoint, from_secret};
 use e2e::rights::desk::Gateway;
 use e2e::rights::workflow::{wait_workflow, workflows};
 use e2e::rights::{people, sessions};
-use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use kube::Api;
 use kube::api::{
