@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::core::v1::{Secret, Service};
 use kube::ResourceExt as _;
 use kube::api::{DynamicObject, ListParams};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::rate::{commits, found_in_one};
 use super::{STORE, found, found_with_witness, region_of, until_ready};
@@ -37,6 +37,9 @@ const FIGURES: &str = "clusters";
 const WARM: Duration = Duration::from_secs(2);
 /// How long a failover may take before it counts as none.
 const FAILOVER: Duration = Duration::from_secs(30);
+/// How long links are broken that flap, and how long they are whole.
+const FLAP: Duration = Duration::from_secs(1);
+const BETWEEN_FLAPS: Duration = Duration::from_secs(59);
 
 /// What can be measured on a test bed of three clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,11 +77,11 @@ impl Case {
 pub struct Plan {
     /// Which cases.
     pub cases: Vec<Case>,
-    /// How often a cluster is lost.
+    /// How often a cluster is lost, and how often its links flap.
     pub runs: usize,
     /// Milliseconds between regions, one way.
     pub latency: u64,
-    /// How long nothing happens, and then links break for a second each minute.
+    /// How long nothing happens before they do.
     pub quiet: Duration,
     /// The program `bench`.
     pub program: PathBuf,
@@ -281,30 +284,27 @@ async fn lose_one(plan: &Plan, scopes: &[Scope], run: &str) -> Result<(f64, f64)
     Ok((ledger.gap(begin, end), f64::from(u32::try_from(all)?)))
 }
 
-/// How many failovers there are while nothing happens, and while the links of one cluster break for a second each minute.
+/// How many failovers there are while nothing happens, and while the links of the primary's cluster break for a second each minute.
 async fn needless(plan: &Plan, scopes: &[Scope]) -> Result<[f64; 2]> {
     let first = scopes.first().context("no cluster")?;
     let bed = &first.harness().bed;
-    let mut counts = [0.0; 2];
-    for (flaps, count) in [false, true].into_iter().zip(&mut counts) {
-        until_ready(scopes).await?;
-        let (before, home) = reign(scopes).await?;
-        let begun = Instant::now();
-        while begun.elapsed() < plan.quiet {
-            if flaps {
-                bed.cut_region(home.name).await?;
-                sleep(Duration::from_secs(1)).await;
-                bed.heal_region(home.name).await?;
-            }
-            sleep(Duration::from_secs(59)).await;
-        }
-        let (after, _) = reign(scopes).await?;
-        println!(
-            "needless, {} s, flapping: {flaps}: {}",
-            plan.quiet.as_secs(),
-            after - before
-        );
-        *count = f64::from(i32::try_from(after - before)?);
+    let (before, _) = reign(scopes).await?;
+    sleep(plan.quiet).await;
+    until_ready(scopes).await?;
+    let (between, home) = reign(scopes).await?;
+    let (quiet, seconds) = (between - before, plan.quiet.as_secs());
+    println!("failovers in {seconds} quiet seconds: {quiet}");
+    for _ in 0..plan.runs {
+        bed.cut_region(home.name).await?;
+        sleep(FLAP).await;
+        bed.heal_region(home.name).await?;
+        sleep(BETWEEN_FLAPS).await;
     }
-    Ok(counts)
+    until_ready(scopes).await?;
+    let flapping = reign(scopes).await?.0 - between;
+    println!(
+        "failovers while links broke {} times: {flapping}",
+        plan.runs
+    );
+    Ok([i32::try_from(quiet)?, i32::try_from(flapping)?].map(f64::from))
 }
