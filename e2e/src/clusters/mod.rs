@@ -1,6 +1,6 @@
 //! A store over several Kubernetes clusters, one in each region, made as the manual says.
 //!
-//! Owns the steps that a user takes. What they cost is measured in [`bench`].
+//! Owns the steps that a user takes. What they cost is measured in [`mod@bench`].
 
 pub mod bench;
 mod rate;
