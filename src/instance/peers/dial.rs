@@ -21,7 +21,7 @@ use super::Shared;
 use super::frames::{Hello, Reader};
 use super::identity::PeerIdentity;
 use super::peer::Peer;
-use super::socket::{socket_for, tune};
+use super::socket::{retransmit_steadily, socket_for, tune};
 
 /// How long the dial that confirms a sign may take, unless the peer is known to be farther away.
 pub(super) const CONFIRM: Duration = Duration::from_millis(150);
@@ -153,6 +153,7 @@ async fn connect(shared: &Shared, address: SocketAddr) -> io::Result<TcpStream> 
     loop {
         let socket = socket_for(address)?;
         tune(&socket, shared.detection())?;
+        retransmit_steadily(&socket);
         asked.push(socket.connect(address));
         if let Ok(Some(first)) = timeout(again, asked.next()).await {
             return first;

@@ -6,6 +6,7 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
+use socket2::SockRef;
 use tokio::net::TcpSocket;
 
 /// A socket for an address of this family.
@@ -27,4 +28,28 @@ pub fn tune(socket: &impl AsFd, detection: Duration) -> io::Result<()> {
     setsockopt(socket, sockopt::TcpKeepCount, &3)?;
     setsockopt(socket, sockopt::TcpUserTimeout, &ms)?;
     Ok(())
+}
+
+/// Has lost heartbeats sent again at a steady pace. With pauses that double, a link that was broken for one second stays silent for two,
+/// which is a primary's whole lease.
+pub fn retransmit_steadily(socket: &impl AsFd) {
+    let socket = SockRef::from(socket);
+    // Linux does so only once a connection has left its slow start, and with BBR a quiet one never does. Anybody may choose Reno.
+    // Some sandboxes have neither option, which is no reason to go without peers.
+    let _ = socket.set_tcp_congestion(b"reno");
+    let _ = socket.set_tcp_thin_linear_timeouts(true);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_kernel_takes_what_makes_retransmissions_steady() {
+        let socket = TcpSocket::new_v4().unwrap();
+        retransmit_steadily(&socket);
+        let socket = SockRef::from(&socket);
+        assert!(socket.tcp_thin_linear_timeouts().unwrap());
+        assert!(socket.tcp_congestion().unwrap().starts_with(b"reno"));
+    }
 }
