@@ -65,7 +65,7 @@ enum Bench {
         /// Milliseconds between regions, one way.
         #[arg(long, default_value_t = 20)]
         latency: u64,
-        /// Seconds in which nothing happens, before links break for a second each minute.
+        /// Seconds in which nothing happens, before links break for a second in ten.
         #[arg(long, default_value_t = 3600)]
         quiet: u64,
         /// Which cases, with commas or spaces between; all by default.

@@ -25,7 +25,7 @@ use crate::failover::event::now;
 use crate::failover::ledger::Ledger;
 use crate::failover::process::{Process, named};
 use crate::failover::target::Target;
-use crate::figures::{Figure, hundredth, merge, read};
+use crate::figures::{Figure, merge, read};
 use crate::harness::{Harness, PATIENCE, Scope};
 use crate::layout::Layout;
 use crate::names::HOSTNAME;
@@ -39,7 +39,7 @@ const WARM: Duration = Duration::from_secs(2);
 const FAILOVER: Duration = Duration::from_secs(30);
 /// How long links are broken that flap, and how long they are whole.
 const FLAP: Duration = Duration::from_secs(1);
-const BETWEEN_FLAPS: Duration = Duration::from_secs(59);
+const BETWEEN_FLAPS: Duration = Duration::from_secs(9);
 
 /// What can be measured on a test bed of three clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,7 +143,15 @@ pub async fn bench(plan: &Plan) -> Result<()> {
 }
 
 fn publish(rows: &[Figure]) -> Result<()> {
-    merge(Path::new("target/figures/clusters.json"), rows)
+    let file = Path::new("target/figures/clusters.json");
+    merge(file, rows)?;
+    // The two rates are from two test beds.
+    let all = read(FIGURES)?;
+    let rate = |name: &str| all.iter().find(|row| row.name == name).map(|row| row.p50);
+    match rate("commit/clusters").zip(rate("commit/one")) {
+        Some((far, near)) => merge(file, &[Figure::new("commit/ratio", "", &[far / near])?]),
+        None => Ok(()),
+    }
 }
 
 async fn remove(scopes: &[Scope]) -> Result<()> {
@@ -153,7 +161,7 @@ async fn remove(scopes: &[Scope]) -> Result<()> {
     Ok(())
 }
 
-/// The commit rate of the same store in one cluster, and how it compares.
+/// The commit rate of the same store in one cluster.
 async fn measure_in_one(plan: &Plan) -> Result<()> {
     let harness = Harness::attach().await?;
     between_regions(&harness, plan.latency).await?;
@@ -161,14 +169,7 @@ async fn measure_in_one(plan: &Plan) -> Result<()> {
     let rates = commits(&scope).await?;
     scope.remove().await?;
     between_regions(&harness, 0).await?;
-    let far = read(FIGURES)?;
-    let far = far.iter().find(|row| row.name == "commit/clusters");
-    let far = far.context("no rate of a store over three clusters: measure it first")?;
-    let ratio = far.p50 / hundredth(&rates, 50)?;
-    publish(&[
-        Figure::new("commit/one", "1/s", &rates)?,
-        Figure::new("commit/ratio", "", &[ratio])?,
-    ])
+    publish(&[Figure::new("commit/one", "1/s", &rates)?])
 }
 
 async fn measure(plan: &Plan, case: Case, scopes: &[Scope], to: &mut Measured) -> Result<()> {
@@ -193,7 +194,6 @@ async fn measure(plan: &Plan, case: Case, scopes: &[Scope], to: &mut Measured) -
             let name = format!("{}/gap", case.name());
             to.rows.push(Figure::new(&name, "s", &gaps)?);
         }
-        Case::Needless if plan.quiet.is_zero() => {}
         Case::Needless => {
             let counts = needless(plan, scopes).await?;
             to.rows.push(Figure::new("needless", "failovers", &counts)?);
@@ -284,23 +284,24 @@ async fn lose_one(plan: &Plan, scopes: &[Scope], run: &str) -> Result<(f64, f64)
     Ok((ledger.gap(begin, end), f64::from(u32::try_from(all)?)))
 }
 
-/// How many failovers there are while nothing happens, and while the links of the primary's cluster break for a second each minute.
+/// How many failovers there are while nothing happens, and while the links of the primary's cluster break for a second in ten.
 async fn needless(plan: &Plan, scopes: &[Scope]) -> Result<[f64; 2]> {
     let first = scopes.first().context("no cluster")?;
     let bed = &first.harness().bed;
     let (before, _) = reign(scopes).await?;
     sleep(plan.quiet).await;
     until_ready(scopes).await?;
-    let (between, home) = reign(scopes).await?;
+    let (between, _) = reign(scopes).await?;
     let (quiet, seconds) = (between - before, plan.quiet.as_secs());
     println!("failovers in {seconds} quiet seconds: {quiet}");
     for _ in 0..plan.runs {
+        let (_, home) = reign(scopes).await?;
         bed.cut_region(home.name).await?;
         sleep(FLAP).await;
         bed.heal_region(home.name).await?;
         sleep(BETWEEN_FLAPS).await;
+        until_ready(scopes).await?;
     }
-    until_ready(scopes).await?;
     let flapping = reign(scopes).await?.0 - between;
     println!(
         "failovers while links broke {} times: {flapping}",
