@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
@@ -15,6 +15,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::metrics::Metrics;
+use super::poolers::PoolerWord;
 use domicile_api::instance_status::Status;
 use domicile_api::pooling::{PRIMARY, PrimaryWord};
 use domicile_shared::http::serve_routes;
@@ -39,7 +40,7 @@ pub struct Published {
 #[derive(Clone)]
 pub struct View {
     /// What a pooler is told that asks now.
-    pub primary: Arc<dyn Fn() -> PrimaryWord + Send + Sync>,
+    pub primary: Arc<dyn Fn(PoolerWord) -> PrimaryWord + Send + Sync>,
     /// What the manager's last turn left behind.
     pub published: watch::Receiver<Published>,
     /// The metrics.
@@ -100,8 +101,8 @@ async fn status(State(view): State<View>) -> Response {
     axum::Json(view.published.borrow().status.clone()).into_response()
 }
 
-async fn primary(State(view): State<View>) -> Response {
-    axum::Json((view.primary)()).into_response()
+async fn primary(State(view): State<View>, Query(word): Query<PoolerWord>) -> Response {
+    axum::Json((view.primary)(word)).into_response()
 }
 
 /// Serves the paths for ever.
@@ -119,7 +120,7 @@ mod tests {
         use tower::ServiceExt as _;
         let (_tx, published) = watch::channel(published);
         let view = View {
-            primary: Arc::new(PrimaryWord::default),
+            primary: Arc::new(|_| PrimaryWord::default()),
             published,
             metrics: Arc::new(Metrics::default()),
         };

@@ -12,6 +12,7 @@ use tokio_postgres::config::SslMode;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 use tracing::{info, warn};
 
+use crate::instances::Asker;
 use crate::way::Way;
 
 /// The user whom PgBouncer lets in without a password, if the same system user runs both, and the console's database.
@@ -98,14 +99,15 @@ impl Console {
     }
 
     /// Lets nobody begin a transaction while the primary hands over, for ever.
-    pub async fn pause_for_hand_overs(self, mut way: watch::Receiver<Way>) {
+    pub async fn pause_for_hand_overs(self, me: Asker, mut way: watch::Receiver<Way>) {
         while way.wait_for(|way| way.leaves).await.is_ok() {
             info!("the primary hands over: clients wait");
-            let console = self.clone();
+            let (console, paused) = (self.clone(), me.clone());
             // It answers once every transaction has ended: at the latest with the old primary.
             let pause = tokio::spawn(async move {
-                if let Err(e) = console.pause().await {
-                    warn!("PgBouncer can't be paused: {e:#}");
+                match console.pause().await {
+                    Ok(()) => paused.note_paused(true),
+                    Err(e) => warn!("PgBouncer can't be paused: {e:#}"),
                 }
             });
             if way.wait_for(|way| way.open).await.is_err() {
@@ -113,6 +115,7 @@ impl Console {
             }
             self.go_on().await;
             pause.abort();
+            me.note_paused(false);
         }
     }
 

@@ -4,8 +4,11 @@
 //! the operator, which may be away while the store goes on.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -50,6 +53,34 @@ impl InstanceList {
     }
 }
 
+/// What this pooler says of itself with each question: a primary that hands over waits until all have paused.
+#[derive(Clone, Debug)]
+pub struct Asker {
+    id: u64,
+    paused: Arc<AtomicBool>,
+}
+
+impl Default for Asker {
+    fn default() -> Self {
+        Self {
+            id: RandomState::new().hash_one(()),
+            paused: Arc::default(),
+        }
+    }
+}
+
+impl Asker {
+    /// Notes whether all transactions have ended, and nobody begins another.
+    pub fn note_paused(&self, paused: bool) {
+        self.paused.store(paused, Ordering::Relaxed);
+    }
+
+    fn question(&self) -> String {
+        let paused = self.paused.load(Ordering::Relaxed);
+        format!("{PRIMARY}?pooler={}&paused={paused}", self.id)
+    }
+}
+
 /// What one of them said.
 struct Answer {
     instance: String,
@@ -61,7 +92,7 @@ struct Answer {
 ///
 /// # Errors
 /// If the list of instances can't be read at the beginning.
-pub async fn follow(list: InstanceList, way: watch::Sender<Way>) -> anyhow::Result<()> {
+pub async fn follow(list: InstanceList, me: Asker, way: watch::Sender<Way>) -> anyhow::Result<()> {
     let (answers, mut incoming) = mpsc::channel(64);
     let mut asked: BTreeMap<String, tokio::task::AbortHandle> = BTreeMap::new();
     let mut tasks = JoinSet::new();
@@ -89,7 +120,7 @@ pub async fn follow(list: InstanceList, way: watch::Sender<Way>) -> anyhow::Resu
                 });
                 heard.keep(&known);
                 for name in known.iter().filter(|name| !asked.contains_key(*name)).cloned().collect::<Vec<_>>() {
-                    let task = tasks.spawn(ask_for_ever(name.clone(), list.http, answers.clone()));
+                    let task = tasks.spawn(ask_for_ever(name.clone(), list.http, me.clone(), answers.clone()));
                     asked.insert(name, task);
                 }
             }
@@ -110,7 +141,7 @@ pub async fn follow(list: InstanceList, way: watch::Sender<Way>) -> anyhow::Resu
 }
 
 /// Asks one instance, over one connection for as long as that lasts.
-async fn ask_for_ever(instance: String, http: u16, answers: mpsc::Sender<Answer>) {
+async fn ask_for_ever(instance: String, http: u16, me: Asker, answers: mpsc::Sender<Answer>) {
     loop {
         let Ok(Ok(Some(at))) = timeout(PATIENCE, resolve(&instance)).await else {
             sleep(PAUSE).await;
@@ -120,7 +151,7 @@ async fn ask_for_ever(instance: String, http: u16, answers: mpsc::Sender<Answer>
         loop {
             let word = timeout(
                 PATIENCE,
-                ask(&mut connection, SocketAddr::new(at.ip(), http)),
+                ask(&mut connection, SocketAddr::new(at.ip(), http), &me),
             )
             .await;
             let word = word
@@ -148,6 +179,7 @@ async fn resolve(host: &str) -> std::io::Result<Option<SocketAddr>> {
 async fn ask(
     connection: &mut Option<SendRequest<Body>>,
     to: SocketAddr,
+    me: &Asker,
 ) -> anyhow::Result<PrimaryWord> {
     let mut sender = match connection.take().filter(|sender| !sender.is_closed()) {
         Some(sender) => sender,
@@ -160,7 +192,7 @@ async fn ask(
         }
     };
     sender.ready().await?;
-    let request = Request::get(PRIMARY)
+    let request = Request::get(me.question())
         .header(header::HOST, to.to_string())
         .body(Body::empty())?;
     let response = sender.send_request(request).await?;

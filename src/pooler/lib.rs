@@ -36,7 +36,7 @@ use console::Console;
 use domicile_api::names::{HTTP_PORT, POSTGRES_PORT, paths};
 use domicile_shared::http::serve_routes;
 use domicile_shared::tls::Certificate;
-use instances::InstanceList;
+use instances::{Asker, InstanceList};
 use process::Program;
 
 /// Between two looks at Secrets.
@@ -112,10 +112,13 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         app: args.app.clone(),
         roles: args.roles.clone(),
     };
+    let me = Asker::default();
     let others = async {
         tokio::join!(
             door::serve(door, credentials, way.clone()),
-            console.clone().pause_for_hand_overs(way.clone()),
+            console
+                .clone()
+                .pause_for_hand_overs(me.clone(), way.clone()),
             serve_routes(
                 http,
                 ports::router(console.clone(), way.clone(), stop.clone())
@@ -128,7 +131,10 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         info!("is told to stop");
         sleep(FAREWELL).await;
     };
-    let (mut others, mut follow) = (pin!(others), pin!(instances::follow(list, says)));
+    let (mut others, mut follow) = (
+        pin!(others),
+        pin!(instances::follow(list, me.clone(), says)),
+    );
     tokio::select! {
         ended = child.wait() => bail!("PgBouncer ended: {}", ended?),
         lost = &mut follow => return lost,

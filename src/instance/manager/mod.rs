@@ -160,12 +160,12 @@ impl Manager {
         )?;
         let (seen, poolers) = (agent.view.clone(), agent.poolers.clone());
         let view = View {
-            primary: Arc::new(move || {
+            primary: Arc::new(move |word| {
                 let seen = seen.borrow();
                 PrimaryWord {
                     serves: seen.serving,
                     term: seen.configuration.as_ref().map_or(0, |c| c.term),
-                    leaves: poolers.answer(),
+                    leaves: poolers.answer(word),
                 }
             }),
             published: view,
