@@ -159,10 +159,16 @@ const MIGRATIONS: &[Migration] = &[
         compatible_since: 4,
         sql: "",
     },
+    Migration {
+        version: 23,
+        name: "deferred findings",
+        compatible_since: 4,
+        sql: include_str!("migrations/0023_deferred_findings.sql"),
+    },
 ];
 
 /// The version that this program knows, and the least that it needs.
-pub const KNOWN: i32 = 22;
+pub const KNOWN: i32 = 23;
 
 /// Any number; all that migrate a ledger use this one.
 const LOCK: i64 = 0x0064_6f6d_6963_696c;

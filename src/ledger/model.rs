@@ -229,6 +229,10 @@ pub struct Finding {
     pub about: Option<String>,
     /// What is wrong, where, and what to do. Names of objects, never a value.
     pub detail: String,
+    /// The omission is of a kind that ledger schema 22 and earlier did not know. It holds no request of a target whose rules
+    /// are unchanged since the upgrade: see [`Acceptance::PENDING_REVIEW`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deferrable: bool,
 }
 
 impl Finding {
@@ -239,7 +243,15 @@ impl Finding {
             weight,
             about: None,
             detail: detail.into(),
+            deferrable: false,
         }
+    }
+
+    /// The same finding, marked as [deferrable](Self#structfield.deferrable).
+    #[must_use]
+    pub fn deferrable(mut self) -> Self {
+        self.deferrable = true;
+        self
     }
 
     /// The name by which somebody accepts that the rules leave this out: that of its object, or else its words, as far as there is
@@ -295,6 +307,12 @@ pub struct Acceptance {
     /// The same in a person's words.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub because: Option<String>,
+}
+
+impl Acceptance {
+    /// The reason that the ledger gives a deferred finding in place of an acceptance. Proofs name the finding and requests close,
+    /// but it still awaits an administrator's decision.
+    pub const PENDING_REVIEW: &'static str = "PendingReview";
 }
 
 /// How bad a finding is, the worst first.

@@ -192,6 +192,11 @@ fn findings(page: &mut Page, tally: &Tally) {
     for finding in &tally.findings {
         let weight = match (finding.weight.as_str(), &finding.accepted, &finding.about) {
             ("fails", ..) => "fails".to_owned(),
+            ("leaves-out", _, Some(about)) if finding.is_pending_review() => {
+                format!(
+                    "leaves out {about} (pending review; holds no request until the rules change)"
+                )
+            }
             ("leaves-out", Some(accepted), _) => {
                 format!(
                     "leaves something out knowingly ({})",

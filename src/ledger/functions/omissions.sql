@@ -14,13 +14,16 @@ BEGIN
     -- One at a time: each must see what the others have found.
     LOCK TABLE ledger.omission IN SHARE ROW EXCLUSIVE MODE;
     WITH left_out AS (
-        SELECT DISTINCT ON (f.target, x.name) f.target, x.name, x.one ->> 'detail' AS detail, a.why AS accepted
+        SELECT DISTINCT ON (f.target, x.name) f.target, x.name, x.one ->> 'detail' AS detail,
+               coalesce(a.why, CASE WHEN x.one @> '{"deferrable": true}' AND t.rules = t.rules_before_upgrade THEN
+                   '{"reason": "PendingReview", "because": "found by an upgrade of Domicile, and not reviewed yet"}'::jsonb END) AS accepted
         FROM ledger.finding f
+        LEFT JOIN ledger.target t ON t.name = f.target
         CROSS JOIN LATERAL (SELECT one, ledger.name_of(one) AS name FROM jsonb_array_elements(f.findings) AS j (one)) x
         -- Who accepted it before it had a name has accepted its words.
         LEFT JOIN ledger.acceptance a ON a.target = f.target AND a.omission IN (x.name, left(x.one ->> 'detail', 500))
         WHERE x.one ->> 'weight' = 'leaves-out' AND NOT ledger.is_retired(f.target)
-        ORDER BY f.target, x.name, a.why IS NULL, x.one ->> 'detail', a.omission),
+        ORDER BY f.target, x.name, a.why IS NULL, x.one ? 'deferrable', x.one ->> 'detail', a.omission),
     gone AS (
         DELETE FROM ledger.omission o
         WHERE NOT EXISTS (SELECT FROM left_out l WHERE l.target = o.target AND l.name = o.name) RETURNING 1),

@@ -51,8 +51,10 @@ fn needless(observed: &Observed) -> Vec<String> {
 
 fn listed(mut all: Vec<String>) -> Option<String> {
     if all.len() > TOLD {
-        all.truncate(TOLD);
-        all.push("…".to_owned());
+        let more = all.split_off(TOLD).len();
+        all.push(format!(
+            "and {more} more (`kubectl domicile requests WORKFLOW` lists all findings)"
+        ));
     }
     (!all.is_empty()).then(|| all.join("; "))
 }
@@ -68,23 +70,30 @@ pub fn verdict(observed: &Observed) -> ConditionDraft {
             "the ledger, where workers tell what they find, was not read yet; see BacklogKnown",
         );
     }
-    let (mut open, mut knowingly) = (Vec::new(), Vec::new());
+    let (mut open, mut knowingly, mut holds) = (Vec::new(), Vec::new(), false);
     for (target, finding) in findings(observed, Weight::LeavesOut) {
         match accepted(observed, target, finding) {
             Some(accepted) => knowingly.push(format!(
                 "{} of target {target} ({:?})",
                 accepted.omission, accepted.reason
             )),
-            None => open.push(named(target, finding)),
+            None => {
+                holds |= !finding.deferrable;
+                open.push(named(target, finding));
+            }
         }
     }
     let needless = listed(needless(observed))
         .map(|all| format!("; spec.acceptedOmissions has what isn't found to be left out: {all}"))
         .unwrap_or_default();
     if let Some(open) = listed(open) {
-        let words = format!(
-            "{open}. Requests wait until the rules have that, or spec.acceptedOmissions says why it may be left out{needless}"
-        );
+        let consequence = if holds {
+            "Requests wait until the rules have that, or spec.acceptedOmissions says why it may be left out"
+        } else {
+            "An upgrade found these omissions: proofs name them, and they hold no request until the target's rules change. Add rules \
+             for them, or list them in spec.acceptedOmissions"
+        };
+        let words = format!("{open}. {consequence}{needless}");
         return ConditionDraft::new(kind, false, reasons::RULES_LEAVE_OUT, words);
     }
     let mut said = match listed(knowingly) {

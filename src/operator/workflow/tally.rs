@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use jiff::civil::Date;
 
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::model::{Acceptance, Finding, Weight};
 use domicile_ledger::{Counts, HeldUp, StepCount};
 
 /// After so many failures in a row what was read before counts no more: a failover takes about a second.
@@ -92,7 +92,15 @@ impl From<&Counts> for Tally {
             findings: counts
                 .findings
                 .iter()
-                .map(|f| (f.target.clone(), f.finding.clone()))
+                .map(|f| {
+                    let reason = f.accepted.as_ref().map(|accepted| accepted.reason.as_str());
+                    let finding = Finding {
+                        // From here on the flag means that the ledger does defer it.
+                        deferrable: reason == Some(Acceptance::PENDING_REVIEW),
+                        ..f.finding.clone()
+                    };
+                    (f.target.clone(), finding)
+                })
                 .collect(),
         }
     }

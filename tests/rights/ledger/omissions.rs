@@ -213,3 +213,44 @@ async fn an_upgrade_holds_requests_over_what_was_known_to_be_left_out() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_kinds_of_findings_hold_no_request_until_the_rules_change_after_an_upgrade() {
+    bounded(async {
+        let mut targets = both();
+        let mut desk = Desk::of_schema(11).await;
+        for target in &targets {
+            let adopt = "INSERT INTO ledger.target (name, regions, lane, rules, ruled_at) \
+                         VALUES ($1, ARRAY[$2], (ledger.lanes(ARRAY[$1], ARRAY[$2]))[1], $3, now())";
+            desk.root.execute(adopt, &[&target.name, &HERE, &target.rules()]).await.unwrap();
+        }
+        desk.bed.upgrade(&mut desk.root, "w", 11).await;
+        desk.worker.adopt(1, &targets).await.unwrap();
+        let comments = Finding::new(Weight::LeavesOut, "its rows remain").about("comments").deferrable();
+        let erase = async |targets: &[Target], findings: &[Finding]| {
+            assert!(desk.look(&targets[0], findings).await);
+            let id = desk.file(&reviewed(true), targets).await;
+            for target in ["a", "b"] {
+                desk.finish(target, Some(true)).await;
+            }
+            id
+        };
+
+        let closed = erase(&targets, std::slice::from_ref(&comments)).await;
+        assert_eq!(desk.state(closed).await, State::Closed);
+        let omission = desk.read(closed).await.steps[0].omissions[0].clone();
+        assert_eq!(omission.about, "comments");
+        assert_eq!(omission.accepted.unwrap().reason, Acceptance::PENDING_REVIEW);
+
+        let held = erase(&targets, &[comments.clone(), history()]).await;
+        assert!(desk.is_held(held).await, "the earlier kinds still hold requests");
+
+        targets[0].system = System::Redis {
+            keys: vec!["changed:{email}".into()],
+        };
+        desk.worker.adopt(2, &targets).await.unwrap();
+        let held = erase(&targets, &[comments]).await;
+        assert!(desk.is_held(held).await);
+    })
+    .await;
+}

@@ -76,6 +76,17 @@
   annotations:
     summary: Requests in namespace {{ $labels.namespace }} are done and don't end, since the rules leave something out that nobody has accepted
     runbook: docs/monitoring.md#rightsrulesleaveout
+- alert: RightsCoverageFindings
+  # While requests are held, RightsRulesLeaveOut reports the same cause.
+  expr: |-
+    max by (namespace, sink) (rights_rule_findings) > 0
+      unless on (namespace) max by (namespace) (rights_held_requests) > 0
+  for: 1h
+  labels:
+    severity: warning
+  annotations:
+    summary: The rules of target {{ $labels.sink }} in namespace {{ $labels.namespace }} have findings that need a decision
+    runbook: docs/monitoring.md#rightscoveragefindings
 - alert: RightsInReview
   expr: max by (namespace) (rights_open_requests{state="in-review"}) > 0
   for: 3d

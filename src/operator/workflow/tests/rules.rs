@@ -102,7 +102,33 @@ fn what_rules_leave_out_is_a_condition_of_its_own_and_advice_makes_nothing_false
         );
     }
     let message = said(&mut world, RULES_COMPLETE).2;
-    assert!(message.contains("view 06; …. Requests"), "{message}");
+    let rest =
+        "view 06; and 13 more (`kubectl domicile requests WORKFLOW` lists all findings). Requests";
+    assert!(message.contains(rest), "{message}");
+}
+
+#[test]
+fn a_deferred_finding_is_reported_without_claiming_that_requests_wait() {
+    let mut world = with_requests(0);
+    let finding = Finding::new(Weight::LeavesOut, "its rows remain").about("comments");
+    world
+        .ledger
+        .findings
+        .insert(("accounts".into(), finding.deferrable()));
+    let (status, _, message) = said(&mut world, RULES_COMPLETE);
+    assert_eq!(status, "False");
+    assert!(
+        message.starts_with("target accounts: comments: its rows remain. An upgrade found"),
+        "{message}"
+    );
+    finds(
+        &mut world,
+        "accounts",
+        Weight::LeavesOut,
+        "materialized view letters",
+    );
+    let message = said(&mut world, RULES_COMPLETE).2;
+    assert!(message.contains("Requests wait until"), "{message}");
 }
 
 #[test]

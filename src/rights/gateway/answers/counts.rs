@@ -140,7 +140,17 @@ impl RuleTally {
     /// Whether requests fail or wait for it.
     #[must_use]
     pub fn is_serious(&self) -> bool {
-        self.weight != "advice" && self.accepted.is_none()
+        self.weight != "advice" && (self.accepted.is_none() || self.is_pending_review())
+    }
+
+    /// Whether an upgrade found it, and it holds no request although nobody has accepted it.
+    #[must_use]
+    pub fn is_pending_review(&self) -> bool {
+        let reason = self
+            .accepted
+            .as_ref()
+            .map(|accepted| accepted.reason.as_str());
+        reason == Some(domicile_ledger::model::Acceptance::PENDING_REVIEW)
     }
 }
 
