@@ -33,6 +33,19 @@ pub fn split_or(default: &str, name: &str) -> (String, String) {
     (schema.unwrap_or_else(|| default.to_owned()), table)
 }
 
+/// The inverse of [`split_or`]: a table's name as a rule writes it, without the schema if that is `default`.
+#[must_use]
+pub fn join(default: &str, schema: &str, table: &str) -> String {
+    let quoted = |name: &str| match name.contains(['.', '"']) {
+        true => format!("\"{}\"", name.replace('"', "\"\"")),
+        false => name.to_owned(),
+    };
+    match schema == default {
+        true => quoted(table),
+        false => format!("{}.{}", quoted(schema), quoted(table)),
+    }
+}
+
 /// The name at the beginning, and what comes after it.
 fn part(text: &str) -> (String, &str) {
     let Some(quoted) = text.strip_prefix('"') else {

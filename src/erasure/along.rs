@@ -53,17 +53,25 @@ where
                 true => key.columns.iter().map(String::as_str).collect(),
                 false => self.owners(key.parent, &people),
             };
-            let others = self.keys.iter().filter(|other| {
-                other.child == key.child
-                    && people.contains(&other.parent)
-                    && other.columns != key.columns
-            });
+            let others = self
+                .keys
+                .iter()
+                .filter(|other| other.child == key.child && other.columns != key.columns);
             let mut others = others.filter(|other| {
+                let is_direct = people.contains(&other.parent);
+                if !follows {
+                    // No rule has decided about this cascade, and equal column names prove nothing: a comment and its post both
+                    // have a user_id.
+                    let has_owner = || {
+                        other.parent != key.child && !self.owners(other.parent, &people).is_empty()
+                    };
+                    return is_direct || has_owner();
+                }
                 let named = |column: &String| {
                     own.contains(column.as_str())
                         || (self.rules)(key.child).any(|rule| names(rule, column))
                 };
-                !other.columns.iter().any(named)
+                is_direct && !other.columns.iter().any(named)
             });
             if let Some(other) = others.next()
                 && told.insert(key.child)
@@ -256,7 +264,7 @@ mod tests {
             "{found:?}"
         );
         assert_eq!(found.len(), 1);
-        // An order refers to its customer and to the customer's address.
-        assert_eq!(said(&team("user_id", "user_id"), &[users]), [""; 0]);
+        // The same, although both columns have one name.
+        assert_eq!(said(&team("user_id", "user_id"), &[users]), found);
     }
 }

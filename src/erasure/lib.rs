@@ -4,19 +4,23 @@
 //! - [`needs`]: which identifiers can be asked for
 //! - [`export`]: what connectors hand on for an access request; [`plain`]: how values look there
 //! - [`credentials`]: a target's files
-//! - [`along`], [`following`], [`halving`], [`kinds`], [`written`]: what those with tables need
+//! - [`along`], [`halving`], [`kinds`], [`written`]: what those with tables need
+//! - [`rule_graph`]: table rules with the database's keys, from which follow [`joins`], [`coverage`] and [`cascade_export`]
 //!
 //! The connectors of all other systems are in the room `connectors`, which says how to write one.
 
 pub mod along;
+pub mod cascade_export;
 pub mod connector;
+pub mod coverage;
 pub mod credentials;
 pub mod export;
-pub mod following;
 pub mod halving;
+pub mod joins;
 pub mod kinds;
 pub mod needs;
 pub mod plain;
+pub mod rule_graph;
 pub mod written;
 
 mod postgresql;
@@ -24,7 +28,7 @@ mod postgresql;
 pub use connector::{Answer, Connector, Limits, Presence, Residue, Subject};
 pub use export::ExportWriter;
 pub use needs::bounded;
-pub use postgresql::{PostgreSql, Socket};
+pub use postgresql::{PostgreSql, ReplayableRules, Socket};
 
 use domicile_api::rights_targets::TableErasure;
 

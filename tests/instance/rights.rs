@@ -15,6 +15,7 @@ pub fn table(name: &str, delete: bool, clear: &[&str]) -> TableAccess {
         table: name.into(),
         delete,
         clear_columns: clear.iter().map(|c| (*c).to_owned()).collect(),
+        ..TableAccess::default()
     }
 }
 
@@ -356,4 +357,36 @@ async fn a_restored_database_serves_workers_and_loses_nothing_of_its_own() {
         .unwrap();
     ask(&bed, customer());
     until("workers can prove once it is renamed", proves).await;
+}
+
+#[tokio::test]
+async fn workers_may_read_cascading_tables_and_the_foreign_keys_to_shared_rows() {
+    let bed = Bed::new(1, "Preferred");
+    let node = bed.start(1);
+    bed.until_ready(1).await;
+    let schema = "CREATE TABLE address (id int PRIMARY KEY); \
+         CREATE TABLE customer (id int PRIMARY KEY, home int REFERENCES address); \
+         CREATE TABLE post (id int PRIMARY KEY, author int REFERENCES customer ON DELETE CASCADE); \
+         CREATE TABLE attachment (post int REFERENCES post ON DELETE CASCADE); \
+         CREATE TABLE dispute (customer int REFERENCES customer); \
+         CREATE TABLE staff (salary int, home int REFERENCES address)";
+    node.app_sql(schema).await.unwrap();
+    let address = TableAccess {
+        referenced: true,
+        ..table("address", true, &[])
+    };
+    ask(&bed, wanted(vec![address, table("customer", true, &[])]));
+    let readable = "SELECT string_agg(DISTINCT table_name || '.' || column_name, ' ') \
+         FROM information_schema.column_privileges \
+         WHERE grantee = 'rights-consumers-worker' AND privilege_type = 'SELECT' AND table_schema = 'public'";
+    until("the worker has privileges", async || {
+        node.sql_in("app", readable)
+            .await
+            .is_ok_and(|columns| columns.contains("customer.id"))
+    })
+    .await;
+    let columns = node.sql_in("app", readable).await;
+    let expected =
+        "address.id attachment.post customer.home customer.id post.author post.id staff.home";
+    assert_eq!(columns.as_deref(), Ok(expected));
 }

@@ -182,6 +182,11 @@ pub struct TableAccess {
     #[schemars(length(max = 64), inner(length(min = 1, max = 64)))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub clear_columns: Vec<String>,
+
+    /// Whether a referencedBy rule erases from the table. Workers may then read the foreign key columns of all tables that refer
+    /// to it, to check whether a row is shared.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub referenced: bool,
 }
 
 /// What the instances have agreed on: who votes, whom a commit waits for, who may become primary. A voter is

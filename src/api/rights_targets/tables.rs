@@ -17,7 +17,7 @@ use crate::{table_name, text};
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
-    validation = Rule::new("has(self.where) || has(self.follow)").message(Message::Expression("'table ' + self.table + ' needs where, follow or both, since every row would match without: say by which columns rows are a person\\'s'".into())),
+    validation = Rule::new("has(self.where) || has(self.follow) || has(self.referencedBy)").message(Message::Expression("'table ' + self.table + ' needs where, follow or referencedBy, since every row would match without: say by which columns rows are a person\\'s'".into())),
     validation = Rule::new("!has(self.clearWith) || (has(self.clearColumns) && self.clearWith.all(c, c in self.clearColumns))").message(Message::Expression("'table ' + self.table + ' has a column in clearWith that clearColumns doesn\\'t list: add it there'".into())),
     validation = Rule::new("!has(self.compare) || (has(self.where) && self.compare.all(c, c.column in self.where))").message(Message::Expression("'table ' + self.table + ' has a column in compare that where doesn\\'t list: correct its name, or add it to where'".into()))
 )]
@@ -59,6 +59,13 @@ pub struct TableErasure {
     #[schemars(schema_with = "follow_schema")]
     pub follow: BTreeMap<String, String>,
 
+    /// Column to table: the rows that the data subject's rows of another table refer to, such as a customer's address:
+    /// {address_id: customer}. The column belongs to that table, which must be listed and have a foreign key to this one. A row
+    /// is kept while a row of another data subject refers to it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(schema_with = "follow_schema")]
+    pub referenced_by: BTreeMap<String, String>,
+
     /// Columns to set to NULL instead of deleting the rows, where the rows must be kept, such as orders for the
     /// tax office. Absent: the rows are deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -77,6 +84,19 @@ pub struct TableErasure {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "clear_with_schema")]
     pub clear_with: BTreeMap<String, String>,
+}
+
+impl TableErasure {
+    /// The tables that `follow` and `referencedBy` name.
+    pub fn joined_tables(&self) -> impl Iterator<Item = &String> {
+        self.follow.values().chain(self.referenced_by.values())
+    }
+
+    /// Whether the rule restricts its rows to a data subject's. A rule that does not would match every row.
+    #[must_use]
+    pub fn selects_rows(&self) -> bool {
+        !self.columns.is_empty() || self.joined_tables().next().is_some()
+    }
 }
 
 /// How a column is compared with an identifier.

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, HashMap};
 use mysql_async::Value;
 
 use super::columns::Kind;
-use domicile_erasure::following::Key;
+use domicile_api::table_name;
+use domicile_erasure::rule_graph::{Key, OnDelete};
 
 /// A table as the catalogue has it.
 #[derive(Clone, Debug, Default)]
@@ -50,7 +51,7 @@ pub type Name = (String, String);
 pub struct Catalogue {
     /// By name.
     pub tables: BTreeMap<Name, Table>,
-    /// Their primary and foreign keys.
+    /// Their primary keys, and the foreign keys of all tables of their databases.
     pub keys: Vec<Key>,
 }
 
@@ -63,6 +64,23 @@ const KEYS: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, ORDINAL_PO
      REFERENCED_TABLE_NAME, REFERENCED_COLUMN_NAME FROM information_schema.KEY_COLUMN_USAGE";
 /// `COLUMN_KEY` doesn't say it of a column of the primary key, which may be its last one.
 const INDEXES: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME, SEQ_IN_INDEX, INDEX_TYPE FROM information_schema.STATISTICS";
+
+/// The columns of all foreign keys of a database, in the form of [`KEYS`].
+pub const FOREIGN_KEYS: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, ORDINAL_POSITION, COLUMN_NAME, \
+     REFERENCED_TABLE_SCHEMA, REFERENCED_TABLE_NAME, REFERENCED_COLUMN_NAME FROM information_schema.KEY_COLUMN_USAGE \
+     WHERE TABLE_SCHEMA = ? AND REFERENCED_TABLE_NAME IS NOT NULL";
+/// Their referential actions.
+pub const DELETE_RULES: &str = "SELECT CONSTRAINT_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, DELETE_RULE \
+     FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE CONSTRAINT_SCHEMA = ?";
+
+/// The results of [`FOREIGN_KEYS`] and [`DELETE_RULES`].
+#[derive(Debug, Default)]
+pub struct ForeignKeyRows {
+    /// One row for each column of a key.
+    pub columns: Vec<Vec<Value>>,
+    /// One row for each key.
+    pub delete_rules: Vec<Vec<Value>>,
+}
 
 /// The questions about these tables. Each table by itself: the server then looks at it alone.
 #[must_use]
@@ -78,7 +96,12 @@ pub fn questions(names: &[Name]) -> ([String; 4], Vec<Value>) {
 impl Catalogue {
     /// From the answers. What was asked for is compared again: the server may have ignored the case.
     #[must_use]
-    pub fn new(names: &[Name], [tables, columns, keys, indexes]: [&[Vec<Value>]; 4]) -> Self {
+    pub fn new(
+        names: &[Name],
+        [tables, columns, keys, indexes]: [&[Vec<Value>]; 4],
+        foreign_keys: &ForeignKeyRows,
+        database: &str,
+    ) -> Self {
         let mut seen = Self::default();
         let mut numbers: HashMap<Name, u32> = HashMap::new();
         let mut number = |name: Name| {
@@ -112,25 +135,39 @@ impl Catalogue {
         // By table and name: columns with their place, and what they refer to.
         type Part = (u64, String, String);
         let mut by_name: BTreeMap<(Name, String), (Name, Vec<Part>)> = BTreeMap::new();
-        for row in keys {
+        let is_read = |row: &&Vec<Value>| seen.tables.contains_key(&(text(row, 0), text(row, 1)));
+        let of_other_tables = foreign_keys.columns.iter().filter(|row| !is_read(row));
+        for row in keys.iter().filter(is_read).chain(of_other_tables) {
             let (name, constraint) = ((text(row, 0), text(row, 1)), text(row, 2));
             let refers_to = (text(row, 5), text(row, 6));
-            if seen.tables.contains_key(&name)
-                && (constraint == "PRIMARY" || !refers_to.1.is_empty())
-            {
+            if constraint == "PRIMARY" || !refers_to.1.is_empty() {
                 let (_, parts) = by_name
                     .entry((name, constraint))
                     .or_insert_with(|| (refers_to, Vec::new()));
                 parts.push((count(row, 3).unwrap_or(0), text(row, 4), text(row, 7)));
             }
         }
-        for ((name, _), (other, mut parts)) in by_name {
+        let delete_rules = foreign_keys.delete_rules.iter();
+        let delete_rules =
+            delete_rules.map(|row| (((text(row, 0), text(row, 1)), text(row, 2)), text(row, 3)));
+        let delete_rules: BTreeMap<(Name, String), String> = delete_rules.collect();
+        for (constraint, (other, mut parts)) in by_name {
+            let on_delete = match delete_rules.get(&constraint).map(String::as_str) {
+                Some("CASCADE") => OnDelete::Cascade,
+                Some("SET NULL" | "SET DEFAULT") => OnDelete::Unlink,
+                _ => OnDelete::Restrict,
+            };
+            let (name, _) = constraint;
             parts.sort_unstable();
             let referenced = parts.iter().map(|(_, _, column)| column.clone()).collect();
             seen.keys.push(Key {
+                table_name: table_name::join(database, &name.0, &name.1),
+                parent_name: table_name::join(database, &other.0, &other.1),
+                on_delete,
                 table: number(name),
                 columns: parts.into_iter().map(|(_, column, _)| column).collect(),
                 refers_to: (!other.1.is_empty()).then(|| (number(other), referenced)),
+                ..Key::default()
             });
         }
         seen
@@ -176,7 +213,7 @@ fn column(row: &[Value]) -> Column {
 }
 
 /// A text; NULL is an empty one.
-fn text(row: &[Value], at: usize) -> String {
+pub fn text(row: &[Value], at: usize) -> String {
     match row.get(at) {
         Some(Value::Bytes(bytes)) => String::from_utf8_lossy(bytes).into_owned(),
         _ => String::new(),

@@ -12,7 +12,7 @@ use super::connection::Connection;
 use super::logs::Logs;
 use super::rules::{Rule, name};
 use domicile_api::rights_targets::TableErasure;
-use domicile_erasure::along::{Along, Reference, either_end};
+use domicile_erasure::along::either_end;
 use domicile_erasure::connector::ASSUMED_DAYS;
 use domicile_erasure::kinds::{kind_column, unsaid};
 use domicile_ledger::failure::{Failure, Reason};
@@ -25,9 +25,13 @@ impl MySql {
         let mut connection = Connection::open(&self.credentials, &self.limits, name).await?;
         let server = connection.server().await.map_err(|f| f.failure)?;
         let mut findings = Vec::new();
+        // Erasures reuse what is read here.
+        *self.foreign_keys.lock().await = None;
         match self.look(&mut connection).await.map_err(|f| f.failure) {
             Ok((rules, seen)) => {
                 findings.extend(self.take_others(&seen, &connection.database));
+                let coverage = Box::pin(self.coverage(&mut connection)).await;
+                findings.extend(coverage.map_err(|fault| fault.failure)?);
                 findings.extend(rules.iter().filter_map(without_index));
                 findings.extend(cannot_compare(&mut connection, &rules).await?);
                 findings.extend(self.go_all_the_same(&mut connection).await?);
@@ -86,34 +90,8 @@ impl MySql {
                 }
             }
         }
-        let of = |number: u32| {
-            let is = move |rule: &&TableErasure| {
-                let table = seen.tables.get(&name(&rule.table, database));
-                table.is_some_and(|table| table.number == number)
-            };
-            self.rules.iter().filter(is)
-        };
-        let called = |number| of(number).next().map(|rule| rule.table.as_str());
-        let keys = seen.keys.iter().filter_map(|key| {
-            let (parent, _) = key.refers_to.as_ref()?;
-            Some(Reference {
-                child: key.table,
-                child_name: called(key.table)?,
-                columns: &key.columns,
-                parent: *parent,
-                parent_name: called(*parent)?,
-                // Of tables that aren't listed the user sees nothing, and from the others rows go by their rules.
-                cascades: false,
-            })
-        });
-        let keys: Vec<Reference<'_>> = keys.collect();
-        let along = Along {
-            keys: &keys,
-            rules: of,
-        };
-        let advice = |words| Finding::new(Weight::Advice, words);
-        let others = along.findings().into_iter().chain(either_end(&self.rules));
-        findings.extend(others.map(advice));
+        let advice = either_end(&self.rules).into_iter();
+        findings.extend(advice.map(|words| Finding::new(Weight::Advice, words)));
         findings
     }
 

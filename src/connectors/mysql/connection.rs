@@ -11,7 +11,7 @@ use mysql_async::prelude::Queryable as _;
 use mysql_async::{Conn, Params, Row, Value};
 
 use super::address::options;
-use super::catalogue::{Catalogue, Name, questions};
+use super::catalogue::{Catalogue, ForeignKeyRows, Name, questions};
 use super::fault::{fault, late};
 use domicile_erasure::connector::Limits;
 use domicile_erasure::credentials::url_and_authority;
@@ -189,24 +189,34 @@ impl Connection {
     }
 
     /// Looks at these tables.
-    pub async fn look(&mut self, names: &[Name]) -> Result<Catalogue, Fault> {
-        let doing = "looking at the tables";
+    pub async fn look(
+        &mut self,
+        names: &[Name],
+        foreign_keys: &ForeignKeyRows,
+    ) -> Result<Catalogue, Fault> {
         let (questions, parameters) = questions(names);
-        let mut answers = Vec::with_capacity(questions.len());
-        for question in &questions {
-            let mut rows = Vec::new();
-            let take = |row: Row| {
-                rows.push(row.unwrap());
-                true
-            };
-            self.each(question, parameters.clone(), self.answer, doing, take)
-                .await?;
-            answers.push(rows);
+        let mut answers: [Vec<Vec<Value>>; 4] = Default::default();
+        for (question, rows) in questions.iter().zip(&mut answers) {
+            *rows = self.catalog_rows(question, parameters.clone()).await?;
         }
-        let [tables, columns, keys, indexes] = answers.as_slice() else {
-            return Err(late(doing));
+        let answers = answers.each_ref().map(Vec::as_slice);
+        Ok(Catalogue::new(names, answers, foreign_keys, &self.database))
+    }
+
+    /// All rows of a catalog query.
+    pub async fn catalog_rows(
+        &mut self,
+        sql: &str,
+        parameters: Vec<Value>,
+    ) -> Result<Vec<Vec<Value>>, Fault> {
+        let mut rows = Vec::new();
+        let take = |row: Row| {
+            rows.push(row.unwrap());
+            true
         };
-        Ok(Catalogue::new(names, [tables, columns, keys, indexes]))
+        self.each(sql, parameters, self.answer, "looking at the tables", take)
+            .await?;
+        Ok(rows)
     }
 
     /// Hands on row by row until `take` has enough. `within`: for all of them.

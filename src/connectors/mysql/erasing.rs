@@ -15,11 +15,13 @@ use super::clearing::{Clear, Piece};
 use super::columns::{Kind, filled};
 use super::connection::Connection;
 use super::fault::late;
-use super::finding::{Asked, searches};
+use super::finding::{Asked, row_name, searches};
 use super::rules::{Rule, order};
+use super::shared_rows::Locking;
 use super::{BATCH, MySql, quote};
 use domicile_erasure::connector::{Answer, Subject};
 use domicile_erasure::halving::{Fault, Halving, Person};
+use domicile_erasure::joins::SHARED_ROWS_KEPT;
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Evidence, Identifiers};
 
@@ -84,12 +86,15 @@ impl MySql {
         server.refuse_replica().map_err(Fault::whole)?;
         connection.begin(&server, lock).await?;
         let (rules, seen) = self.look(connection).await?;
-        let asked = Asked::new(&rules, people);
+        let mut asked = Asked::new(&rules, people);
+        let shared = self
+            .collect_unshared_rows(connection, &rules, &mut asked, Locking::ForUpdate)
+            .await?;
         let mut counts = Counts::new();
         for places in order(&rules, &seen) {
             let table = places.first().and_then(|at| rules.get(*at));
             let itself = table.map(|rule| rule.number);
-            let refers = |key: &domicile_erasure::following::Key| {
+            let refers = |key: &domicile_erasure::rule_graph::Key| {
                 let to = key.refers_to.as_ref().map(|(table, _)| *table);
                 Some(key.table) == itself && to == itself
             };
@@ -109,7 +114,14 @@ impl MySql {
                 fault
             }
         })?;
-        Ok(evidence(&rules, &asked, people, &counts, &server.id()))
+        Ok(evidence(
+            &rules,
+            &asked,
+            people,
+            &counts,
+            &shared,
+            &server.id(),
+        ))
     }
 
     async fn erase_table(
@@ -198,11 +210,7 @@ impl<'r> Table<'r> {
         patience: std::time::Duration,
         doing: &str,
     ) -> Result<(Found, bool), Fault> {
-        let key: Vec<String> = rule
-            .key
-            .iter()
-            .map(|(name, kind)| kind.selected(&format!("t0.{}", quote(name))))
-            .collect();
+        let key = rule.selected_key("t0");
         let (mut found, mut full) = (Found::new(), false);
         for (at, rule) in self.own() {
             for search in searches(self.rules, self.asked, at) {
@@ -235,8 +243,7 @@ impl<'r> Table<'r> {
                         let found_by = row.split_off(key.len());
                         let people = search.people(&found_by);
                         if !people.is_empty() {
-                            let name: Vec<String> = row.iter().map(|v| v.as_sql(true)).collect();
-                            let hit = found.entry(name.join(" ")).or_insert_with(|| Hit {
+                            let hit = found.entry(row_name(&row)).or_insert_with(|| Hit {
                                 key: row,
                                 by: BTreeSet::new(),
                             });
@@ -340,6 +347,7 @@ fn evidence(
     asked: &Asked,
     people: &[Person<'_>],
     counts: &Counts,
+    shared: &BTreeSet<(usize, usize)>,
     server: &str,
 ) -> Vec<Evidence> {
     // Somebody may have asked twice: the rows were there for both.
@@ -366,6 +374,13 @@ fn evidence(
         said.insert("rows".into(), rows.into());
         said.insert(SERVER.into(), json!(server));
         said.insert(ERASED_AT.into(), json!(at));
+        let shared = shared.iter().filter(|(_, person)| *person == number);
+        let shared: BTreeSet<&String> = shared
+            .filter_map(|(at, _)| Some(&rules.get(*at)?.name))
+            .collect();
+        if !shared.is_empty() {
+            said.insert(SHARED_ROWS_KEPT.into(), json!(shared));
+        }
         if !cant.is_empty() {
             // Their columns are of a type that the identifier can't be of.
             said.insert("cannotHold".into(), json!(cant));

@@ -3,7 +3,7 @@
 //! Owns the way of a row from the server to the writer: one row is in memory, and of a long value a piece. Never: reads from a
 //! replica; shows of somebody else's row more than what refers to the person; holds up those who erase.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use mysql_async::prelude::Queryable as _;
 use mysql_async::{Row, Value as Sql};
@@ -16,8 +16,9 @@ use super::columns::Kind;
 use super::connection::{Connection, positional};
 use super::erasing::these;
 use super::fault::{fault, late};
-use super::finding::{Asked, Search, searches};
+use super::finding::{Asked, Search, row_name, searches_with_shared};
 use super::rules::Rule;
+use super::shared_rows::Locking;
 use super::{MySql, quote};
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
@@ -61,8 +62,12 @@ impl MySql {
         let (mut rows, mut values) = (self.open().await?, self.open().await?);
         let server = rows.server().await?;
         server.refuse_replica().map_err(Fault::whole)?;
-        let (rules, seen) = self.look(&mut rows).await?;
-        let asked = Asked::new(&rules, &people);
+        let (rules, seen, cascades) = self
+            .resolve_with_cascades(&mut rows, |_| BTreeSet::new())
+            .await?;
+        let mut asked = Asked::new(&rules, &people);
+        self.collect_unshared_rows(&mut rows, &rules, &mut asked, Locking::None)
+            .await?;
         let at = Timestamp::now();
         let mut counts: Map<String, Value> = Map::new();
         for (place, rule) in rules.iter().enumerate() {
@@ -85,11 +90,12 @@ impl MySql {
             // Whole rows first: of others' rows only what isn't shown already.
             for of_others in [false, true] {
                 for (at, rule) in rules.iter().enumerate() {
-                    if rule.number != table.rule.number || is_of_others(rule) != of_others {
+                    if rule.number != table.rule.number || rule.clears_reference != of_others {
                         continue;
                     }
                     let only = of_others.then_some(rule);
-                    for search in searches(&rules, &asked, at) {
+                    // A shared row, such as an address, is the data subject's data too, although an erasure keeps it.
+                    for search in searches_with_shared(&rules, &asked, at) {
                         self.export_rows(&mut rows, &search, only, &mut table, to)
                             .await?;
                     }
@@ -102,6 +108,7 @@ impl MySql {
         said.insert(Evidence::FOUND.into(), json!(found));
         said.insert("rows".into(), counts.into());
         said.insert("readAt".into(), json!(at));
+        cascades.record_omissions(&mut said);
         Ok(Evidence(said))
     }
 
@@ -120,9 +127,7 @@ impl MySql {
         let columns: Vec<(String, Column)> =
             columns.into_iter().filter(|(n, _)| shown(n)).collect();
         let key = &table.rule.key;
-        let keys = key
-            .iter()
-            .map(|(name, kind)| kind.selected(&format!("t0.{}", quote(name))));
+        let keys = table.rule.selected_key("t0").into_iter();
         let read = columns.iter().flat_map(|(name, column)| {
             let at = format!("t0.{}", quote(name));
             [
@@ -163,18 +168,6 @@ impl MySql {
                 .await?;
         }
     }
-}
-
-/// Whether a rule only takes the person out of other people's rows: nothing but a reference leads to them, and nothing but that
-/// is cleared.
-fn is_of_others(rule: &Rule) -> bool {
-    let refers = |column: &String| {
-        let mut links = rule.follows.iter().flat_map(|way| &way.links);
-        links.any(|(own, _)| own == column)
-    };
-    rule.columns.is_empty()
-        && !rule.clears.is_empty()
-        && rule.clears.iter().all(|clear| refers(&clear.column))
 }
 
 /// All columns of a rule's table.
@@ -256,8 +249,7 @@ impl Table<'_> {
         to: &mut dyn ExportWriter,
         patience: std::time::Duration,
     ) -> Result<(), Fault> {
-        let name: Vec<String> = key.iter().map(|value| value.as_sql(true)).collect();
-        if !self.known.insert(name.join(" ")) {
+        if !self.known.insert(row_name(&key)) {
             return Ok(());
         }
         let mut record = Map::new();

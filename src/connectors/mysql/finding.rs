@@ -4,11 +4,12 @@
 //! found; whose it is follows from these, and not from what the server takes for equal.
 //! Owns the text of these statements, and whose a row is. Pure.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use mysql_async::Value;
 
 use super::clearing::{Clear, Piece};
+use super::erasing::these;
 use super::quote;
 use super::rules::{Column, Rule};
 use domicile_erasure::halving::Person;
@@ -24,9 +25,21 @@ struct Source {
     cant: BTreeSet<usize>,
 }
 
+/// Rows by their [`row_name`]: the values of the primary key, and the indexes of the data subjects that they belong to.
+pub type KeyedRows = BTreeMap<String, (Vec<Value>, BTreeSet<usize>)>;
+
+/// The values of a row's primary key as one string.
+#[must_use]
+pub fn row_name(key: &[Value]) -> String {
+    let values: Vec<String> = key.iter().map(|value| value.as_sql(true)).collect();
+    values.join(" ")
+}
+
 /// People, as the rules look for them.
 pub struct Asked {
     by_rule: Vec<Source>,
+    /// The rows of `referencedBy` rules, by the rule's index: see [`super::shared_rows`].
+    pub collected: HashMap<usize, KeyedRows>,
 }
 
 impl Asked {
@@ -58,6 +71,7 @@ impl Asked {
         });
         Self {
             by_rule: by_rule.collect(),
+            collected: HashMap::new(),
         }
     }
 
@@ -98,13 +112,26 @@ struct Tree {
     rule: usize,
     /// One for each way that the rule follows.
     branches: Vec<Tree>,
+    /// The rule's rows are looked up by the keys in [`Asked::collected`], not by its joins.
+    collected: bool,
 }
 
 /// Every choice of rules by which the one at `rule` finds rows. They don't follow each other in a circle.
-fn trees(rules: &[Rule], rule: usize) -> Vec<Tree> {
+fn trees(rules: &[Rule], asked: &Asked, rule: usize) -> Vec<Tree> {
+    if !asked.collected.contains_key(&rule) {
+        return joined_trees(rules, asked, rule);
+    }
+    vec![Tree {
+        rule,
+        branches: Vec::new(),
+        collected: true,
+    }]
+}
+
+fn joined_trees(rules: &[Rule], asked: &Asked, rule: usize) -> Vec<Tree> {
     let mut all = vec![Vec::new()];
     for way in rules.get(rule).into_iter().flat_map(|rule| &rule.follows) {
-        let branches = way.rules.iter().flat_map(|at| trees(rules, *at));
+        let branches = way.rules.iter().flat_map(|at| trees(rules, asked, *at));
         let branches: Vec<Tree> = branches.collect();
         all = all
             .into_iter()
@@ -117,7 +144,11 @@ fn trees(rules: &[Rule], rule: usize) -> Vec<Tree> {
             })
             .collect();
     }
-    let all = all.into_iter().map(|branches| Tree { rule, branches });
+    let all = all.into_iter().map(|branches| Tree {
+        rule,
+        branches,
+        collected: false,
+    });
     all.collect()
 }
 
@@ -132,13 +163,28 @@ pub struct Search<'r> {
     selected: Vec<String>,
     /// The rules whose columns that are.
     sources: Vec<usize>,
+    /// Those of them that are looked up by their collected keys.
+    collected: BTreeSet<usize>,
 }
 
 /// All statements by which a rule finds rows, but for those that can find none.
 #[must_use]
 pub fn searches<'r>(rules: &'r [Rule], asked: &'r Asked, rule: usize) -> Vec<Search<'r>> {
-    let trees = trees(rules, rule).into_iter();
-    let searches = trees.filter_map(|tree| {
+    searches_of(rules, asked, trees(rules, asked, rule))
+}
+
+/// As [`searches`], including the rule's rows that other data subjects share.
+#[must_use]
+pub fn searches_with_shared<'r>(
+    rules: &'r [Rule],
+    asked: &'r Asked,
+    rule: usize,
+) -> Vec<Search<'r>> {
+    searches_of(rules, asked, joined_trees(rules, asked, rule))
+}
+
+fn searches_of<'r>(rules: &'r [Rule], asked: &'r Asked, trees: Vec<Tree>) -> Vec<Search<'r>> {
+    let searches = trees.into_iter().filter_map(|tree| {
         let mut search = Search {
             rules,
             asked,
@@ -147,6 +193,7 @@ pub fn searches<'r>(rules: &'r [Rule], asked: &'r Asked, rule: usize) -> Vec<Sea
             parameters: Vec::new(),
             selected: Vec::new(),
             sources: Vec::new(),
+            collected: BTreeSet::new(),
         };
         search.add(&tree)?;
         Some(search)
@@ -161,6 +208,28 @@ impl Search<'_> {
         let rule = rules.get(tree.rule)?;
         let name = format!("t{}", self.tables.len());
         self.tables.push(format!("{} AS {name}", rule.table));
+        if tree.collected {
+            let rows = asked
+                .collected
+                .get(&tree.rule)
+                .filter(|rows| !rows.is_empty())?;
+            let keys: Vec<&[Value]> = rows.values().map(|(key, _)| key.as_slice()).collect();
+            let (condition, parameters) = these(&rule.key, &keys, &format!("{name}."));
+            self.conditions.push(format!("({condition})"));
+            self.parameters.extend(parameters);
+            self.selected.extend(rule.selected_key(&name));
+            self.sources.push(tree.rule);
+            self.collected.insert(tree.rule);
+            return Some(name);
+        }
+        for key in &rule.exclusions.unset_keys {
+            // A foreign key refers to nothing as soon as one of its columns is NULL.
+            let nulls: Vec<String> = key
+                .iter()
+                .map(|c| format!("{name}.{} IS NULL", quote(c)))
+                .collect();
+            self.conditions.push(format!("({})", nulls.join(" OR ")));
+        }
         if !rule.columns.is_empty() {
             let source = asked.by_rule.get(tree.rule)?;
             if source.people.is_empty() {
@@ -195,7 +264,11 @@ impl Search<'_> {
     #[must_use]
     pub fn has_index(&self) -> bool {
         let serves = |column: &Column| column.indexed && column.comparing.is_plain();
-        let mut sources = self.sources.iter().filter_map(|at| self.rules.get(*at));
+        let sources = self
+            .sources
+            .iter()
+            .filter(|at| !self.collected.contains(at));
+        let mut sources = sources.filter_map(|at| self.rules.get(*at));
         sources.all(|rule| rule.columns.iter().any(serves))
     }
 
@@ -225,21 +298,42 @@ impl Search<'_> {
         let mut values = found_by.iter();
         let mut people: Option<Vec<usize>> = None;
         for at in &self.sources {
-            let columns = self
-                .rules
-                .get(*at)
-                .map_or(&[][..], |r| r.columns.as_slice());
-            let held = columns.iter().zip(values.by_ref());
-            let held: Option<Vec<String>> = held.map(|(c, v)| c.comparing.held(v)).collect();
-            let source = self.asked.by_rule.get(*at);
-            let here = held.and_then(|held| source?.people.get(&held));
-            let here = here.map_or(&[][..], Vec::as_slice);
+            let here = self.people_of_source(*at, &mut values);
             people = Some(match people {
-                None => here.to_vec(),
+                None => here,
                 Some(before) => before.into_iter().filter(|p| here.contains(p)).collect(),
             });
         }
         people.unwrap_or_default()
+    }
+
+    /// The data subjects that the next of `values` belong to, which the rule at `at` has selected.
+    fn people_of_source(&self, at: usize, values: &mut std::slice::Iter<'_, Value>) -> Vec<usize> {
+        let Some(rule) = self.rules.get(at) else {
+            return Vec::new();
+        };
+        if self.collected.contains(&at) {
+            let key: Vec<Value> = values.take(rule.key.len()).cloned().collect();
+            let row = self
+                .asked
+                .collected
+                .get(&at)
+                .and_then(|rows| rows.get(&row_name(&key)));
+            return row
+                .into_iter()
+                .flat_map(|(_, people)| people)
+                .copied()
+                .collect();
+        }
+        let held: Vec<Option<String>> = rule
+            .columns
+            .iter()
+            .zip(values)
+            .map(|(c, v)| c.comparing.held(v))
+            .collect();
+        let held: Option<Vec<String>> = held.into_iter().collect();
+        let people = held.and_then(|held| self.asked.by_rule.get(at)?.people.get(&held));
+        people.cloned().unwrap_or_default()
     }
 }
 
@@ -248,7 +342,7 @@ mod tests {
     use super::super::columns::{Comparing, Kind};
     use super::*;
     use domicile_erasure::connector::Subject;
-    use domicile_erasure::following::Way;
+    use domicile_erasure::joins::Join;
     use domicile_ledger::model::Identifiers;
 
     fn rule(table: &str, columns: &[&str], follows: &[(&[usize], &str)]) -> Rule {
@@ -262,19 +356,16 @@ mod tests {
             comparing: Comparing::new(text.clone(), None).unwrap(),
             indexed: true,
         });
-        let follows = follows.iter().map(|(rules, column)| Way {
+        let follows = follows.iter().map(|(rules, column)| Join {
             rules: rules.to_vec(),
             links: vec![((*column).to_owned(), "id".to_owned())],
         });
         Rule {
             name: table.into(),
             table: table.into(),
-            number: 0,
-            key: Vec::new(),
             columns: columns.collect(),
-            only: Vec::new(),
             follows: follows.collect(),
-            clears: Vec::new(),
+            ..Rule::default()
         }
     }
 

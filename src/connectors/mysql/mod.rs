@@ -17,17 +17,21 @@ mod fault;
 mod finding;
 mod logs;
 mod reading;
+mod related_tables;
 mod rules;
+mod shared_rows;
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::Mutex;
 
-use self::catalogue::{Catalogue, Name};
+use self::catalogue::{Catalogue, ForeignKeyRows, Name};
 use self::connection::Connection;
+use self::related_tables::FOREIGN_KEYS_MAX_AGE;
 use self::rules::{Rule, name, understand};
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name;
@@ -55,6 +59,8 @@ pub struct MySql {
     limits: Limits,
     eraser: Mutex<Option<Connection>>,
     prober: Mutex<Option<Connection>>,
+    /// The foreign keys of all tables of the listed databases, and when they were read.
+    foreign_keys: Mutex<Option<(Instant, Arc<ForeignKeyRows>)>>,
 }
 
 /// A name, in quotes: taken literally.
@@ -88,6 +94,7 @@ impl MySql {
             limits,
             eraser: Mutex::new(None),
             prober: Mutex::new(None),
+            foreign_keys: Mutex::new(None),
         }
     }
 
@@ -133,15 +140,35 @@ impl MySql {
 
     /// Looks at the tables, and what the rules come to on them.
     async fn look(&self, connection: &mut Connection) -> Result<(Vec<Rule>, Catalogue), Fault> {
+        if self.rules.iter().all(|rule| rule.referenced_by.is_empty()) {
+            return self
+                .resolve(connection, FOREIGN_KEYS_MAX_AGE, Vec::new())
+                .await;
+        }
+        // A foreign key that is invisible, or newer than the cache, would let a shared row pass for the data subject's alone.
+        if let Some(grant) = self.missing_catalog_grant(connection).await? {
+            let detail = format!(
+                "referencedBy needs to see all foreign keys, to check whether a row is shared: {grant}"
+            );
+            return Err(Fault::whole(Failure::new(Reason::Refused, detail)));
+        }
+        self.resolve(connection, Duration::ZERO, Vec::new()).await
+    }
+
+    /// Reads the listed tables and those in `names` from the catalog, and resolves the rules against them. The foreign keys of
+    /// other tables may be up to `max_age` old.
+    async fn resolve(
+        &self,
+        connection: &mut Connection,
+        max_age: Duration,
+        mut names: Vec<Name>,
+    ) -> Result<(Vec<Rule>, Catalogue), Fault> {
         let database = connection.database.clone();
-        let mut names: Vec<Name> = self
-            .rules
-            .iter()
-            .map(|r| name(&r.table, &database))
-            .collect();
+        names.extend(self.rules.iter().map(|r| name(&r.table, &database)));
         names.sort_unstable();
         names.dedup();
-        let seen = connection.look(&names).await?;
+        let foreign_keys = self.foreign_keys(connection, max_age).await?;
+        let seen = connection.look(&names, &foreign_keys).await?;
         let rules = understand(&self.rules, &seen, &database).map_err(Fault::whole)?;
         Ok((rules, seen))
     }

@@ -11,6 +11,7 @@ use super::connection::{Connection, Server};
 use super::erasing::{ERASED_AT, SERVER};
 use super::finding::{Asked, searches};
 use super::logs::Logs;
+use super::shared_rows::Locking;
 use super::{BATCH, MySql};
 use domicile_erasure::connector::{Answer, Presence, Residue, Subject, residue_or_assumed};
 use domicile_erasure::halving::{Fault, Person, finished};
@@ -65,7 +66,9 @@ impl MySql {
         server.refuse_replica().map_err(Fault::whole)?;
         let logs = connection.logs(&server).await?;
         let (rules, _) = self.look(connection).await?;
-        let asked = Asked::new(&rules, people);
+        let mut asked = Asked::new(&rules, people);
+        self.collect_unshared_rows(connection, &rules, &mut asked, Locking::None)
+            .await?;
         let mut left = vec![false; people.len()];
         for (at, rule) in rules.iter().enumerate() {
             let doing = format!("reading {}", rule.name);

@@ -11,14 +11,16 @@ use super::columns::{Comparing, Kind, Only};
 use super::{in_statement, quote};
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name::split_or;
-use domicile_erasure::following::{Listed, Way, refuse_circles, ways};
+use domicile_erasure::cascade_export::CascadeRule;
+use domicile_erasure::joins::{self, Exclusions, Join, RuleJoins};
+use domicile_erasure::rule_graph::{Listed, RuleGraph};
 use domicile_ledger::failure::{Failure, Reason};
 
 /// Engines that can undo half an erasure.
 const WITH_TRANSACTIONS: [&str; 4] = ["InnoDB", "ROCKSDB", "TokuDB", "ndbcluster"];
 
 /// A rule, understood.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rule {
     /// As the workflow names the table.
     pub name: String,
@@ -33,9 +35,30 @@ pub struct Rule {
     /// All must have the value that the workflow says.
     pub only: Vec<Only>,
     /// All must lead to a row that is the person's.
-    pub follows: Vec<Way>,
+    pub follows: Vec<Join>,
+    /// Which of the joined rows it skips.
+    pub exclusions: Exclusions,
+    /// Whether the rows are other data subjects', from which the rule only removes a reference.
+    pub clears_reference: bool,
     /// To be cleared; none: rows are deleted.
     pub clears: Vec<Clear>,
+}
+
+impl Rule {
+    fn set_joins(&mut self, joins: RuleJoins) {
+        self.follows = joins.joins;
+        self.exclusions = joins.exclusions;
+        self.clears_reference = joins.clears_reference;
+    }
+
+    /// The expressions that select the primary key of a row with this alias.
+    #[must_use]
+    pub fn selected_key(&self, alias: &str) -> Vec<String> {
+        let columns = self.key.iter();
+        columns
+            .map(|(name, kind)| kind.selected(&format!("{alias}.{}", quote(name))))
+            .collect()
+    }
 }
 
 /// A column that a rule matches.
@@ -72,32 +95,57 @@ pub fn understand(
         let table = seen.tables.get(&name).ok_or_else(|| missing(&name))?;
         understood.push(understand_one(rule, table, &name)?);
     }
-    let numbers: Vec<u32> = understood.iter().map(|rule| rule.number).collect();
-    let listed = rules.iter().zip(numbers);
-    let listed: Vec<Listed<'_>> = listed.map(|(rule, table)| Listed { rule, table }).collect();
-    let named = |followed: &str| -> Vec<usize> {
-        let followed = name(followed, database);
-        let is = |(at, rule): (usize, &TableErasure)| {
-            (name(&rule.table, database) == followed).then_some(at)
-        };
-        rules.iter().enumerate().filter_map(is).collect()
-    };
-    for (place, rule) in understood.iter_mut().enumerate() {
-        rule.follows = ways(place, &listed, &seen.keys, named)?;
+    let resolved = joins::resolve(&graph(rules, seen, database))?;
+    for (rule, joins) in understood.iter_mut().zip(resolved) {
+        rule.set_joins(joins);
     }
     for (rule, wanted) in understood.iter().zip(rules) {
         check_links(rule, wanted, &understood, seen, database)?;
     }
-    let follows: Vec<(&str, Vec<&[usize]>)> = understood
-        .iter()
-        .map(|rule| {
-            let follows = rule.follows.iter().map(|way| way.rules.as_slice());
-            (rule.name.as_str(), follows.collect())
-        })
-        .collect();
-    refuse_circles(&follows)?;
     refuse_quarrels(&understood)?;
     Ok(understood)
+}
+
+/// The graph of the rules whose tables are in the catalog.
+#[must_use]
+pub fn graph<'a>(
+    rules: &'a [TableErasure],
+    seen: &'a Catalogue,
+    database: &'a str,
+) -> RuleGraph<'a> {
+    let listed = rules.iter().filter_map(|rule| {
+        let table = seen.tables.get(&name(&rule.table, database))?.number;
+        Some(Listed { rule, table })
+    });
+    RuleGraph::new(listed.collect(), &seen.keys, database)
+}
+
+/// The read-only rule for rows that a cascade would delete.
+///
+/// # Errors
+/// If the table is missing from the catalog, or has no primary key.
+pub fn cascade_rule(
+    cascade: &CascadeRule,
+    seen: &Catalogue,
+    database: &str,
+) -> Result<Rule, Failure> {
+    let name = name(&cascade.name, database);
+    let table = seen.tables.get(&name).ok_or_else(|| missing(&name))?;
+    let mut rule = Rule {
+        name: cascade.name.clone(),
+        table: format!("{}.{}", quote(&name.0), quote(&name.1)),
+        number: table.number,
+        key: key(&cascade.name, table)?,
+        ..Rule::default()
+    };
+    rule.set_joins(cascade.joins.clone());
+    Ok(rule)
+}
+
+/// Whether a table has a primary key by which its rows can be addressed.
+#[must_use]
+pub fn has_exact_key(table: &Table) -> bool {
+    key("", table).is_ok()
 }
 
 /// Columns that are followed must be of one type: `12abc` is 12 where the one is a text and the other a number.
@@ -220,7 +268,7 @@ fn check_table(rule: &TableErasure, table: &Table) -> Result<(), Failure> {
             in_statement(name)
         )));
     }
-    if rule.columns.is_empty() && rule.follow.is_empty() {
+    if !rule.selects_rows() {
         return Err(refused(format!(
             "the rule of {name} has no column, so every row would match"
         )));
@@ -293,8 +341,8 @@ fn understand_one(
         key: key(name, table)?,
         columns,
         only: only.collect::<Result<_, Failure>>()?,
-        follows: Vec::new(),
         clears: clears.collect::<Result<_, Failure>>()?,
+        ..Rule::default()
     })
 }
 
@@ -350,7 +398,11 @@ pub fn order(rules: &[Rule], seen: &Catalogue) -> Vec<Vec<usize>> {
         }
     }
     let mut follows: BTreeSet<(u32, u32)> = BTreeSet::new();
-    for rule in rules {
+    // The rows of a `referencedBy` rule are collected beforehand, so it needs no other table's rows to remain.
+    for rule in rules
+        .iter()
+        .filter(|rule| rule.exclusions.referrers.is_empty())
+    {
         let followed = rule.follows.iter().flat_map(|way| &way.rules);
         let followed = followed.filter_map(|at| rules.get(*at));
         follows.extend(followed.map(|other| (rule.number, other.number)));

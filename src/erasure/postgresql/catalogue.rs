@@ -9,11 +9,11 @@ use std::collections::HashMap;
 use tokio_postgres::Row;
 
 use super::statements::quote;
-pub use crate::following::Key;
+pub use crate::rule_graph::Key;
 use domicile_api::table_name::{self, split_or};
 
 /// Where a table is that is named without a schema.
-const DEFAULT_SCHEMA: &str = "public";
+pub const DEFAULT_SCHEMA: &str = "public";
 
 /// A table as the catalogue has it.
 #[derive(Clone, Debug, Default)]
@@ -60,7 +60,7 @@ pub struct ColumnType {
 pub struct Catalogue {
     /// By the rule's place.
     pub tables: HashMap<usize, Table>,
-    /// Keys of these tables; read only if a rule follows one.
+    /// Keys of these tables, and foreign keys that refer to them. Empty if the rules imply no join.
     pub keys: Vec<Key>,
 }
 
@@ -120,21 +120,6 @@ pub const COLUMNS: &str = "WITH RECURSIVE seen AS ( \
      JOIN pg_catalog.pg_type AS t ON t.oid OPERATOR(pg_catalog.=) b.oid AND t.typtype::pg_catalog.text OPERATOR(pg_catalog.<>) 'd' \
      JOIN pg_catalog.pg_namespace AS n ON n.oid OPERATOR(pg_catalog.=) t.typnamespace";
 
-/// Their primary and foreign keys. Parameters: schemas and names.
-pub const KEYS: &str = "SELECT k.conrelid, k.confrelid, \
-       ARRAY(SELECT a.attname::pg_catalog.text FROM ROWS FROM (unnest(k.conkey)) WITH ORDINALITY AS u(number, place) \
-         JOIN pg_catalog.pg_attribute AS a ON a.attrelid OPERATOR(pg_catalog.=) k.conrelid \
-           AND a.attnum OPERATOR(pg_catalog.=) u.number ORDER BY u.place), \
-       ARRAY(SELECT a.attname::pg_catalog.text FROM ROWS FROM (unnest(k.confkey)) WITH ORDINALITY AS u(number, place) \
-         JOIN pg_catalog.pg_attribute AS a ON a.attrelid OPERATOR(pg_catalog.=) k.confrelid \
-           AND a.attnum OPERATOR(pg_catalog.=) u.number ORDER BY u.place) \
-     FROM (SELECT DISTINCT c.oid FROM unnest($1::pg_catalog.text[], $2::pg_catalog.text[]) AS w(s, t) \
-       JOIN pg_catalog.pg_namespace AS s ON s.nspname OPERATOR(pg_catalog.=) w.s::pg_catalog.name \
-       JOIN pg_catalog.pg_class AS c ON c.relnamespace OPERATOR(pg_catalog.=) s.oid \
-         AND c.relname OPERATOR(pg_catalog.=) w.t::pg_catalog.name) AS r \
-     JOIN pg_catalog.pg_constraint AS k ON k.conrelid OPERATOR(pg_catalog.=) r.oid \
-     WHERE k.contype::pg_catalog.text OPERATOR(pg_catalog.=) ANY ('{f,p}'::pg_catalog.text[])";
-
 /// All columns of a table, in their order: whether each has a length of its own, is of bytes, may be read, and is numeric. Parameter:
 /// the table's number. 17 is bytea, 1700 numeric.
 pub const ALL_COLUMNS: &str = "SELECT a.attname::pg_catalog.text, a.attlen OPERATOR(pg_catalog.<) 0, \
@@ -145,15 +130,11 @@ pub const ALL_COLUMNS: &str = "SELECT a.attname::pg_catalog.text, a.attlen OPERA
        AND a.attnum OPERATOR(pg_catalog.>) 0 AND NOT a.attisdropped ORDER BY a.attnum";
 
 impl Catalogue {
-    /// From the answers to [`TABLES`], [`COLUMNS`] and [`KEYS`].
+    /// From the answers to [`TABLES`] and [`COLUMNS`], without the keys.
     ///
     /// # Errors
     /// If an answer hasn't the form asked for.
-    pub fn from_rows(
-        tables: &[Row],
-        columns: &[Row],
-        keys: &[Row],
-    ) -> Result<Self, tokio_postgres::Error> {
+    pub fn from_rows(tables: &[Row], columns: &[Row]) -> Result<Self, tokio_postgres::Error> {
         let mut by_oid: HashMap<u32, HashMap<String, ColumnType>> = HashMap::new();
         for row in columns {
             let modifier: i32 = row.try_get(8)?;
@@ -189,15 +170,6 @@ impl Catalogue {
             if let Some(place) = usize::try_from(place).ok().and_then(|p| p.checked_sub(1)) {
                 seen.tables.insert(place, table);
             }
-        }
-        for row in keys {
-            let foreign: u32 = row.try_get(1)?;
-            let referenced: Vec<String> = row.try_get(3)?;
-            seen.keys.push(Key {
-                table: row.try_get(0)?,
-                columns: row.try_get(2)?,
-                refers_to: (foreign != 0).then_some((foreign, referenced)),
-            });
         }
         Ok(seen)
     }

@@ -23,6 +23,7 @@ use super::rules::Rule;
 use super::{Person, PostgreSql, limit_within, statements, within};
 use crate::connector::{Answer, Subject};
 use crate::halving::Halving;
+use crate::joins::SHARED_ROWS_KEPT;
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Evidence, Identifiers};
 
@@ -37,7 +38,10 @@ impl PostgreSql {
         people: &[Person<'_>],
         lock: u128,
     ) -> Result<Vec<Evidence>, Fault> {
-        let begin = statements::begin(lock, limit_within(self.patience()));
+        let mut begin = statements::begin(lock, limit_within(self.patience()));
+        if self.rules.iter().any(|rule| !rule.referenced_by.is_empty()) {
+            begin = format!("{begin}; {}", statements::LOCK_SHARED_ROWS);
+        }
         let begun = self.begin(connection, &begin, statements::MARK).await?;
         let (rules, transaction) = (begun.rules, begun.mark);
         let note = self.note(people, begun.sealed_for.as_deref())?;
@@ -73,6 +77,12 @@ impl PostgreSql {
             evidence.insert("erasedAt".into(), json!(committed.at));
             if let Some(note) = &note {
                 evidence.insert(NOTE.into(), json!(note.id));
+            }
+            let shared = rules.iter().enumerate();
+            let shared = shared.filter(|(at, _)| counts.contains_key(&(rules.len() + at, place)));
+            let shared: BTreeSet<&str> = shared.map(|(_, rule)| rule.name.as_str()).collect();
+            if !shared.is_empty() {
+                evidence.insert(SHARED_ROWS_KEPT.into(), json!(shared));
             }
             let cant: BTreeSet<&str> = rules
                 .iter()

@@ -13,13 +13,14 @@ use serde_json::{Map, Value, json};
 use tokio_postgres::types::Type;
 
 use super::asking::Ask;
-use super::catalogue::ALL_COLUMNS;
+use super::catalogue::{ALL_COLUMNS, split};
 use super::connection::{Connection, Parameter};
 use super::fault::Fault;
 use super::queries::Layout;
 use super::queries::export::{Handed, Part, Size, export, parts};
 use super::rules::{Rule, refused};
-use super::{PostgreSql, limit_within, statements, within};
+use super::{PostgreSql, following, limit_within, statements, within};
+use crate::cascade_export::{self, CascadeExport};
 use crate::connector::Subject;
 use crate::export::ExportWriter;
 use crate::plain;
@@ -55,11 +56,12 @@ impl PostgreSql {
         let begun = self
             .begin(&connection, &begin, statements::IS_STANDBY)
             .await?;
-        let rules = begun.rules;
+        let mut rules = begun.rules;
         if begun.mark != "false" {
             let words = "a standby answered, which may lack what the primary has";
             return Err(Fault::whole(Failure::new(Reason::Protocol, words)));
         }
+        let cascades = self.add_cascade_rules(&connection, &mut rules).await?;
         let at = Timestamp::now();
         let layout = Layout::new(&rules);
         let ask = Ask::new(&layout, &people);
@@ -88,7 +90,34 @@ impl PostgreSql {
         evidence.insert(Evidence::FOUND.into(), json!(found));
         evidence.insert("rows".into(), rows.into());
         evidence.insert("readAt".into(), json!(at));
+        cascades.record_omissions(&mut evidence);
         Ok(Evidence(evidence))
+    }
+
+    /// Appends rules for the data subject's rows in tables that a deletion would reach by `ON DELETE CASCADE`.
+    async fn add_cascade_rules(
+        &self,
+        connection: &Connection,
+        rules: &mut Vec<Rule>,
+    ) -> Result<CascadeExport, Fault> {
+        let keys = self.descendant_keys(connection, &self.rules).await?;
+        let mut oids: Vec<u32> = rules.iter().map(|rule| rule.oid).collect();
+        let graph = following::graph(&self.rules, oids.clone(), &keys);
+        let export = cascade_export::plan(&graph);
+        oids.extend(export.rules.iter().map(|rule| rule.table));
+        for cascade in &export.rules {
+            let (schema, table) = split(&cascade.name);
+            let mut rule = Rule {
+                name: cascade.name.clone(),
+                schema,
+                table,
+                oid: cascade.table,
+                ..Rule::default()
+            };
+            rule.set_joins(&graph, &oids, cascade.joins.clone());
+            rules.push(rule);
+        }
+        Ok(export)
     }
 
     /// Looks for what would keep an export from a table's rows, in the transaction that has begun.

@@ -1,11 +1,11 @@
-//! Rules that follow a key, on PostgreSQL's tables.
-//!
-//! Owns by which operators their columns are compared; which columns these are, [`crate::following`] says. Pure.
+//! Joins between PostgreSQL tables: the columns from [`crate::joins`], with the operators that compare them. Pure.
 
-use super::catalogue::{Catalogue, split};
+use super::catalogue::{Catalogue, DEFAULT_SCHEMA, Key};
 use super::rules::{Rule, readable};
+use super::statements::quote;
 use super::values::Kind;
-use crate::following::{self, Listed, ways};
+use crate::joins::{self, Join, RuleJoins};
+use crate::rule_graph::{Listed, RuleGraph};
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::failure::Failure;
 
@@ -29,63 +29,116 @@ pub struct Link {
     pub equals: String,
 }
 
-/// What the rule at `place` follows, of those that are `wanted`.
-///
-/// # Errors
-/// If it leads to a table that has no rule, or nobody knows by which columns.
-pub fn follow(
-    place: usize,
-    wanted: &[TableErasure],
-    rules: &[Rule],
-    seen: &Catalogue,
-) -> Result<Vec<Follow>, Failure> {
-    let (Some(rule), Some(table)) = (wanted.get(place), seen.tables.get(&place)) else {
-        return Ok(Vec::new());
-    };
-    let listed = wanted.iter().zip(rules);
-    let listed = listed.map(|(rule, known)| Listed {
-        rule,
-        table: known.oid,
-    });
-    let listed: Vec<Listed<'_>> = listed.collect();
-    let named = |followed: &str| -> Vec<usize> {
-        let is = |at: &usize| {
-            rules
-                .get(*at)
-                .is_some_and(|r| split(&r.name) == split(followed))
-        };
-        (0..rules.len()).filter(is).collect()
-    };
-    let link = |(column, referenced): (String, String)| {
-        let facts = readable(&rule.table, table, &column)?;
-        // PostgreSQL compares keys of its own types by its own operators.
-        let kind = Kind::of(&facts.type_schema, &facts.type_name);
-        let equals = kind.map_or_else(|| "OPERATOR(pg_catalog.=)".into(), |k| k.equals());
-        Ok(Link {
-            column,
-            referenced,
-            equals,
-        })
-    };
-    let ways = ways(place, &listed, &seen.keys, named)?.into_iter();
-    let follows = ways.map(|way| {
-        let links = way.links.into_iter().map(link);
-        Ok(Follow {
-            rules: way.rules,
-            links: links.collect::<Result<_, Failure>>()?,
-        })
-    });
-    follows.collect()
+/// A foreign key by which other rows can share a row: see [`joins::Referrer`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Referrer {
+    /// The referencing table, as a workflow names it.
+    pub name: String,
+    /// The rules that find the data subject's own rows there, and the columns of the key.
+    pub join: Follow,
 }
 
-/// A circle has no row that an identifier finds.
+/// The graph of `rules`, whose tables have these OIDs.
+pub fn graph<'a>(
+    rules: &'a [TableErasure],
+    oids: impl IntoIterator<Item = u32>,
+    keys: &'a [Key],
+) -> RuleGraph<'a> {
+    let listed = rules.iter().zip(oids);
+    let listed = listed.map(|(rule, table)| Listed { rule, table });
+    RuleGraph::new(listed.collect(), keys, DEFAULT_SCHEMA)
+}
+
+/// Adds their joins to `rules`, which were resolved from `specs`.
 ///
 /// # Errors
-/// The tables that follow each other.
-pub fn refuse_circles(rules: &[Rule]) -> Result<(), Failure> {
-    let follows = rules.iter().map(|rule| {
-        let follows = rule.follows.iter().map(|follow| follow.rules.as_slice());
-        (rule.name.as_str(), follows.collect())
+/// If a join is refused, or the worker's role cannot read its columns.
+pub fn add_joins(
+    specs: &[TableErasure],
+    rules: &mut [Rule],
+    seen: &Catalogue,
+) -> Result<(), Failure> {
+    let graph = graph(specs, rules.iter().map(|rule| rule.oid), &seen.keys);
+    let resolved = joins::resolve(&graph)?;
+    let oids: Vec<u32> = rules.iter().map(|rule| rule.oid).collect();
+    for (index, ((rule, spec), joins)) in rules.iter_mut().zip(specs).zip(resolved).enumerate() {
+        rule.set_joins(&graph, &oids, joins);
+        let Some(table) = seen.tables.get(&index) else {
+            continue;
+        };
+        let links = rule.follows.iter_mut().flat_map(|follow| &mut follow.links);
+        for link in links.filter(|link| spec.follow.contains_key(&link.column)) {
+            // Without a foreign key, only the column's type shows which operator applies.
+            let column = readable(&spec.table, table, &link.column)?;
+            if let Some(kind) = Kind::of(&column.type_schema, &column.type_name) {
+                link.equals = kind.equals();
+            }
+        }
+    }
+    Ok(())
+}
+
+impl Rule {
+    /// `oids`: the table of each rule that the joins can name.
+    pub fn set_joins(&mut self, graph: &RuleGraph<'_>, oids: &[u32], joins: RuleJoins) {
+        let own = self.oid;
+        let follow = |other: Option<u32>, join: Join| Follow {
+            rules: join.rules,
+            links: join
+                .links
+                .into_iter()
+                .map(|pair| link(graph, own, other, pair))
+                .collect(),
+        };
+        let follows = joins.joins.into_iter().map(|join| {
+            let other = join.rules.first().and_then(|index| oids.get(*index));
+            follow(other.copied(), join)
+        });
+        self.follows = follows.collect();
+        let referrers = joins.exclusions.referrers.into_iter().map(|referrer| {
+            let join = Join {
+                rules: referrer.own_rules,
+                links: referrer.links,
+            };
+            Referrer {
+                name: referrer.name,
+                join: follow(Some(referrer.table), join),
+            }
+        });
+        self.referrers = referrers.collect();
+        self.unset_keys = joins.exclusions.unset_keys;
+        self.clears_reference = joins.clears_reference;
+    }
+}
+
+/// A pair of columns with the operator of their foreign key, in whichever direction that runs.
+fn link(
+    graph: &RuleGraph<'_>,
+    own: u32,
+    other: Option<u32>,
+    (column, referenced): (String, String),
+) -> Link {
+    let outgoing = graph
+        .outgoing(own)
+        .iter()
+        .filter(|k| Some(k.parent) == other);
+    let incoming = graph
+        .incoming(own)
+        .iter()
+        .filter(|k| Some(k.child) == other);
+    let outgoing = outgoing.map(|key| (key, (&column, &referenced)));
+    let incoming = incoming.map(|key| (key, (&referenced, &column)));
+    let schema = outgoing.chain(incoming).find_map(|(key, pair)| {
+        let position = key.pairs().position(|own| own == pair)?;
+        key.key.operator_schemas.get(position)
     });
-    following::refuse_circles(&follows.collect::<Vec<_>>())
+    let equals = match schema.filter(|schema| *schema != "pg_catalog") {
+        Some(schema) => format!("OPERATOR({}.=)", quote(schema)),
+        None => "OPERATOR(pg_catalog.=)".to_owned(),
+    };
+    Link {
+        column,
+        referenced,
+        equals,
+    }
 }

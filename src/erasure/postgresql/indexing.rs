@@ -139,9 +139,7 @@ mod tests {
                 column("tenant", Kind::Integer, None),
                 column("mail", Kind::Text, Some(&any_case)),
             ],
-            only: Vec::new(),
-            follows: Vec::new(),
-            clears: Vec::new(),
+            ..Rule::default()
         };
         assert_eq!(
             index(&rule, false),

@@ -17,9 +17,11 @@ mod fault;
 mod finding_kinds;
 mod following;
 mod indexing;
+mod keys;
 mod noting;
 mod queries;
 mod reading;
+mod replay;
 mod rules;
 mod statements;
 mod survey;
@@ -38,6 +40,7 @@ use tokio_postgres::types::Type;
 use self::catalogue::{Catalogue, split};
 use self::connection::{Connection, Parameter};
 use self::fault::Fault;
+pub use self::replay::ReplayableRules;
 use self::rules::{Rule, understand};
 use crate::connector::{Answer, Connector, Limits, Presence, Residue, Subject, residue_of};
 use crate::credentials::url_and_authority;
@@ -63,6 +66,7 @@ pub struct PostgreSql {
     /// Whether the last table is erased from first: see [`queries::erase`].
     backwards: AtomicBool,
     surveyed: survey::LastSurvey,
+    key_cache: keys::KeyCache,
 }
 
 enum Source {
@@ -153,6 +157,7 @@ impl PostgreSql {
             prober: Mutex::new(None),
             backwards: AtomicBool::new(false),
             surveyed: survey::LastSurvey::default(),
+            key_cache: keys::KeyCache::default(),
         }
     }
 
@@ -259,14 +264,16 @@ impl PostgreSql {
             (&tables, Type::TEXT_ARRAY),
             (&columns, Type::TEXT_ARRAY),
         ];
-        let follows = self.rules.iter().any(|r| !r.follow.is_empty());
-        let keys = async {
-            match follows {
-                true => connection.rows(catalogue::KEYS, &of[..2]).await,
-                false => Ok(Vec::new()),
+        let constraints = async {
+            match keys::are_needed(&self.rules) {
+                true => connection
+                    .row(keys::CONSTRAINTS_VERSION, &[])
+                    .await?
+                    .try_get(0),
+                false => Ok(None),
             }
         };
-        let (begun, mark, tables, columns, keys) = self
+        let (begun, mark, tables, columns, constraints) = self
             .asked(
                 // Boxed: that many answers are large.
                 Box::pin(async {
@@ -276,7 +283,7 @@ impl PostgreSql {
                         connection.row(mark, &[]),
                         connection.rows(catalogue::TABLES, &of[..2]),
                         connection.rows(catalogue::COLUMNS, &of),
-                        keys,
+                        constraints,
                     ))
                 }),
                 "looking at the tables",
@@ -291,9 +298,11 @@ impl PostgreSql {
             1 => None,
             _ => marked.try_get(1).map_err(at)?,
         };
-        let (tables, columns, keys) =
-            (tables.map_err(at)?, columns.map_err(at)?, keys.map_err(at)?);
-        let seen = Catalogue::from_rows(&tables, &columns, &keys).map_err(at)?;
+        let (tables, columns) = (tables.map_err(at)?, columns.map_err(at)?);
+        let mut seen = Catalogue::from_rows(&tables, &columns).map_err(at)?;
+        if let Some(version) = constraints.map_err(at)? {
+            seen.keys = self.join_keys(connection, &self.rules, version).await?;
+        }
         let rules = understand(&self.rules, &seen).map_err(Fault::whole)?;
         Ok(Begun {
             rules,

@@ -8,6 +8,7 @@ pub mod export;
 
 use std::fmt::Write as _;
 
+use super::catalogue::split;
 use super::clearing::Clear;
 use super::following::Follow;
 use super::rules::{Column, Rule};
@@ -108,7 +109,73 @@ impl<'r> Writer<'r> {
         }
     }
 
+    /// The rows that a rule erases.
     fn matching(&mut self, at: usize, rule: &'r Rule) -> Match {
+        let mut found = self.matching_with_shared(at, rule);
+        found.rows.extend(self.unshared(rule));
+        found
+    }
+
+    /// The conditions that no row refers to `t` but those of the data subjects in this batch. Two subjects who share a row
+    /// and are erased together must not each leave it to the other.
+    fn unshared(&mut self, rule: &Rule) -> Vec<String> {
+        let mut conditions = Vec::with_capacity(rule.referrers.len());
+        for referrer in &rule.referrers {
+            let links = referrer.join.links.iter().map(|link| {
+                format!(
+                    "t.{} {} r.{}",
+                    quote(&link.column),
+                    link.equals,
+                    quote(&link.referenced)
+                )
+            });
+            let mut refers: Vec<String> = links.collect();
+            if !referrer.join.rules.is_empty() {
+                let own = self.rows(&referrer.join.rules);
+                let name = format!("o{}", self.parts.len());
+                self.parts.push(format!("{name} AS MATERIALIZED ({own})"));
+                refers.push(format!(
+                    "NOT EXISTS (SELECT FROM {name} AS o WHERE o.o {IS} r.tableoid AND o.c {IS} r.ctid)"
+                ));
+            }
+            let (schema, table) = split(&referrer.name);
+            conditions.push(format!(
+                "NOT EXISTS (SELECT FROM {}.{} AS r WHERE {})",
+                quote(&schema),
+                quote(&table),
+                refers.join(" AND ")
+            ));
+        }
+        conditions
+    }
+
+    /// The table OID and tuple ID of each row that any of these rules erases, each once.
+    fn rows(&mut self, places: &[usize]) -> String {
+        self.rows_by(places, Self::matching)
+    }
+
+    fn rows_by(
+        &mut self,
+        places: &[usize],
+        matching: fn(&mut Self, usize, &'r Rule) -> Match,
+    ) -> String {
+        let all = self.rules;
+        let rules = places.iter().filter_map(|at| Some((*at, all.get(*at)?)));
+        let found = rules.map(|(at, rule)| {
+            let found = matching(self, at, rule);
+            // DISTINCT: two identifiers, or two rules of a parent table, can lead to the same row.
+            format!(
+                "SELECT DISTINCT t.tableoid AS o, t.ctid AS c FROM {} AS t, {} WHERE {}",
+                table(rule),
+                found.from,
+                found.all()
+            )
+        });
+        found.collect::<Vec<_>>().join(" UNION ")
+    }
+
+    /// The rows that a rule leads to, including those that other data subjects share.
+    fn matching_with_shared(&mut self, at: usize, rule: &'r Rule) -> Match {
         let (mut from, mut joined, mut rows) = (Vec::new(), Vec::new(), Vec::new());
         let mut person: Option<String> = None;
         let source = self.layout.source(at);
@@ -121,6 +188,14 @@ impl<'r> Writer<'r> {
             }
         }
         rows.extend(rule.only.iter().map(|only| only.condition("t")));
+        for key in &rule.unset_keys {
+            // A foreign key refers to nothing as soon as one of its columns is NULL.
+            let nulls: Vec<String> = key
+                .iter()
+                .map(|c| format!("t.{} IS NULL", quote(c)))
+                .collect();
+            rows.push(format!("({})", nulls.join(" OR ")));
+        }
         for (i, follow) in rule.follows.iter().enumerate() {
             let name = self.followed(follow);
             from.push(format!("{name} AS p{i}"));
@@ -215,7 +290,9 @@ fn is_left(rule: &Rule) -> String {
 /// those that lead to them, never finds them again.
 pub const MISSED: i32 = -1;
 
-/// Erases by all rules; returns how many rows, by rule and person, [`MISSED`] among them. `backwards`: the last table first,
+/// Erases by all rules; returns how many rows, by rule and person, [`MISSED`] among them. Rows that a rule skips as shared
+/// are counted under its index plus the number of rules.
+/// `backwards`: the last table first,
 /// which matters to triggers that change rows of one table before rows of another go.
 #[must_use]
 pub fn erase(rules: &[Rule], layout: &Layout<'_>, backwards: bool) -> String {
@@ -271,6 +348,23 @@ pub fn erase(rules: &[Rule], layout: &Layout<'_>, backwards: bool) -> String {
         counts.push("SELECT 0, 0, 0::pg_catalog.int8 WHERE false".to_owned());
     }
     counts.append(&mut missed);
+    for (at, rule) in rules
+        .iter()
+        .enumerate()
+        .filter(|(_, r)| !r.referrers.is_empty())
+    {
+        let (found, unshared) = (writer.matching_with_shared(at, rule), writer.unshared(rule));
+        counts.push(format!(
+            "SELECT {}, {}, pg_catalog.count(*) FROM {} AS t, {} WHERE {}{} AND NOT ({}) GROUP BY 2",
+            rules.len() + at,
+            found.person,
+            table(rule),
+            found.from,
+            found.all(),
+            is_left(rule),
+            unshared.join(" AND ")
+        ));
+    }
     writer.finish(&counts.join(" UNION ALL "))
 }
 

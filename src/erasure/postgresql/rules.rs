@@ -8,7 +8,7 @@ use postgres_protocol::escape::escape_literal;
 use super::catalogue::{Catalogue, ColumnType, Table, in_statement, split};
 use super::clearing::{Clear, moving};
 use super::comparing::Comparing;
-use super::following::{Follow, follow, refuse_circles};
+use super::following::{Follow, Referrer, add_joins};
 use super::statements::quote;
 use super::values::Kind;
 use domicile_api::rights_targets::TableErasure;
@@ -18,7 +18,7 @@ use domicile_ledger::failure::{Failure, Reason};
 const LONGEST_NAME: usize = 63;
 
 /// A rule, understood.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rule {
     /// As the workflow names the table.
     pub name: String,
@@ -36,6 +36,12 @@ pub struct Rule {
     pub only: Vec<Only>,
     /// All must lead to a row that is the person's.
     pub follows: Vec<Follow>,
+    /// The columns of foreign keys that must be NULL.
+    pub unset_keys: Vec<Vec<String>>,
+    /// A row is skipped while another data subject's row refers to it by one of these keys.
+    pub referrers: Vec<Referrer>,
+    /// Whether the rows are other data subjects', from which the rule only removes a reference.
+    pub clears_reference: bool,
     /// To be cleared; none: rows are deleted.
     pub clears: Vec<Clear>,
 }
@@ -90,14 +96,7 @@ pub fn understand(rules: &[TableErasure], seen: &Catalogue) -> Result<Vec<Rule>,
             .ok_or_else(|| missing(&rule.table))?;
         understood.push(understand_one(rule, table)?);
     }
-    let mut follows = Vec::with_capacity(rules.len());
-    for place in 0..rules.len() {
-        follows.push(follow(place, rules, &understood, seen)?);
-    }
-    for (rule, follows) in understood.iter_mut().zip(follows) {
-        rule.follows = follows;
-    }
-    refuse_circles(&understood)?;
+    add_joins(rules, &mut understood, seen)?;
     refuse_quarrels(&understood)?;
     Ok(understood)
 }
@@ -179,7 +178,7 @@ fn check_table(rule: &TableErasure, table: &Table) -> Result<(), Failure> {
             "the worker's role may not use schema {schema}: GRANT USAGE ON SCHEMA is missing"
         )));
     }
-    if rule.columns.is_empty() && rule.follow.is_empty() {
+    if !rule.selects_rows() {
         return Err(refused(format!(
             "the rule of {name} has no column, so every row would match"
         )));
@@ -280,8 +279,8 @@ fn understand_one(rule: &TableErasure, table: &Table) -> Result<Rule, Failure> {
         is_view: table.kind == "m",
         columns,
         only: only.collect::<Result<_, Failure>>()?,
-        follows: Vec::new(),
         clears: clears?,
+        ..Rule::default()
     })
 }
 

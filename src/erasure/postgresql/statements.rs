@@ -27,6 +27,10 @@ pub fn begin(lock: u128, statement: u128) -> String {
     )
 }
 
+/// Serializes the erasures of targets with `referencedBy` rules. Two transactions that each erase one of the last two data
+/// subjects of a shared row would otherwise both keep it. A row lock would need the UPDATE privilege.
+pub const LOCK_SHARED_ROWS: &str = "SELECT pg_catalog.pg_advisory_xact_lock(1685024105, 1)";
+
 /// How a reading begins.
 #[must_use]
 pub fn begin_reading(lock: u128, statement: u128) -> String {

@@ -16,7 +16,7 @@ mod source;
 mod tables;
 mod triggers;
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Instant;
 
 use futures::{join, try_join};
@@ -31,7 +31,8 @@ use super::catalogue::split;
 use super::connection::{Connection, Parameter};
 use super::fault::Fault;
 use super::rules::missing;
-use super::{PostgreSql, limit_within, statements};
+use super::{PostgreSql, following, limit_within, statements};
+use crate::coverage;
 use crate::kinds::plain;
 use domicile_api::names::DECLARED_MARK;
 use domicile_api::privacy_data_store::REWRITTEN_UP_TO;
@@ -173,6 +174,7 @@ impl PostgreSql {
             ..TablesSeen::default()
         };
         seen.unseen = self.unseen(connection).await?;
+        seen.coverage = self.coverage(connection, &seen.listed).await?;
         self.read_functions(connection, &mut seen).await?;
         let search = match self.surveyed.search() {
             Some(search) => search,
@@ -189,6 +191,37 @@ impl PostgreSql {
         seen.alike = search.alike.clone();
         self.asked(client.batch_execute("COMMIT"), DOING).await?;
         Ok((seen, search))
+    }
+
+    /// The findings that follow from foreign keys alone. None while a rule's table is missing.
+    async fn coverage(
+        &self,
+        connection: &Connection,
+        listed: &[Listed],
+    ) -> Result<Vec<Finding>, Fault> {
+        let roots: BTreeMap<usize, u32> = listed
+            .iter()
+            .filter(|l| l.root)
+            .map(|l| (l.rule, l.oid))
+            .collect();
+        if roots.len() < self.rules.len() {
+            return Ok(Vec::new());
+        }
+        let mut keys = self.descendant_keys(connection, &self.rules).await?;
+        // The rules of a table reach the tables that inherit from it.
+        let inheriting = listed.iter().map(|l| l.oid);
+        let mut inheriting: BTreeSet<u32> = inheriting.collect();
+        for root in roots.values() {
+            inheriting.remove(root);
+        }
+        keys.retain(|key| !inheriting.contains(&key.table));
+        let graph = following::graph(&self.rules, roots.into_values(), &keys);
+        let parents = Vec::from_iter(coverage::unlisted_parents(&graph));
+        let of = [(&parents as _, Type::OID_ARRAY)];
+        let columns: Vec<seen::ColumnNames> =
+            self.ask(connection, queries::COLUMN_NAMES, &of).await?;
+        let columns = columns.into_iter().map(|c| (c.table, c.names)).collect();
+        Ok(coverage::findings(&graph, &columns))
     }
 
     /// Which values of `only` no row seems to have.

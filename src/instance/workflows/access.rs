@@ -14,6 +14,7 @@ use tracing::info;
 use super::privileges::{
     Right, Table, Tables, changes, describe_missing, rights, split, without_triggers,
 };
+use super::related_tables::add_read_privileges;
 use super::{WantedRights, trouble};
 use crate::postgres::session::without_words;
 use domicile_api::names::REPLICATION_ROLE;
@@ -49,7 +50,10 @@ pub async fn apply(
         let named: Vec<(String, String)> =
             workflow.tables.iter().map(|t| split(&t.table)).collect();
         let tables = read_tables(&transaction, &named).await?;
-        let (rights, missing) = rights(&workflow.tables, &tables);
+        let (mut rights, missing) = rights(&workflow.tables, &tables);
+        let referenced = workflow.tables.iter().filter(|t| t.referenced);
+        let referenced = referenced.map(|t| split(&t.table)).collect();
+        add_read_privileges(&transaction, &referenced, &mut rights).await?;
         if !missing.is_empty() {
             let words = describe_missing(&wanted.database, &missing);
             troubles.push(trouble(&workflow.workflow, false, &words));

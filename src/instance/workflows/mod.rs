@@ -8,6 +8,7 @@
 
 pub mod access;
 mod privileges;
+mod related_tables;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -178,6 +178,7 @@ mod tests {
             table: table.into(),
             delete,
             clear_columns: clear.iter().map(|c| (*c).to_owned()).collect(),
+            ..TableAccess::default()
         }
     }
 

@@ -174,7 +174,7 @@ fn targets_that_cannot_be_served_are_told() {
     assert_eq!(reason, reasons::INVALID);
     assert_eq!(
         message,
-        "target accounts: table ticket follows booking, which has no rule of its own there: add one to erase, or correct follow"
+        "target accounts: table ticket follows booking, which has no rule of its own there: add one to erase, or correct follow or referencedBy"
     );
     let mut world = sample();
     let mut followed = spec(&[("us-west", 1)]);

@@ -307,7 +307,7 @@ fn follows_listed(
 ) -> Result<(), Problem> {
     let listed: BTreeSet<(String, String)> = erase.iter().map(|e| named(&e.table)).collect();
     let mut followed = erase.iter().flat_map(|e| {
-        let tables = e.follow.values();
+        let tables = e.joined_tables();
         tables.map(|to| (e.table.as_str(), to.as_str()))
     });
     match followed.find(|(_, to)| !listed.contains(&named(to))) {
@@ -315,7 +315,7 @@ fn follows_listed(
         Some((table, to)) => Err(Problem {
             reason: reasons::INVALID,
             message: format!(
-                "target {target}: table {table} follows {to}, which has no rule of its own there: add one to erase, or correct follow"
+                "target {target}: table {table} follows {to}, which has no rule of its own there: add one to erase, or correct follow or referencedBy"
             ),
         }),
     }
@@ -349,6 +349,7 @@ fn tables(postgres: &PostgreSqlTarget) -> impl Iterator<Item = TableAccess> {
         table: e.table.clone(),
         delete: e.clear_columns.is_empty(),
         clear_columns: e.clear_columns.clone(),
+        referenced: !e.referenced_by.is_empty(),
     })
 }
 
@@ -361,6 +362,7 @@ fn merged(all: Vec<TableAccess>) -> Vec<TableAccess> {
             ..TableAccess::default()
         });
         table.delete |= one.delete;
+        table.referenced |= one.referenced;
         table.clear_columns.extend(one.clear_columns);
         table.clear_columns.sort();
         table.clear_columns.dedup();

@@ -1,5 +1,6 @@
 //! Connectors on real servers: the suite that each must pass, and what is particular to each.
 
+mod foreign_keys;
 pub mod kafka;
 pub mod kafka_client;
 mod kafka_topics;
@@ -28,6 +29,7 @@ mod postgres_noting;
 mod postgres_proofs;
 mod postgres_spelling;
 mod postgres_survey;
+mod random_schemas;
 pub mod redis;
 mod redis_copies;
 mod redis_export;

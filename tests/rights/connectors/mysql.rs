@@ -38,6 +38,7 @@ CREATE TABLE Profiles (Account UUID, Bio text, n bigint AUTO_INCREMENT PRIMARY K
 CREATE TABLE devices (owner binary(16), n bigint AUTO_INCREMENT PRIMARY KEY);
 CREATE TABLE newsletters (id bigint AUTO_INCREMENT PRIMARY KEY, email varchar(200), KEY (email));
 CREATE TABLE disputes (id bigint AUTO_INCREMENT PRIMARY KEY, customer_id bigint, FOREIGN KEY (customer_id) REFERENCES customers (id));
+GRANT REFERENCES ON shop.* TO worker;
 GRANT SELECT, DELETE ON shop.customers TO worker;
 GRANT SELECT, DELETE ON shop.orders TO worker;
 GRANT SELECT, DELETE ON shop.items TO worker;

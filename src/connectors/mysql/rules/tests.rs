@@ -1,8 +1,9 @@
 //! What is refused, with which words, and in which order tables are erased from.
 
+use super::super::catalogue::ForeignKeyRows;
 use super::*;
 use domicile_api::rights_targets::{Comparison, Likeness};
-use domicile_erasure::following::Key;
+use domicile_erasure::rule_graph::Key;
 
 fn rule(table: &str, column: &str) -> TableErasure {
     TableErasure {
@@ -90,6 +91,7 @@ fn seen(tables: &[&str], keys: &[(u32, &str, u32)]) -> Catalogue {
         table: *from,
         columns: vec![(*column).to_owned()],
         refers_to: Some((*to, vec!["id".into()])),
+        ..Key::default()
     });
     Catalogue {
         tables: tables.collect(),
@@ -222,7 +224,12 @@ fn keys_are_read_with_their_columns_in_order() {
         ]
     };
     let keys = [part(2, "y", "v"), part(1, "x", "w")];
-    let seen = Catalogue::new(&names, [&tables, &[], &keys, &[]]);
+    let seen = Catalogue::new(
+        &names,
+        [&tables, &[], &keys, &[]],
+        &ForeignKeyRows::default(),
+        "shop",
+    );
     let key = &seen.keys[0];
     assert_eq!(key.columns, ["x", "y"]);
     let (to, referenced) = key.refers_to.clone().unwrap();
@@ -236,8 +243,13 @@ fn keys_are_read_with_their_columns_in_order() {
         text("InnoDB"),
     ]];
     assert!(
-        Catalogue::new(&names, [&other, &[], &[], &[]])
-            .tables
-            .is_empty()
+        Catalogue::new(
+            &names,
+            [&other, &[], &[], &[]],
+            &ForeignKeyRows::default(),
+            "shop"
+        )
+        .tables
+        .is_empty()
     );
 }

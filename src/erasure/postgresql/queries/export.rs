@@ -49,7 +49,7 @@ pub enum Size {
 pub fn parts(rules: &[Rule]) -> Vec<Part> {
     let mut parts: Vec<Part> = Vec::new();
     for (at, rule) in rules.iter().enumerate() {
-        let only = of_others(rule).then(|| {
+        let only = rule.clears_reference.then(|| {
             let mut only: Vec<String> = rule.clears.iter().map(|c| c.column.clone()).collect();
             only.sort_unstable();
             only
@@ -62,7 +62,7 @@ pub fn parts(rules: &[Rule]) -> Vec<Part> {
             part.rules.push(at);
             continue;
         }
-        let whole = |(_, r): &(usize, &Rule)| r.oid == rule.oid && !of_others(r);
+        let whole = |(_, r): &(usize, &Rule)| r.oid == rule.oid && !r.clears_reference;
         let whole = rules.iter().enumerate().filter(whole).map(|(at, _)| at);
         parts.push(Part {
             rules: vec![at],
@@ -73,24 +73,13 @@ pub fn parts(rules: &[Rule]) -> Vec<Part> {
     parts
 }
 
-/// Whether a rule only takes the person out of other people's rows: nothing but a reference leads to them, and nothing but
-/// that is cleared.
-fn of_others(rule: &Rule) -> bool {
-    let refers = |column: &String| {
-        let mut links = rule.follows.iter().flat_map(|f| &f.links);
-        links.any(|link| link.column == *column)
-    };
-    rule.columns.is_empty()
-        && !rule.clears.is_empty()
-        && rule.clears.iter().all(|clear| refers(&clear.column))
-}
-
 /// Reads the rows of a part. Of each first come the pieces of its long values, with the number of their column, counted from 1,
 /// and then under 0 the row itself as JSON, where those are null.
 #[must_use]
 pub fn export(rules: &[Rule], layout: &Layout<'_>, part: &Part, columns: &[Handed]) -> String {
     let mut writer = Writer::new(rules, layout);
-    let mut found = writer.rows(&part.rules);
+    // A shared row, such as an address, is the data subject's data too, although an erasure keeps it.
+    let mut found = writer.rows_by(&part.rules, Writer::matching_with_shared);
     if !part.without.is_empty() {
         found = format!("({found}) EXCEPT ({})", writer.rows(&part.without));
     }
@@ -147,24 +136,6 @@ pub fn export(rules: &[Rule], layout: &Layout<'_>, part: &Part, columns: &[Hande
     writer.finish(&select)
 }
 
-impl Writer<'_> {
-    /// The rows that any of these rules finds, each once.
-    fn rows(&mut self, places: &[usize]) -> String {
-        let all = self.rules;
-        let rules = places.iter().filter_map(|at| Some((*at, all.get(*at)?)));
-        let found = rules.map(|(at, rule)| {
-            let found = self.matching(at, rule);
-            format!(
-                "SELECT t.tableoid AS o, t.ctid AS c FROM {} AS t, {} WHERE {}",
-                table(rule),
-                found.from,
-                found.all()
-            )
-        });
-        found.collect::<Vec<_>>().join(" UNION ")
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::tests::{column, rule};
@@ -183,6 +154,7 @@ mod tests {
                 rules: vec![0],
                 links: vec![link],
             }],
+            clears_reference: clear == [column],
             ..rule(oid, Vec::new(), clear)
         }
     }

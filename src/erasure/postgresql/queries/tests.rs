@@ -25,11 +25,9 @@ pub fn rule(oid: u32, columns: Vec<Column>, clear: &[&str]) -> Rule {
         schema: "shop".into(),
         table: format!("t{oid}"),
         oid,
-        is_view: false,
         columns,
-        only: Vec::new(),
-        follows: Vec::new(),
         clears: clear.iter().map(|c| Clear::null(c)).collect(),
+        ..Rule::default()
     }
 }
 

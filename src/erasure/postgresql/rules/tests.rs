@@ -192,6 +192,7 @@ fn key(table: u32, columns: &[&str], refers_to: Option<(u32, &[&str])>) -> Key {
         table,
         columns: names(columns),
         refers_to: refers_to.map(|(table, columns)| (table, names(columns))),
+        ..Key::default()
     }
 }
 

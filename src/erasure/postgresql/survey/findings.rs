@@ -17,7 +17,11 @@ pub fn findings(seen: &TablesSeen, rules: &[TableErasure]) -> SurveyFindings {
     tables::check(seen, &reach, &mut said);
     triggers::check(seen, &reach, &mut said);
     other_places::check(seen, rules, &reach, &mut said);
-    others::check(seen, rules, &reach, &mut said);
+    others::check(seen, rules, &mut said);
+    // Last: where an earlier check names the same table, its finding stands, and is not deferred after an upgrade.
+    for finding in &seen.coverage {
+        said.add("findings about foreign keys", finding.clone());
+    }
     let left_out = seen.views.iter().filter(|v| !reach.has(v.oid));
     said.into_findings(left_out.map(|v| v.name.clone()).collect())
 }

@@ -2,15 +2,15 @@
 //!
 //! Pure.
 
-use super::report::{Reach, Said};
+use super::report::Said;
 use super::seen::{Column, TablesSeen, Unseen};
-use crate::along::{Along, Reference, either_end};
+use crate::along::either_end;
 use crate::kinds::{kind_column, unsaid};
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::model::Weight;
 
 /// Looks for it.
-pub fn check(seen: &TablesSeen, rules: &[TableErasure], reach: &Reach<'_>, said: &mut Said) {
+pub fn check(seen: &TablesSeen, rules: &[TableErasure], said: &mut Said) {
     for Mixed {
         table,
         column,
@@ -34,20 +34,7 @@ pub fn check(seen: &TablesSeen, rules: &[TableErasure], reach: &Reach<'_>, said:
             ),
         );
     }
-    let keys = seen.keys.iter().map(|key| Reference {
-        child: key.child,
-        child_name: &key.child_name,
-        columns: &key.columns,
-        parent: key.parent,
-        parent_name: &key.parent_name,
-        cascades: key.action == "c",
-    });
-    let keys: Vec<Reference<'_>> = keys.collect();
-    let along = Along {
-        keys: &keys,
-        rules: |table| reach.rules(table),
-    };
-    for words in along.findings().into_iter().chain(either_end(rules)) {
+    for words in either_end(rules) {
         said.say(Weight::Advice, "tables with other people's rows", words);
     }
 }

@@ -207,6 +207,10 @@ pub const COLUMNS: &str = concat!(
      ORDER BY own.attrelid, own.attnum"
 );
 
+/// The column names of tables.
+pub const COLUMN_NAMES: &str = "SELECT a.attrelid::int8 AS table, array_agg(a.attname ORDER BY a.attnum) AS names \
+     FROM pg_attribute AS a WHERE a.attrelid = ANY ($1) AND a.attnum > 0 AND NOT a.attisdropped GROUP BY a.attrelid";
+
 /// Values that rules name (`only`) and that no row seems to have, as far as the statistics know all that there are. `$1` to `$4`: schemas,
 /// tables, columns and values.
 pub const UNSEEN: &str = "SELECT DISTINCT w.t AS table, w.c AS column \

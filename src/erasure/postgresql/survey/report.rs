@@ -8,10 +8,8 @@ use super::seen::Listed;
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::model::{Finding, Weight};
 
-/// So many of one kind are told one by one.
-const OF_A_KIND: usize = 10;
-/// The same of what the rules leave out, since somebody may have to accept each by its name.
-const LEFT_OUT_OF_A_KIND: usize = 500;
+/// The most findings of one kind that are listed; the rest are counted. Workers store them in the ledger every minute.
+const MAX_FINDINGS_PER_KIND: usize = 2_000;
 /// So many names stand in one sentence.
 const NAMES: usize = 5;
 
@@ -92,9 +90,17 @@ pub struct Said {
 impl Said {
     /// Says something of a kind; what is more than can be read is counted at the end.
     pub fn say(&mut self, weight: Weight, kind: &'static str, detail: String) {
-        let finding = Finding::new(weight, detail);
-        let of_kind = self.all.entry((weight, kind)).or_default();
-        if !of_kind.contains(&finding) {
+        self.add(kind, Finding::new(weight, detail));
+    }
+
+    /// Adds a finding, unless an equal one exists or, for an omission, one about the same object.
+    pub fn add(&mut self, kind: &'static str, finding: Finding) {
+        let of_kind = self.all.entry((finding.weight, kind)).or_default();
+        let is_new = match &finding.about {
+            Some(object) => self.left_out.insert(object.clone()),
+            None => !of_kind.contains(&finding),
+        };
+        if is_new {
             of_kind.push(finding);
         }
     }
@@ -102,10 +108,7 @@ impl Said {
     /// Says that something is left out, unless that was said. `object`: its name, which stays the same whatever is said of it; a
     /// table's is the one that a workflow has.
     pub fn leave_out(&mut self, kind: &'static str, object: &str, detail: String) {
-        if self.left_out.insert(object.to_owned()) {
-            let of_kind = self.all.entry((Weight::LeavesOut, kind)).or_default();
-            of_kind.push(Finding::new(Weight::LeavesOut, detail).about(object));
-        }
+        self.add(kind, Finding::new(Weight::LeavesOut, detail).about(object));
     }
 
     /// All of it, with the `views` that no rule lists.
@@ -114,16 +117,12 @@ impl Said {
         let mut findings = Vec::new();
         let mut fails = BTreeMap::new();
         for ((weight, kind), of_kind) in self.all {
-            let most = match weight {
-                Weight::LeavesOut => LEFT_OUT_OF_A_KIND,
-                Weight::Fails | Weight::Advice => OF_A_KIND,
-            };
             if weight == Weight::Fails {
                 let details = of_kind.iter().map(|finding| finding.detail.clone());
                 fails.insert(kind, details.collect());
             }
-            let more = of_kind.len().saturating_sub(most);
-            findings.extend(of_kind.into_iter().take(most));
+            let more = of_kind.len().saturating_sub(MAX_FINDINGS_PER_KIND);
+            findings.extend(of_kind.into_iter().take(MAX_FINDINGS_PER_KIND));
             if more > 0 {
                 let rest = Finding::new(weight, format!("{more} more {kind} like these"));
                 findings.push(match weight {

@@ -5,6 +5,7 @@
 use serde::Deserialize;
 
 use super::source::{Function, Named};
+use domicile_ledger::model::Finding;
 
 /// All of it.
 #[derive(Clone, Debug, Default)]
@@ -47,6 +48,17 @@ pub struct TablesSeen {
     pub slots: Vec<Name>,
     /// How many prepared transactions are old.
     pub prepared: i64,
+    /// The findings of [`crate::coverage`].
+    pub coverage: Vec<Finding>,
+}
+
+/// The column names of a table.
+#[derive(Clone, Debug, Deserialize)]
+pub struct ColumnNames {
+    /// The table's OID.
+    pub table: u32,
+    /// The names.
+    pub names: Vec<String>,
 }
 
 /// Tables that look as if they had the same people.

@@ -6,6 +6,7 @@ use super::report::{Reach, Said};
 use super::seen::{Key, TablesSeen};
 use crate::postgresql::catalogue::in_statement;
 use crate::postgresql::finding_kinds as kinds;
+use crate::rule_graph::clears_only_matched_columns;
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::model::Weight;
 
@@ -17,7 +18,18 @@ const RANDOM: &str = "{random}";
 /// Looks at them.
 pub fn check(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
     for key in &seen.keys {
-        if reach.has(key.child) {
+        // `referencedBy` deletes a row only when no row refers to it but the data subject's own.
+        let mut deleting = reach
+            .rules(key.parent)
+            .filter(|r| r.clear_columns.is_empty());
+        let only_unshared =
+            reach.deletes(key.parent) && deleting.all(|r| !r.referenced_by.is_empty());
+        let finds_own_rows = reach
+            .rules(key.child)
+            .any(|r| !clears_only_matched_columns(r) || !r.columns.is_empty());
+        if only_unshared && (!finds_own_rows || reach.deletes(key.child)) {
+            // Nothing blocks the deletion.
+        } else if reach.has(key.child) {
             listed_child(key, reach, said);
         } else {
             unlisted_child(key, reach, said);

@@ -145,8 +145,14 @@ fn the_worst_comes_first_and_many_of_a_kind_are_counted() {
     };
     let many = |action| (0..15).map(move |n| key(10 + n, &format!("t{n}"), action));
     let found = said(many("r").collect());
-    assert_eq!(found.len(), 11);
-    assert_eq!(found[10].detail, "5 more foreign keys like these");
+    assert_eq!(found.len(), 15);
+    let found = said(
+        (0..2_005)
+            .map(|n| key(10 + n, &format!("t{n}"), "r"))
+            .collect(),
+    );
+    assert_eq!(found.len(), 2_001);
+    assert_eq!(found[2_000].detail, "5 more foreign keys like these");
     // Each of what is left out has a name by which it can be accepted.
     let found = said(many("n").chain([key(9, "loans", "r")]).collect());
     assert!(found[0].detail.contains("loans") && found[0].weight == Weight::Fails);

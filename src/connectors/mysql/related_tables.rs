@@ -1,0 +1,210 @@
+//! Tables that no rule lists, but that foreign keys link to listed ones: for join checks, coverage findings and exports.
+//!
+//! `information_schema` shows only the tables on which the user has a privilege. `GRANT REFERENCES` on the database makes all
+//! foreign keys visible without granting access to any row.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use mysql_async::Value;
+
+use super::catalogue::{Catalogue, DELETE_RULES, FOREIGN_KEYS, ForeignKeyRows, Name, text};
+use super::connection::Connection;
+use super::rules::{Rule, cascade_rule, graph, has_exact_key, name};
+use super::{MySql, in_statement, quote};
+use domicile_erasure::cascade_export::{self, CascadeExport};
+use domicile_erasure::coverage;
+use domicile_erasure::halving::Fault;
+use domicile_erasure::rule_graph::{ReadAccess, RuleGraph};
+use domicile_ledger::model::{Finding, Weight};
+
+/// How long erasures reuse the foreign keys of unlisted tables. MariaDB opens every table of a database to list them.
+pub(super) const FOREIGN_KEYS_MAX_AGE: Duration = Duration::from_secs(60);
+
+impl MySql {
+    /// The databases of the listed tables.
+    fn databases(&self, default: &str) -> BTreeSet<String> {
+        self.rules
+            .iter()
+            .map(|rule| name(&rule.table, default).0)
+            .collect()
+    }
+
+    /// The foreign keys of all tables in those databases, read at most `max_age` ago.
+    pub(super) async fn foreign_keys(
+        &self,
+        connection: &mut Connection,
+        max_age: Duration,
+    ) -> Result<Arc<ForeignKeyRows>, Fault> {
+        let mut cached = self.foreign_keys.lock().await;
+        if let Some((_, rows)) = cached.as_ref().filter(|(at, _)| at.elapsed() < max_age) {
+            return Ok(Arc::clone(rows));
+        }
+        let (read_at, mut rows) = (Instant::now(), ForeignKeyRows::default());
+        for database in self.databases(&connection.database) {
+            let parameters = vec![Value::from(database)];
+            rows.columns.extend(
+                connection
+                    .catalog_rows(FOREIGN_KEYS, parameters.clone())
+                    .await?,
+            );
+            rows.delete_rules
+                .extend(connection.catalog_rows(DELETE_RULES, parameters).await?);
+        }
+        let rows = Arc::new(rows);
+        *cached = Some((read_at, Arc::clone(&rows)));
+        Ok(rows)
+    }
+
+    /// The remedy if some tables of the listed databases may be invisible to the user.
+    pub(super) async fn missing_catalog_grant(
+        &self,
+        connection: &mut Connection,
+    ) -> Result<Option<String>, Fault> {
+        let grants = connection.catalog_rows("SHOW GRANTS", Vec::new()).await?;
+        let grants: Vec<String> = grants.iter().map(|row| text(row, 0)).collect();
+        let mut databases = self.databases(&connection.database).into_iter();
+        let hidden =
+            databases.find(|database| !grants.iter().any(|grant| shows_all_keys(grant, database)));
+        Ok(hidden.map(|database| format!("GRANT REFERENCES ON {}.*", quote(&database))))
+    }
+
+    /// The rules and the catalog, extended by the tables that a deletion would reach by `ON DELETE CASCADE` and by `more`.
+    pub(super) async fn resolve_with_cascades(
+        &self,
+        connection: &mut Connection,
+        more: impl Fn(&RuleGraph<'_>) -> BTreeSet<u32>,
+    ) -> Result<(Vec<Rule>, Catalogue, CascadeExport), Fault> {
+        let database = connection.database.clone();
+        let (_, seen) = self.resolve(connection, Duration::ZERO, Vec::new()).await?;
+        let (cascading, others): (Vec<Name>, Vec<Name>) = {
+            let graph = graph(&self.rules, &seen, &database);
+            let named = |table| name(graph.name(table), &database);
+            let cascading = graph.cascades().into_iter().map(|key| named(key.child));
+            (
+                cascading.collect(),
+                more(&graph).into_iter().map(named).collect(),
+            )
+        };
+        let tables = [cascading.as_slice(), &others].concat();
+        let (mut rules, mut seen) = self
+            .resolve(connection, FOREIGN_KEYS_MAX_AGE, tables)
+            .await?;
+        for table in BTreeSet::from_iter(cascading) {
+            let select = format!(
+                "SELECT * FROM {}.{} LIMIT 0",
+                quote(&table.0),
+                quote(&table.1)
+            );
+            // Without a primary key, a row that two rules find would be exported twice.
+            if !seen.tables.get(&table).is_some_and(has_exact_key)
+                || !may_run(connection, &select).await?
+            {
+                let keys = seen.keys.iter_mut();
+                for key in keys.filter(|key| name(&key.table_name, &database) == table) {
+                    key.access = ReadAccess::KeyColumns;
+                }
+            }
+        }
+        let export = cascade_export::plan(&graph(&self.rules, &seen, &database));
+        for cascade in &export.rules {
+            rules.push(cascade_rule(cascade, &seen, &database).map_err(Fault::whole)?);
+        }
+        Ok((rules, seen, export))
+    }
+
+    /// The findings about unlisted tables.
+    pub(super) async fn coverage(
+        &self,
+        connection: &mut Connection,
+    ) -> Result<Vec<Finding>, Fault> {
+        let (rules, seen, _) = self
+            .resolve_with_cascades(connection, coverage::unlisted_parents)
+            .await?;
+        let columns = seen.tables.values().map(|table| {
+            let names = BTreeSet::from_iter(table.columns.keys().cloned());
+            (table.number, Vec::from_iter(names))
+        });
+        let mut findings = coverage::findings(
+            &graph(&self.rules, &seen, &connection.database),
+            &columns.collect(),
+        );
+        for referrer in rules.iter().flat_map(|rule| &rule.exclusions.referrers) {
+            let columns: Vec<String> = referrer
+                .links
+                .iter()
+                .map(|(_, column)| quote(column))
+                .collect();
+            let (columns, table) = (columns.join(", "), in_statement(&referrer.name));
+            if !may_run(
+                connection,
+                &format!("SELECT {columns} FROM {table} LIMIT 0"),
+            )
+            .await?
+            {
+                let detail = format!(
+                    "failed to check whether rows are shared with {table}: GRANT SELECT ({columns}) ON {table}"
+                );
+                findings.push(Finding::new(Weight::Fails, detail));
+            }
+        }
+        if let Some(grant) = self.missing_catalog_grant(connection).await? {
+            let detail = format!(
+                "coverage findings and exports miss the tables whose foreign keys the user cannot see: {grant}"
+            );
+            findings.push(Finding::new(Weight::Advice, detail));
+        }
+        Ok(findings)
+    }
+}
+
+/// Whether the server accepts a statement. Only a broken connection is an error.
+async fn may_run(connection: &mut Connection, sql: &str) -> Result<bool, Fault> {
+    match connection.run(sql, "checking a privilege").await {
+        Ok(()) => Ok(true),
+        Err(fault) if fault.broken => Err(fault),
+        Err(_) => Ok(false),
+    }
+}
+
+/// Whether a line of `SHOW GRANTS` makes the foreign keys of all tables of a database visible. MariaDB hides a key's delete
+/// rule from a user who has only SELECT.
+fn shows_all_keys(grant: &str, database: &str) -> bool {
+    let Some((privileges, object)) = grant
+        .strip_prefix("GRANT ")
+        .and_then(|g| g.split_once(" ON "))
+    else {
+        return false;
+    };
+    // A backslash escapes the wildcards `_` and `%` in a database's name.
+    let object = object.replace('\\', "");
+    let covers =
+        object.starts_with("*.* ") || object.starts_with(&format!("{}.* ", quote(database)));
+    let sufficient = ["ALL PRIVILEGES", "REFERENCES", "INSERT", "UPDATE", "DELETE"];
+    covers
+        && privileges
+            .split(", ")
+            .any(|privilege| sufficient.contains(&privilege))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_grant_on_the_whole_database_shows_all_foreign_keys() {
+        for (grant, expected) in [
+            ("GRANT REFERENCES ON `my\\_shop`.* TO `w`@`%`", true),
+            ("GRANT SELECT, DELETE ON `my_shop`.* TO `w`@`%`", true),
+            ("GRANT ALL PRIVILEGES ON *.* TO `w`@`%`", true),
+            ("GRANT USAGE ON *.* TO `w`@`%`", false),
+            ("GRANT SELECT ON `my_shop`.* TO `w`@`%`", false),
+            ("GRANT REFERENCES ON `my_shop`.`orders` TO `w`@`%`", false),
+            ("GRANT REFERENCES ON `other`.* TO `w`@`%`", false),
+            ("GRANT `eraser` TO `w`@`%`", false),
+        ] {
+            assert_eq!(shows_all_keys(grant, "my_shop"), expected, "{grant}");
+        }
+    }
+}

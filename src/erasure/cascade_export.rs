@@ -1,0 +1,216 @@
+//! Plans the export of rows that no rule lists, but that a deletion would reach through `ON DELETE CASCADE`.
+//!
+//! A cascade can also delete rows of other data subjects, such as their comments on the subject's post. A row is therefore
+//! exported only if it refers to the data subject directly, or if none of its other keys leads to another data subject. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Map, Value, json};
+
+use crate::joins::{Exclusions, Join, RuleJoins};
+use crate::rule_graph::{ForeignKey, ReadAccess, RuleGraph, reachable};
+
+/// Each other key doubles the number of rules for a table. Keys beyond this number must be NULL.
+const MAX_OPTIONAL_KEYS: usize = 3;
+
+/// A rule that only reads. Its index follows those of the workflow's rules.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CascadeRule {
+    /// The table.
+    pub table: u32,
+    /// Its name, as a workflow writes it.
+    pub name: String,
+    /// Which of its rows are the data subject's.
+    pub joins: RuleJoins,
+}
+
+/// What an export reads in addition to the rows of the workflow's rules.
+#[derive(Clone, Debug, Default)]
+pub struct CascadeExport {
+    /// The additional rules.
+    pub rules: Vec<CascadeRule>,
+    /// Tables that the worker's role cannot read, and those that only they lead to.
+    pub unreadable: BTreeSet<String>,
+    /// Tables in which a cascade can reach rows that are not exported, since they may be another data subject's.
+    pub partial: BTreeSet<String>,
+}
+
+impl CascadeExport {
+    /// The evidence key for [`Self::unreadable`].
+    pub const UNREADABLE: &'static str = "unreadableTables";
+    /// The evidence key for [`Self::partial`].
+    pub const PARTIAL: &'static str = "partlyExportedTables";
+
+    /// Records in an export's evidence which tables it omits.
+    pub fn record_omissions(&self, evidence: &mut Map<String, Value>) {
+        for (key, tables) in [
+            (Self::UNREADABLE, &self.unreadable),
+            (Self::PARTIAL, &self.partial),
+        ] {
+            if !tables.is_empty() {
+                evidence.insert(key.into(), json!(tables));
+            }
+        }
+    }
+}
+
+/// A rule before the indexes of all rules are known: the keys that must lead to the data subject, and those that must be NULL.
+struct Draft<'a> {
+    followed: Vec<ForeignKey<'a>>,
+    unset: Vec<ForeignKey<'a>>,
+}
+
+/// Which tables' rows are needed to find each table's rows.
+#[derive(Default)]
+struct Dependencies(BTreeMap<u32, BTreeSet<u32>>);
+
+impl Dependencies {
+    /// Adds the join along a key, unless it would close a cycle.
+    fn add(&mut self, key: &ForeignKey<'_>) -> bool {
+        let parents = |table| self.0.get(&table).into_iter().flatten().copied();
+        let acyclic = !reachable(key.parent, parents).contains(&key.child);
+        if acyclic {
+            self.0.entry(key.child).or_default().insert(key.parent);
+        }
+        acyclic
+    }
+}
+
+/// Plans the export for rules that [`crate::joins::resolve`] has accepted.
+#[must_use]
+pub fn plan(graph: &RuleGraph<'_>) -> CascadeExport {
+    let mut export = CascadeExport::default();
+    let mut dependencies = Dependencies::default();
+    for listed in &graph.rules {
+        let joined = listed
+            .rule
+            .joined_tables()
+            .filter_map(|name| graph.table_named(name));
+        dependencies
+            .0
+            .entry(listed.table)
+            .or_default()
+            .extend(joined);
+    }
+    let listed = graph.rules.iter().map(|listed| listed.table);
+    let mut exported: BTreeSet<u32> = listed.filter(|t| graph.has_own_rows(*t)).collect();
+    let subjects = SubjectTables::of(graph);
+    let mut cascades = Vec::new();
+    for key in graph.cascades() {
+        let name = graph.name(key.child).to_owned();
+        let is_direct = subjects.is_root(graph, key.parent);
+        if graph.has_own_rows(key.child) && (!is_direct || subjects.0.contains(&key.child)) {
+            // The table's own rules define which of its rows are the data subject's.
+        } else if key.key.access != ReadAccess::Table
+            || export.unreadable.contains(graph.name(key.parent))
+        {
+            export.unreadable.insert(name);
+        } else if exported.contains(&key.parent) && dependencies.add(&key) {
+            exported.insert(key.child);
+            cascades.push(key);
+        } else {
+            export.partial.insert(name);
+        }
+    }
+    let mut drafts = Vec::new();
+    for key in cascades {
+        let others = subjects.other_keys(graph, &key);
+        if !others.is_empty() || export.partial.contains(graph.name(key.parent)) {
+            export.partial.insert(graph.name(key.child).to_owned());
+        }
+        let mut variants = vec![Draft {
+            followed: vec![key],
+            unset: Vec::new(),
+        }];
+        for (count, other) in others.into_iter().enumerate() {
+            let optional = count < MAX_OPTIONAL_KEYS
+                && exported.contains(&other.parent)
+                && dependencies.add(&other);
+            let mut following = Vec::new();
+            for draft in &mut variants {
+                if optional {
+                    following.push(Draft {
+                        followed: [draft.followed.as_slice(), &[other]].concat(),
+                        unset: draft.unset.clone(),
+                    });
+                }
+                draft.unset.push(other);
+            }
+            variants.append(&mut following);
+        }
+        drafts.extend(variants.into_iter().map(|draft| (key.child, draft)));
+    }
+    export.rules = number_rules(graph, &drafts);
+    export
+}
+
+/// The tables that identify data subjects.
+struct SubjectTables(BTreeSet<u32>);
+
+impl SubjectTables {
+    fn of(graph: &RuleGraph<'_>) -> Self {
+        let tables = graph.rules.iter().map(|listed| listed.table);
+        Self(
+            tables
+                .filter(|table| graph.identifies_subjects(*table))
+                .collect(),
+        )
+    }
+
+    /// Whether a chain of foreign keys leads from `table` to one of these tables other than `except`.
+    fn are_reached_from(&self, graph: &RuleGraph<'_>, table: u32, except: Option<u32>) -> bool {
+        let parents = |table| graph.outgoing(table).iter().map(|key| key.parent);
+        let mut reached = reachable(table, parents).into_iter();
+        reached.any(|table| Some(table) != except && self.0.contains(&table))
+    }
+
+    /// Whether the rows of a table stand for the data subjects themselves, unlike posts that are found by their author's
+    /// e-mail address and refer to `users`.
+    fn is_root(&self, graph: &RuleGraph<'_>, table: u32) -> bool {
+        self.0.contains(&table) && !self.are_reached_from(graph, table, Some(table))
+    }
+
+    /// The other keys by which a row that `key` leads to could belong to another data subject.
+    fn other_keys<'a>(&self, graph: &RuleGraph<'a>, key: &ForeignKey<'a>) -> Vec<ForeignKey<'a>> {
+        if self.is_root(graph, key.parent) {
+            return Vec::new();
+        }
+        let others = graph.outgoing(key.child).iter().filter(|other| {
+            !other.is(key)
+                && other.parent != key.child
+                && self.are_reached_from(graph, other.parent, None)
+        });
+        others.copied().collect()
+    }
+}
+
+fn number_rules(graph: &RuleGraph<'_>, drafts: &[(u32, Draft<'_>)]) -> Vec<CascadeRule> {
+    let mut indexes: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
+    for (offset, (table, _)) in drafts.iter().enumerate() {
+        indexes
+            .entry(*table)
+            .or_default()
+            .push(graph.rules.len() + offset);
+    }
+    let join = |key: &ForeignKey<'_>| {
+        let declared = graph.own_rules_of(key.parent).map(|(index, _)| index);
+        let added = indexes.get(&key.parent).into_iter().flatten().copied();
+        Join {
+            rules: declared.chain(added).collect(),
+            links: key.pairs().map(|(a, b)| (a.clone(), b.clone())).collect(),
+        }
+    };
+    let rules = drafts.iter().map(|(table, draft)| CascadeRule {
+        table: *table,
+        name: graph.name(*table).to_owned(),
+        joins: RuleJoins {
+            joins: draft.followed.iter().map(join).collect(),
+            exclusions: Exclusions {
+                unset_keys: draft.unset.iter().map(|key| key.columns.to_vec()).collect(),
+                referrers: Vec::new(),
+            },
+            clears_reference: false,
+        },
+    });
+    rules.collect()
+}

@@ -1,0 +1,230 @@
+//! Coverage findings that follow from foreign keys alone, for PostgreSQL and MySQL.
+//!
+//! Reports rows that are linked to a data subject and that an erasure leaves behind: rows that refer to an anonymized row,
+//! and parent rows that look personal. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::along::{Along, Reference};
+use crate::cascade_export;
+use crate::kinds::plain;
+use crate::rule_graph::{ForeignKey, OnDelete, RuleGraph};
+use domicile_api::table_name;
+use domicile_ledger::model::{Finding, Weight};
+
+/// Parts of column names that indicate personal data.
+const PERSONAL_PARTS: [&str; 18] = [
+    "addressline",
+    "birth",
+    "cardnumber",
+    "email",
+    "familyname",
+    "firstname",
+    "fullname",
+    "givenname",
+    "iban",
+    "lastname",
+    "mobile",
+    "passport",
+    "phone",
+    "postalcode",
+    "postcode",
+    "street",
+    "surname",
+    "zipcode",
+];
+/// Column names that indicate personal data only as a whole.
+const PERSONAL_COLUMNS: [&str; 5] = ["address", "address1", "dob", "ssn", "zip"];
+/// Endings of table names that indicate personal data.
+const PERSONAL_TABLES: [&str; 7] = [
+    "address",
+    "addresses",
+    "contact",
+    "contacts",
+    "people",
+    "person",
+    "persons",
+];
+
+/// The column names of tables, by table.
+pub type TableColumns = BTreeMap<u32, Vec<String>>;
+
+/// The tables whose columns [`findings`] needs: parents of the data subject's rows that no rule erases from.
+#[must_use]
+pub fn unlisted_parents(graph: &RuleGraph<'_>) -> BTreeSet<u32> {
+    let erased = erased_tables(graph);
+    let keys = erased.iter().flat_map(|table| graph.outgoing(*table));
+    keys.map(|key| key.parent)
+        .filter(|parent| !erased.contains(parent))
+        .collect()
+}
+
+/// The tables in which an erasure deletes or anonymizes the data subject's own rows.
+fn erased_tables(graph: &RuleGraph<'_>) -> BTreeSet<u32> {
+    let listed = graph.rules.iter().map(|listed| listed.table);
+    let cascading = graph.cascades().into_iter().map(|key| key.child);
+    listed
+        .filter(|table| graph.has_own_rows(*table))
+        .chain(cascading)
+        .collect()
+}
+
+/// Omissions, each object once, and advice on cascades.
+#[must_use]
+pub fn findings(graph: &RuleGraph<'_>, columns: &TableColumns) -> Vec<Finding> {
+    let erased = erased_tables(graph);
+    let children = erased.iter().flat_map(|table| graph.incoming(*table));
+    let parents = erased.iter().flat_map(|table| graph.outgoing(*table));
+    let children = children.filter_map(|key| uncovered_child(graph, key));
+    let parents = parents.filter_map(|key| uncovered_parent(graph, key, &erased, columns));
+    let mut objects = BTreeSet::new();
+    let omissions = children
+        .chain(parents)
+        .filter(|(object, _)| objects.insert(object.clone()));
+    let omissions = omissions.map(|(object, detail)| {
+        Finding::new(Weight::LeavesOut, detail)
+            .about(object)
+            .deferrable()
+    });
+    let advice = cascade_advice(graph).into_iter();
+    omissions
+        .chain(advice.map(|detail| Finding::new(Weight::Advice, detail)))
+        .collect()
+}
+
+/// The columns of a key as a `follow` or `referencedBy` map that names `table`.
+fn as_map(key: &ForeignKey<'_>, table: &str) -> String {
+    let entries = key
+        .columns
+        .iter()
+        .map(|column| format!("{column}: {table}"));
+    format!("{{{}}}", entries.collect::<Vec<_>>().join(", "))
+}
+
+/// The name by which an omitted key is accepted: the table's, or `table.column` if a rule lists the table.
+fn object(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> String {
+    let child = graph.name(key.child);
+    match graph.rules_of(key.child).next() {
+        Some(_) => format!("{child}.{}", key.columns.join(",")),
+        None => child.to_owned(),
+    }
+}
+
+fn uncovered_child(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> Option<(String, String)> {
+    let (child, parent) = (graph.name(key.child), graph.name(key.parent));
+    let columns = key.columns.join(", ");
+    if graph.is_shared_parent(key.parent) {
+        let detail = format!(
+            "a row of {parent} is kept as shared while a row of {child} refers to it by {columns}, even if that row is the data \
+             subject's own: add a rule for {child}, or accept this if its rows belong to others"
+        );
+        return (!graph.has_own_rows(key.child)).then(|| (object(graph, key), detail));
+    }
+    let mut rules = graph.own_rules_of(key.parent);
+    let anonymized = rules.any(|(_, rule)| !rule.clear_columns.is_empty());
+    // Otherwise the database deletes the rows too, or refuses the erasure.
+    let rows_stay = anonymized || key.key.on_delete == OnDelete::Unlink;
+    // Between two tables of own rows, such as an order and its address, the rules of each table decide.
+    let decided = graph.has_own_rows(key.child) && !graph.identifies_subjects(key.parent);
+    if !rows_stay || decided || graph.is_covered(key) {
+        return None;
+    }
+    let fate = if anonymized { "anonymized" } else { "deleted" };
+    let detail = format!(
+        "rows of {child} refer to {parent} by {columns}, and remain when the data subject's row there is {fate}: add a rule for \
+         {child} with follow: {}. If the rows belong to other data subjects, also set clearColumns: [{columns}]",
+        as_map(key, parent)
+    );
+    Some((object(graph, key), detail))
+}
+
+fn uncovered_parent(
+    graph: &RuleGraph<'_>,
+    key: &ForeignKey<'_>,
+    erased: &BTreeSet<u32>,
+    columns: &TableColumns,
+) -> Option<(String, String)> {
+    let (child, parent) = (graph.name(key.child), graph.name(key.parent));
+    let reference = format!("{child} refers to {parent} by {}", key.columns.join(", "));
+    let list_child = if graph.has_own_rows(key.child) {
+        String::new()
+    } else {
+        format!(", and one for {child}")
+    };
+    let remedy = format!(
+        "if those rows are the data subject's, add a rule for {parent} with referencedBy: {}{list_child}",
+        as_map(key, child)
+    );
+    if graph.is_shared_parent(key.parent) {
+        let mut rules = graph.rules_of(key.parent);
+        let covered =
+            graph.is_covered(key) || rules.any(|(_, rule)| graph.is_referenced_by(rule, key));
+        let detail = format!("{reference}, and no rule erases along that key: {remedy}");
+        return (!covered).then(|| (object(graph, key), detail));
+    }
+    if erased.contains(&key.parent) {
+        return None;
+    }
+    let indication = personal_data(parent, columns.get(&key.parent).map_or(&[], Vec::as_slice))?;
+    let detail = format!(
+        "{reference}, and {indication} suggests personal data that no rule erases: {remedy}"
+    );
+    Some((parent.to_owned(), detail))
+}
+
+/// What indicates that a table holds personal data.
+fn personal_data(table: &str, columns: &[String]) -> Option<String> {
+    let personal = |column: &&String| {
+        let name = plain(column);
+        PERSONAL_COLUMNS.contains(&name.as_str())
+            || (!name.ends_with("id") && PERSONAL_PARTS.iter().any(|part| name.contains(part)))
+    };
+    if let Some(column) = columns.iter().find(personal) {
+        return Some(format!("its column {column}"));
+    }
+    let name = plain(&table_name::split(table).1);
+    let named = PERSONAL_TABLES.iter().any(|ending| name.ends_with(ending));
+    named.then(|| "its name".to_owned())
+}
+
+/// Rows of other data subjects that an erasure deletes, and cascading tables that an export cannot read.
+fn cascade_advice(graph: &RuleGraph<'_>) -> Vec<String> {
+    let cascades = graph.cascades();
+    let cascading: BTreeSet<_> = cascades
+        .iter()
+        .map(|k| (k.child, k.columns, k.parent))
+        .collect();
+    let keys = graph.foreign_keys().map(|key| Reference {
+        child: key.child,
+        child_name: graph.name(key.child),
+        columns: key.columns,
+        parent: key.parent,
+        parent_name: graph.name(key.parent),
+        cascades: cascading.contains(&(key.child, key.columns, key.parent)),
+    });
+    let keys: Vec<Reference<'_>> = keys.collect();
+    let along = Along {
+        keys: &keys,
+        rules: |table| graph.rules_of(table).map(|(_, rule)| rule),
+    };
+    let mut advice = along.findings();
+    let into_subjects = cascades
+        .iter()
+        .filter(|key| graph.identifies_subjects(key.child));
+    advice.extend(into_subjects.map(|key| {
+        let (child, parent, columns) = (graph.name(key.child), graph.name(key.parent), key.columns.join(", "));
+        format!(
+            "deleting a row of {parent} cascades to the rows of {child} that refer to it by {columns}, which may belong to other data \
+             subjects: to keep them, add a rule for {child} with follow: {} and clearColumns: [{columns}]",
+            as_map(key, parent)
+        )
+    }));
+    let unreadable = cascade_export::plan(graph).unreadable.into_iter();
+    advice.extend(unreadable.map(|table| {
+        format!(
+            "exports omit {table}, which a deletion reaches by ON DELETE CASCADE: grant the worker SELECT on it and on the tables that \
+             lead to it"
+        )
+    }));
+    advice
+}

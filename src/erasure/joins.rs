@@ -1,0 +1,258 @@
+//! Resolves the joins that table rules imply (`follow`, `referencedBy`) against the database's keys.
+//!
+//! Pure. A rule is refused if it joins by part of a key or contradicts a foreign key, since it would then reach rows of
+//! other data subjects.
+
+mod contradictions;
+mod shared_rows;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use self::shared_rows::Referrer;
+use crate::rule_graph::{ForeignKey, Listed, RuleGraph, clears_only_matched_columns};
+use domicile_api::rights_targets::TableErasure;
+use domicile_ledger::failure::{Failure, Reason};
+
+/// The evidence key for the tables in which an erasure kept rows that other data subjects share.
+pub const SHARED_ROWS_KEPT: &str = "sharedRowsKeptIn";
+
+/// A join from a rule's table to the data subject's rows of another table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Join {
+    /// Indexes of the other table's rules: a row that any of them finds is the data subject's.
+    pub rules: Vec<usize>,
+    /// Pairs of columns, of the rule's table and of the other. All must match.
+    pub links: Vec<(String, String)>,
+}
+
+/// How a rule relates to other tables.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RuleJoins {
+    /// All must lead to a row of the data subject.
+    pub joins: Vec<Join>,
+    /// Which of the joined rows the rule skips.
+    pub exclusions: Exclusions,
+    /// See [`RuleGraph::clears_reference`].
+    pub clears_reference: bool,
+}
+
+/// Conditions under which a row may belong to another data subject, although the joins lead to it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Exclusions {
+    /// The columns of foreign keys that must be NULL.
+    pub unset_keys: Vec<Vec<String>>,
+    /// The foreign keys by which no row but the data subject's may refer to the row.
+    pub referrers: Vec<Referrer>,
+}
+
+/// A rule whose joins cannot be resolved.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JoinError {
+    /// What is wrong, and the remedy.
+    pub message: String,
+    /// The rules that contradict the foreign keys. Empty if the error has another cause.
+    pub contradicting: Vec<usize>,
+}
+
+impl JoinError {
+    fn new(message: String) -> Self {
+        Self {
+            message,
+            contradicting: Vec::new(),
+        }
+    }
+}
+
+impl From<JoinError> for Failure {
+    fn from(error: JoinError) -> Self {
+        Self::new(Reason::Refused, error.message)
+    }
+}
+
+/// The joins of every rule, in the order of the rules.
+///
+/// # Errors
+/// If a rule joins a table that has no rule, by unknown columns, against a foreign key, or in a cycle.
+pub fn resolve(graph: &RuleGraph<'_>) -> Result<Vec<RuleJoins>, JoinError> {
+    let mut resolved = Vec::with_capacity(graph.rules.len());
+    for (index, listed) in graph.rules.iter().enumerate() {
+        let mut joins = follow_joins(graph, index, listed)?;
+        joins.extend(shared_rows::joins(graph, index, listed)?);
+        resolved.push(RuleJoins {
+            joins,
+            exclusions: Exclusions::default(),
+            clears_reference: graph.clears_reference(index),
+        });
+    }
+    contradictions::check_identifiers(graph)?;
+    refuse_cycles(graph, &resolved)?;
+    shared_rows::add_exclusions(graph, &mut resolved)?;
+    Ok(resolved)
+}
+
+/// The columns of a `follow` or `referencedBy` map, by the table that they name.
+fn columns_by_table(map: &BTreeMap<String, String>) -> BTreeMap<&str, Vec<&String>> {
+    let mut by_table: BTreeMap<&str, Vec<&String>> = BTreeMap::new();
+    for (column, table) in map {
+        by_table.entry(table).or_default().push(column);
+    }
+    by_table
+}
+
+fn follow_joins(
+    graph: &RuleGraph<'_>,
+    index: usize,
+    own: &Listed<'_>,
+) -> Result<Vec<Join>, JoinError> {
+    let mut joins = Vec::new();
+    for (followed, columns) in columns_by_table(&own.rule.follow) {
+        let Some(table) = graph.table_named(followed) else {
+            let column = columns.first().map_or("", |c| c.as_str());
+            return Err(JoinError::new(format!(
+                "{}.{column} follows {followed}, which no rule of the target lists: list it, too",
+                own.rule.table
+            )));
+        };
+        joins.push(Join {
+            rules: source_rules(graph, index, table)?,
+            links: links(graph, index, own, followed, table, &columns)?,
+        });
+    }
+    Ok(joins)
+}
+
+/// The rules of `table` from whose rows the rule at `index` starts: those that find the data subject's own rows. The lines
+/// of an order belong to the customer, not to the seller.
+fn source_rules(graph: &RuleGraph<'_>, index: usize, table: u32) -> Result<Vec<usize>, JoinError> {
+    // A rule that clears `reply_to` starts from the subject's messages, not from the replies that it finds itself.
+    let usable =
+        |(at, rule): &(usize, &TableErasure)| *at != index || !clears_only_matched_columns(rule);
+    let own = graph.own_rules_of(table).filter(usable);
+    let own: Vec<usize> = own.map(|(at, _)| at).collect();
+    if !own.is_empty() {
+        return Ok(own);
+    }
+    let references: Vec<_> = graph.rules_of(table).filter(usable).collect();
+    if references.is_empty() {
+        // Reported as a cycle.
+        return Ok(vec![index]);
+    }
+    // A cleared reference is taken for the owner's only if the table has no other link to the same data subjects.
+    let mut cleared = graph
+        .outgoing(table)
+        .iter()
+        .filter(|key| graph.is_covered(key));
+    if let Some((key, other)) = cleared.find_map(|key| Some((key, graph.rival_key(key)?))) {
+        let rule = graph.rules.get(index).map_or("", |l| l.rule.table.as_str());
+        let name = graph.name(table);
+        return Err(JoinError {
+            message: format!(
+                "the rule of {rule} starts from rows of {name}, whose rules only clear a reference, and both {} and {} lead to data subjects: \
+                 it could reach rows of other data subjects. Add the personal columns of {name} to the clearColumns of the rule \
+                 that finds the data subject's own rows",
+                key.columns.join(", "),
+                other.columns.join(", ")
+            ),
+            contradicting: vec![index],
+        });
+    }
+    Ok(references.into_iter().map(|(at, _)| at).collect())
+}
+
+/// The columns of a `follow`: those of the foreign key that has exactly these columns, or else the one column with the other
+/// table's primary key, if no key contradicts that.
+fn links(
+    graph: &RuleGraph<'_>,
+    index: usize,
+    own: &Listed<'_>,
+    followed: &str,
+    to: u32,
+    columns: &[&String],
+) -> Result<Vec<(String, String)>, JoinError> {
+    let named: BTreeSet<&String> = columns.iter().copied().collect();
+    let overlaps = |key: &&ForeignKey<'_>| key.columns.iter().any(|c| named.contains(c));
+    let keys: Vec<&ForeignKey<'_>> = graph.outgoing(own.table).iter().filter(overlaps).collect();
+    let to_followed = || keys.iter().filter(|key| key.parent == to);
+    let exact = to_followed().find(|key| key.columns.iter().collect::<BTreeSet<_>>() == named);
+    if let Some(key) = exact {
+        return Ok(key.pairs().map(|(a, b)| (a.clone(), b.clone())).collect());
+    }
+    if let ([column], Some([id])) = (columns, graph.primary_key(to)) {
+        let link = vec![((*column).clone(), id.clone())];
+        if to_followed().any(|key| key.pairs().any(|pair| pair == (*column, id))) {
+            return Ok(link);
+        }
+        if keys.is_empty() {
+            let checked =
+                contradictions::check_undeclared_join(graph, (own.table, column), (to, id));
+            return checked.map(|()| link).map_err(|message| JoinError {
+                message,
+                contradicting: vec![index],
+            });
+        }
+    }
+    let (table, column) = (&own.rule.table, columns.first().map_or("", |c| c.as_str()));
+    let message = match (to_followed().next(), keys.first()) {
+        (Some(key), _) => format!(
+            "{table}.{column} is a part of the key that refers to {followed}, and would lead to rows of others: follow {}",
+            key.columns.join(", ")
+        ),
+        (None, Some(key)) => format!(
+            "{table}.{column} refers to {}, not to {followed}, and would lead to rows of others: follow the table that it \
+             refers to",
+            graph.name(key.parent)
+        ),
+        (None, None) => format!(
+            "nothing says which column of {followed} {table}.{column} refers to: make it a foreign key, or give {followed} a \
+             primary key of one column"
+        ),
+    };
+    Err(JoinError::new(message))
+}
+
+/// The rules in an order in which each comes after those that it depends on. Rules in a cycle, or behind one, are missing.
+#[must_use]
+pub fn dependency_order<'r>(rules: impl IntoIterator<Item = &'r RuleJoins>) -> Vec<usize> {
+    let rules: Vec<&RuleJoins> = rules.into_iter().collect();
+    let (mut order, mut known) = (Vec::new(), BTreeSet::new());
+    loop {
+        let before = order.len();
+        for (index, rule) in rules.iter().enumerate() {
+            if rule.dependencies().all(|at| known.contains(&at)) && known.insert(index) {
+                order.push(index);
+            }
+        }
+        if order.len() == before {
+            return order;
+        }
+    }
+}
+
+impl RuleJoins {
+    /// The rules whose rows are needed to find this rule's rows.
+    fn dependencies(&self) -> impl Iterator<Item = usize> {
+        let joined = self.joins.iter().flat_map(|join| &join.rules);
+        let referrers = self.exclusions.referrers.iter();
+        joined.chain(referrers.flat_map(|r| &r.own_rules)).copied()
+    }
+}
+
+/// No identifier finds the rows of a cycle.
+fn refuse_cycles(graph: &RuleGraph<'_>, resolved: &[RuleJoins]) -> Result<(), JoinError> {
+    let ordered: BTreeSet<usize> = dependency_order(resolved).into_iter().collect();
+    let rules = graph.rules.iter().enumerate();
+    let cycle = rules.filter(|(index, _)| !ordered.contains(index));
+    let cycle: BTreeSet<&str> = cycle.map(|(_, l)| l.rule.table.as_str()).collect();
+    if cycle.is_empty() {
+        return Ok(());
+    }
+    Err(JoinError::new(format!(
+        "the rules of {} follow each other in a circle, or lead to one, so that no identifier finds all of their rows: \
+         give where instead of follow in one of them, or have a rule that follows its own table clear only the column that \
+         refers",
+        Vec::from_iter(cycle).join(", ")
+    )))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,225 @@
+//! Detects joins that compare the keys of two different entities, such as an address ID with a customer ID.
+//!
+//! The ranges of surrogate keys overlap, so such a join finds rows of other data subjects. A join that no foreign key
+//! declares is accepted unless the keys speak against it: many schemas declare few foreign keys, or none. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::JoinError;
+use crate::kinds::plain;
+use crate::rule_graph::{ForeignKey, RuleGraph, reachable};
+use domicile_api::table_name;
+
+/// A table and one of its columns.
+type Column<'a> = (u32, &'a String);
+
+/// Endings of the names of surrogate keys.
+const KEY_SUFFIXES: [&str; 8] = ["uuid", "guid", "id", "pk", "key", "number", "no", "nr"];
+
+/// The entity that a key is named after: `customer` for `customer_id`, and an empty string for `id`. `None` for a name that
+/// is not a surrogate key's.
+fn entity(name: &str) -> Option<String> {
+    let name = plain(name);
+    let entity = KEY_SUFFIXES.iter().find_map(|end| name.strip_suffix(end));
+    entity.map(str::to_owned)
+}
+
+fn is_generic(name: &str) -> bool {
+    entity(name).is_some_and(|entity| entity.is_empty())
+}
+
+/// Whether a column or identifier is named after a table, as `user_id` is after `users` and `auth_user`.
+fn is_named_after(name: &str, table: &str) -> bool {
+    let entity = entity(name).unwrap_or_else(|| plain(name));
+    let table = plain(&table_name::split(table).1);
+    let irregular = entity.strip_suffix('y').map(|stem| format!("{stem}ies"));
+    let forms = ["", "s", "es"].map(|plural| format!("{entity}{plural}"));
+    let mut forms = forms.into_iter().chain(irregular);
+    !entity.is_empty() && forms.any(|form| table.ends_with(&form))
+}
+
+/// Whether the names of two columns indicate that `column` holds the values of `other`.
+fn is_named_like(graph: &RuleGraph<'_>, column: Column<'_>, other: Column<'_>) -> bool {
+    is_named_after(column.1, graph.name(other.0))
+        || (plain(column.1) == plain(other.1) && !is_generic(column.1))
+}
+
+fn is_referenced(graph: &RuleGraph<'_>, (table, column): Column<'_>) -> bool {
+    let mut keys = graph.incoming(table).iter();
+    keys.any(|key| key.referenced.contains(column))
+}
+
+fn is_primary_key(graph: &RuleGraph<'_>, (table, column): Column<'_>) -> bool {
+    graph.primary_key(table) == Some(std::slice::from_ref(column))
+}
+
+/// Checks a `follow` that compares `column`, which has no foreign key, with the primary key `id` of the followed table.
+pub(super) fn check_undeclared_join(
+    graph: &RuleGraph<'_>,
+    column: Column<'_>,
+    id: Column<'_>,
+) -> Result<(), String> {
+    let (table, followed) = (graph.name(column.0), graph.name(id.0));
+    let reverse = graph.incoming(column.0).iter().filter(|k| k.child == id.0);
+    let reverse: Vec<_> = reverse.collect();
+    let shares_key = |key: &&ForeignKey<'_>| key.pairs().any(|pair| pair == (id.1, column.1));
+    if reverse.iter().any(shares_key) || is_named_like(graph, column, id) {
+        return Ok(());
+    }
+    let comparison = format!(
+        "the rule of {table} compares {table}.{} with {followed}.{}, which would erase rows of other data subjects",
+        column.1, id.1
+    );
+    let other_direction = reverse.iter().find(|key| key.referenced.contains(column.1));
+    if let Some(key) = other_direction.filter(|_| column.0 != id.0) {
+        let columns = key.columns.iter().map(|c| format!("{c}: {followed}"));
+        return Err(format!(
+            "{comparison}: the foreign key runs from {followed} to {table}. Replace follow with referencedBy: {{{}}}",
+            columns.collect::<Vec<_>>().join(", ")
+        ));
+    }
+    let incoming = graph.incoming(column.0);
+    let referenced_alone = incoming
+        .iter()
+        .any(|k| k.referenced == std::slice::from_ref(column.1));
+    let uses_foreign_keys = !incoming.is_empty() || !graph.outgoing(column.0).is_empty();
+    let is_own_key = referenced_alone
+        || (is_primary_key(graph, column)
+            && (uses_foreign_keys || is_named_after(column.1, table)))
+        || (uses_foreign_keys && is_surrogate_in_primary_key(graph, column));
+    if is_own_key {
+        return Err(format!(
+            "{comparison}: {} is the key of {table} itself. Follow the column that refers to {followed}; if both tables do share \
+             their key, declare that with a foreign key",
+            column.1
+        ));
+    }
+    Ok(())
+}
+
+/// Whether a column of a (composite) primary key is named like the table's own key: `id`, or `address_id` in `address`.
+fn is_surrogate_in_primary_key(graph: &RuleGraph<'_>, (table, column): Column<'_>) -> bool {
+    graph
+        .primary_key(table)
+        .is_some_and(|key| key.contains(column))
+        && (is_generic(column) || is_named_after(column, graph.name(table)))
+}
+
+/// The keys whose values a column holds: the ends of its chains of foreign keys, or the column itself if it is a key.
+fn origins<'a>(graph: &RuleGraph<'a>, column: Column<'a>) -> BTreeSet<Column<'a>> {
+    let (mut origins, mut visited, mut open) = (BTreeSet::new(), BTreeSet::new(), vec![column]);
+    while let Some(column) = open.pop() {
+        if !visited.insert(column) {
+            continue;
+        }
+        let before = open.len();
+        for key in graph.outgoing(column.0) {
+            let pairs = key.columns.iter().zip(key.referenced);
+            let parents = pairs.filter(|(own, _)| *own == column.1);
+            open.extend(parents.map(|(_, referenced)| (key.parent, referenced)));
+        }
+        let is_key = is_referenced(graph, column)
+            || is_primary_key(graph, column)
+            || is_surrogate_in_primary_key(graph, column);
+        if open.len() == before && is_key {
+            origins.insert(column);
+        }
+    }
+    origins
+}
+
+/// A key column that a `where` compares with an identifier, directly or through foreign keys.
+struct KeyMatch<'a> {
+    rule: usize,
+    column: Column<'a>,
+    origins: BTreeSet<Column<'a>>,
+    /// The key is named like the identifier.
+    is_intended: bool,
+}
+
+/// Checks the joins that `where` implies: all columns that are compared with one identifier must hold the same key.
+pub(super) fn check_identifiers(graph: &RuleGraph<'_>) -> Result<(), JoinError> {
+    // By schema too: the tables of two tenants have the same identifier in unrelated keys.
+    let mut matches: BTreeMap<(&String, String), Vec<KeyMatch<'_>>> = BTreeMap::new();
+    for (rule, listed) in graph.rules.iter().enumerate() {
+        for (column, identifier) in &listed.rule.columns {
+            let column = (listed.table, column);
+            let origins = origins(graph, column);
+            let is_intended = |(table, key): &Column<'_>| {
+                is_named_after(identifier, graph.name(*table))
+                    || (plain(key) == plain(identifier) && !is_generic(key))
+            };
+            if !origins.is_empty() {
+                let schema = graph.schema(listed.rule);
+                matches
+                    .entry((identifier, schema))
+                    .or_default()
+                    .push(KeyMatch {
+                        rule,
+                        column,
+                        is_intended: origins.iter().any(is_intended),
+                        origins,
+                    });
+            }
+        }
+    }
+    for ((identifier, _), matches) in &matches {
+        let any_intended = matches.iter().any(|m| m.is_intended);
+        let anchors = || matches.iter().filter(|m| m.is_intended || !any_intended);
+        for suspect in matches.iter().filter(|m| !m.is_intended) {
+            let agrees = |anchor: &KeyMatch<'_>| !conflict(graph, anchor, suspect);
+            if any_intended && anchors().any(agrees) {
+                continue;
+            }
+            if let Some(anchor) = anchors().find(|anchor| !agrees(anchor)) {
+                return Err(conflict_error(graph, identifier, anchor, suspect));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether the foreign keys show that `suspect` holds the surrogate key of another entity than `anchor` does.
+fn conflict(graph: &RuleGraph<'_>, anchor: &KeyMatch<'_>, suspect: &KeyMatch<'_>) -> bool {
+    let parents = |table| graph.outgoing(table).iter().map(|key| key.parent);
+    let differ = |a: Column<'_>, s: Column<'_>| {
+        let leads = |from, to| from != to && reachable(from, parents).contains(&to);
+        a != s
+            && entity(s.1).is_some()
+            && !is_named_like(graph, s, a)
+            && !is_named_like(graph, a, s)
+            && (is_referenced(graph, s) || leads(a.0, s.0) || leads(s.0, a.0))
+    };
+    let mut anchors = anchor.origins.iter();
+    anchors.all(|a| suspect.origins.iter().all(|s| differ(*a, *s)))
+}
+
+fn conflict_error(
+    graph: &RuleGraph<'_>,
+    identifier: &str,
+    anchor: &KeyMatch<'_>,
+    suspect: &KeyMatch<'_>,
+) -> JoinError {
+    let describe = |found: &KeyMatch<'_>| {
+        let origin = found.origins.first().map_or("", |o| graph.name(o.0));
+        let (table, column) = found.column;
+        format!(
+            "{}.{column}, which identifies rows of {origin}",
+            graph.name(table)
+        )
+    };
+    let mut contradicting = vec![suspect.rule];
+    if !anchor.is_intended {
+        // The names do not show which of the two is wrong.
+        contradicting.push(anchor.rule);
+    }
+    JoinError {
+        message: format!(
+            "{identifier} is compared with {}, and with {}: one of these would erase rows of other data subjects. Reach the other \
+             table with follow or referencedBy; if both tables do share their key, declare that with a foreign key",
+            describe(anchor),
+            describe(suspect)
+        ),
+        contradicting,
+    }
+}

@@ -1,0 +1,149 @@
+//! `referencedBy`: rules for parent rows, such as the address that a customer refers to.
+//!
+//! Several data subjects can share such a row, so a rule skips it while any row refers to it that is not being erased. Only
+//! foreign keys show all referencing tables, which is why `referencedBy` requires one. Pure.
+
+use super::{Exclusions, Join, JoinError, RuleJoins, columns_by_table, source_rules};
+use crate::rule_graph::{ForeignKey, Listed, ReadAccess, RuleGraph, reachable};
+
+/// A foreign key by which other rows can share a parent row.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Referrer {
+    /// The referencing table.
+    pub table: u32,
+    /// Its name, as a workflow writes it.
+    pub name: String,
+    /// Pairs of columns, of the parent table and of the referencing table.
+    pub links: Vec<(String, String)>,
+    /// The rules that find the data subject's own rows there. Those rows do not count as sharing.
+    pub own_rules: Vec<usize>,
+}
+
+fn links(key: &ForeignKey<'_>) -> Vec<(String, String)> {
+    let pairs = key.pairs();
+    pairs
+        .map(|(child, parent)| (parent.clone(), child.clone()))
+        .collect()
+}
+
+/// The joins of a rule's `referencedBy`.
+pub(super) fn joins(
+    graph: &RuleGraph<'_>,
+    index: usize,
+    own: &Listed<'_>,
+) -> Result<Vec<Join>, JoinError> {
+    let name = &own.rule.table;
+    let mut joins = Vec::new();
+    for (child, columns) in columns_by_table(&own.rule.referenced_by) {
+        let Some(table) = graph.table_named(child) else {
+            return Err(JoinError::new(format!(
+                "the referencedBy of {name} names {child}, which no rule of the target lists: add a rule for it"
+            )));
+        };
+        if !graph.has_own_rows(table) {
+            return Err(JoinError::new(format!(
+                "the referencedBy of {name} names {child}, whose rules only clear a reference, so that its rows may belong to other \
+                 data subjects: add the personal columns of {child} to its clearColumns"
+            )));
+        }
+        if graph.identifies_subjects(own.table) {
+            return Err(JoinError::new(format!(
+                "referencedBy cannot be used for {name}: another rule identifies data subjects in that table, so a row that {child} \
+                 refers to may be another data subject's. Remove one of the two rules"
+            )));
+        }
+        let keys = || {
+            graph
+                .incoming(own.table)
+                .iter()
+                .filter(|k| k.child == table)
+        };
+        let Some(key) = keys().find(|key| graph.is_referenced_by(own.rule, key)) else {
+            let named: Vec<&str> = columns.iter().map(|c| c.as_str()).collect();
+            let known: Vec<String> = keys()
+                .map(|k| format!("({})", k.columns.join(", ")))
+                .collect();
+            let remedy = match known.as_slice() {
+                [] => "add that foreign key, or use follow if the key runs in the other direction"
+                    .to_owned(),
+                known => format!(
+                    "name all columns of one of {} in each rule",
+                    known.join(", ")
+                ),
+            };
+            return Err(JoinError::new(format!(
+                "the referencedBy of {name} needs a foreign key from {child} ({}) to {name}, and there is none: {remedy}",
+                named.join(", ")
+            )));
+        };
+        joins.push(Join {
+            rules: source_rules(graph, index, table)?,
+            links: links(key),
+        });
+    }
+    Ok(joins)
+}
+
+/// Adds to each `referencedBy` rule the conditions under which it skips a row.
+pub(super) fn add_exclusions(
+    graph: &RuleGraph<'_>,
+    resolved: &mut [RuleJoins],
+) -> Result<(), JoinError> {
+    for (index, listed) in graph.rules.iter().enumerate() {
+        if listed.rule.referenced_by.is_empty() {
+            continue;
+        }
+        let dependencies = |at: usize| {
+            resolved
+                .get(at)
+                .into_iter()
+                .flat_map(RuleJoins::dependencies)
+        };
+        let mut exclusions = Exclusions::default();
+        for key in graph.incoming(listed.table) {
+            if is_dependent(graph, key) {
+                continue;
+            }
+            let name = graph.name(key.child);
+            if key.key.access == ReadAccess::None {
+                return Err(JoinError::new(format!(
+                    "failed to check whether rows of {} are shared: the worker's role cannot read {} in all rows of {name}. Grant \
+                     SELECT on those columns",
+                    listed.rule.table,
+                    key.columns.join(", ")
+                )));
+            }
+            // A rule that depends on this one cannot be evaluated first. Its rows count as sharing, which erases less.
+            let own_rules = graph.own_rules_of(key.child).map(|(at, _)| at);
+            exclusions.referrers.push(Referrer {
+                table: key.child,
+                name: name.to_owned(),
+                links: links(key),
+                own_rules: own_rules
+                    .filter(|at| !reachable(*at, dependencies).contains(&index))
+                    .collect(),
+            });
+        }
+        // A row that names its owner is reached by that key, whichever other rows refer to it.
+        let owners = graph.outgoing(listed.table).iter().filter(|key| {
+            graph.has_own_rows(key.parent)
+                && !graph.is_shared_parent(key.parent)
+                && !graph.matches_by(listed.rule, key)
+        });
+        exclusions.unset_keys = owners.map(|key| key.columns.to_vec()).collect();
+        if let Some(rule) = resolved.get_mut(index) {
+            rule.exclusions = exclusions;
+        }
+    }
+    Ok(())
+}
+
+/// Whether the rows of the referencing table are details of the parent row, such as notes on an address: a rule erases
+/// them with it, and they have no other link to a data subject.
+fn is_dependent(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
+    let mut other_keys = graph.outgoing(key.child).iter().filter(|k| !k.is(key));
+    let mut rules = graph.own_rules_of(key.child);
+    graph.has_own_rows(key.child)
+        && rules.all(|(_, rule)| rule.columns.is_empty() && graph.matches_by(rule, key))
+        && !other_keys.any(|k| graph.has_own_rows(k.parent) || !graph.outgoing(k.parent).is_empty())
+}

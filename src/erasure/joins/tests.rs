@@ -1,0 +1,152 @@
+//! Which joins are refused as contradictions, and which undeclared ones stay accepted.
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::rule_graph::Key;
+
+/// Resolves `rules` against keys written as `table.column` (a primary key) or `table.column>parent.column`.
+fn resolved(keys: &str, rules: &Value) -> Result<Vec<RuleJoins>, JoinError> {
+    let number = |name: &str| {
+        name.bytes()
+            .fold(0_u32, |n, b| n.wrapping_mul(31).wrapping_add(b.into()))
+    };
+    let column = |text: &str| {
+        let (table, columns) = text.split_once('.').unwrap();
+        (
+            table.to_owned(),
+            columns.split(',').map(str::to_owned).collect::<Vec<_>>(),
+        )
+    };
+    let keys = keys.split_whitespace().map(|key| {
+        let (own, parent) = key
+            .split_once('>')
+            .map_or((key, None), |(a, b)| (a, Some(column(b))));
+        let (table_name, columns) = column(own);
+        Key {
+            table: number(&table_name),
+            table_name,
+            columns,
+            parent_name: parent.clone().unwrap_or_default().0,
+            refers_to: parent.map(|(name, columns)| (number(&name), columns)),
+            ..Key::default()
+        }
+    });
+    let keys: Vec<Key> = keys.collect();
+    let rules: Vec<TableErasure> = serde_json::from_value(rules.clone()).unwrap();
+    let listed = rules.iter().map(|rule| Listed {
+        rule,
+        table: number(&rule.table),
+    });
+    resolve(&RuleGraph::new(listed.collect(), &keys, "public"))
+}
+
+fn with_customer(rule: &Value) -> Value {
+    json!([{"table": "customer", "where": {"id": "customerId"}}, rule])
+}
+
+#[test]
+fn joins_between_the_keys_of_different_entities_are_refused() {
+    let follow = |table, column: &str| json!({"table": table, "follow": {column: "customer"}});
+    let by = |table, column: &str| json!({"table": table, "where": {column: "customerId"}});
+    let address = "address.id customer.home>address.id";
+    let ticket = "ticket.id ticket.booking>booking.id booking.owner>customer.id";
+    for (keys, rule, expected) in [
+        (
+            address,
+            follow("address", "id"),
+            "referencedBy: {home: customer}",
+        ),
+        (
+            address,
+            by("address", "id"),
+            "address.id, which identifies rows of address",
+        ),
+        (
+            ticket,
+            follow("ticket", "id"),
+            "id is the key of ticket itself",
+        ),
+        (ticket, by("ticket", "id"), "identifies rows of ticket"),
+        (
+            ticket,
+            by("ticket", "booking"),
+            "ticket.booking, which identifies rows of booking",
+        ),
+        (
+            "city.id address.city>city.id",
+            follow("city", "id"),
+            "key of city itself",
+        ),
+        (
+            "address.address_id",
+            follow("address", "address_id"),
+            "key of address itself",
+        ),
+    ] {
+        let error = resolved(&format!("customer.id {keys}"), &with_customer(&rule)).unwrap_err();
+        assert!(
+            error.message.contains(expected),
+            "{rule}: {}",
+            error.message
+        );
+        assert_eq!(error.contradicting, [1], "{rule}");
+    }
+}
+
+#[test]
+fn undeclared_joins_that_no_key_contradicts_are_accepted() {
+    let follow = |column: &str| json!({"table": "profile", "follow": {column: "customer"}});
+    let by = |column: &str| json!({"table": "profile", "where": {column: "customerId"}});
+    for (keys, column) in [
+        ("profile.id", "owner"),
+        ("profile.id profile.buyer>customer.id", "seller"),
+        ("profile.id", "id"),
+        (
+            "profile.customer_id photo.profile>profile.customer_id",
+            "customer_id",
+        ),
+        (
+            "profile.id profile.id>customer.id photo.profile>profile.id",
+            "id",
+        ),
+        ("profile.id customer.id>profile.id", "id"),
+    ] {
+        for rule in [follow(column), by(column)] {
+            let result = resolved(&format!("customer.id {keys}"), &with_customer(&rule));
+            assert!(result.is_ok(), "{keys}: {rule}: {result:?}");
+        }
+    }
+    let by_email = json!([
+        {"table": "customer", "where": {"email": "email"}},
+        {"table": "subscriber", "where": {"address": "email"}},
+    ]);
+    let natural_keys = "customer.email subscriber.address delivery.to>subscriber.address";
+    assert!(resolved(natural_keys, &by_email).is_ok());
+}
+
+#[test]
+fn rows_in_which_a_reference_is_cleared_lead_to_no_other_rows() {
+    let keys = "customer.id orders.id orders.buyer>customer.id orders.seller>customer.id line.orders>orders.id";
+    let rules = |buyer: Value| {
+        json!([
+            {"table": "customer", "where": {"id": "customerId"}},
+            buyer,
+            {"table": "orders", "where": {"seller": "customerId"}, "clearColumns": ["seller"]},
+            {"table": "line", "follow": {"orders": "orders"}},
+        ])
+    };
+    let joins = resolved(
+        keys,
+        &rules(json!({"table": "orders", "where": {"buyer": "customerId"}})),
+    )
+    .unwrap();
+    assert_eq!(joins[3].joins[0].rules, [1]);
+    assert!(joins[2].clears_reference);
+    let cleared =
+        json!({"table": "orders", "follow": {"buyer": "customer"}, "clearColumns": ["buyer"]});
+    assert_eq!(
+        resolved(keys, &rules(cleared)).unwrap_err().contradicting,
+        [3]
+    );
+}

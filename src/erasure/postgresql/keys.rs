@@ -1,0 +1,196 @@
+//! Reads primary and foreign keys from the system catalog.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use tokio_postgres::Row;
+use tokio_postgres::types::Type;
+
+use super::PostgreSql;
+use super::catalogue::{DEFAULT_SCHEMA, split};
+use super::connection::{Connection, Parameter};
+use super::fault::Fault;
+use crate::rule_graph::{Key, OnDelete, ReadAccess, clears_only_matched_columns};
+use domicile_api::rights_targets::TableErasure;
+use domicile_api::table_name;
+
+/// The keys of the listed tables, and the foreign keys that refer to them. `$1`, `$2`: schemas and names. `$3`: whether to
+/// include the foreign keys of all tables that refer to those, directly or not.
+///
+/// A foreign key of an unlisted partition counts as its root table's. The copies that PostgreSQL keeps of a constraint for
+/// each partition are returned only for listed partitions.
+const KEYS: &str = "WITH RECURSIVE listed AS ( \
+       SELECT c.oid FROM unnest($1::pg_catalog.text[], $2::pg_catalog.text[]) AS w(s, t) \
+       JOIN pg_catalog.pg_namespace AS s ON s.nspname OPERATOR(pg_catalog.=) w.s::pg_catalog.name \
+       JOIN pg_catalog.pg_class AS c ON c.relnamespace OPERATOR(pg_catalog.=) s.oid \
+         AND c.relname OPERATOR(pg_catalog.=) w.t::pg_catalog.name), \
+     reached AS (SELECT oid FROM listed UNION SELECT k.conrelid FROM reached AS r \
+       JOIN pg_catalog.pg_constraint AS k ON k.confrelid OPERATOR(pg_catalog.=) r.oid WHERE $3), \
+     found AS (SELECT k.*, k.conrelid OPERATOR(pg_catalog.=) ANY (SELECT oid FROM listed) AS of_listed, \
+         k.confrelid OPERATOR(pg_catalog.=) ANY (SELECT oid FROM listed) AS to_listed \
+       FROM pg_catalog.pg_constraint AS k WHERE k.contype OPERATOR(pg_catalog.=) ANY ('{f,p}') \
+         AND (k.conrelid OPERATOR(pg_catalog.=) ANY (SELECT oid FROM reached) \
+           OR k.confrelid OPERATOR(pg_catalog.=) ANY (SELECT oid FROM reached))) \
+     SELECT DISTINCT c.oid, cs.nspname::pg_catalog.text, c.relname::pg_catalog.text, x.columns, \
+       k.confrelid, ps.nspname::pg_catalog.text, p.relname::pg_catalog.text, x.referenced, \
+       k.confdeltype::pg_catalog.text, x.operators, \
+       pg_catalog.has_schema_privilege(cs.oid, 'USAGE') AND NOT pg_catalog.row_security_active(c.oid), \
+       pg_catalog.has_table_privilege(c.oid, 'SELECT'), \
+       (SELECT pg_catalog.bool_and(pg_catalog.has_column_privilege(c.oid, n, 'SELECT')) FROM pg_catalog.unnest(x.columns) AS n) \
+     FROM found AS k \
+     JOIN pg_catalog.pg_class AS c ON c.oid OPERATOR(pg_catalog.=) CASE WHEN k.of_listed THEN k.conrelid \
+       ELSE COALESCE(pg_catalog.pg_partition_root(k.conrelid)::pg_catalog.oid, k.conrelid) END \
+     JOIN pg_catalog.pg_namespace AS cs ON cs.oid OPERATOR(pg_catalog.=) c.relnamespace \
+     LEFT JOIN pg_catalog.pg_class AS p ON p.oid OPERATOR(pg_catalog.=) k.confrelid \
+     LEFT JOIN pg_catalog.pg_namespace AS ps ON ps.oid OPERATOR(pg_catalog.=) p.relnamespace \
+     CROSS JOIN LATERAL (SELECT pg_catalog.array_agg(a.attname::pg_catalog.text ORDER BY u.place) AS columns, \
+         pg_catalog.array_agg(COALESCE(b.attname::pg_catalog.text, '') ORDER BY u.place) AS referenced, \
+         pg_catalog.array_agg(COALESCE(os.nspname::pg_catalog.text, '') ORDER BY u.place) AS operators \
+       FROM unnest(k.conkey, k.confkey, k.conpfeqop) WITH ORDINALITY AS u(own, other, equals, place) \
+       JOIN pg_catalog.pg_attribute AS a ON a.attrelid OPERATOR(pg_catalog.=) k.conrelid AND a.attnum OPERATOR(pg_catalog.=) u.own \
+       LEFT JOIN pg_catalog.pg_attribute AS b ON b.attrelid OPERATOR(pg_catalog.=) k.confrelid \
+         AND b.attnum OPERATOR(pg_catalog.=) u.other \
+       LEFT JOIN pg_catalog.pg_operator AS o ON o.oid OPERATOR(pg_catalog.=) u.equals \
+       LEFT JOIN pg_catalog.pg_namespace AS os ON os.oid OPERATOR(pg_catalog.=) o.oprnamespace) AS x \
+     WHERE CASE WHEN p.oid IS NULL THEN k.of_listed ELSE k.conparentid OPERATOR(pg_catalog.=) 0::pg_catalog.oid \
+       OR k.to_listed OR (k.of_listed AND NOT p.relispartition) END \
+     ORDER BY 1, 4, 5";
+
+/// Changes whenever a constraint is added or dropped.
+pub const CONSTRAINTS_VERSION: &str = "SELECT pg_catalog.concat(pg_catalog.count(*), ' ', \
+     pg_catalog.sum(k.oid::pg_catalog.int8)) FROM pg_catalog.pg_constraint AS k";
+
+/// Bounds how long a renamed column goes unnoticed, which does not change [`CONSTRAINTS_VERSION`].
+const CACHE_MAX_AGE: Duration = Duration::from_secs(60);
+
+/// The keys that the last erasure used. Planning [`KEYS`] takes longer than erasing a small batch.
+#[derive(Default)]
+pub struct KeyCache(Mutex<Option<CachedKeys>>);
+
+struct CachedKeys {
+    version: String,
+    read_at: Instant,
+    keys: Vec<Key>,
+}
+
+impl KeyCache {
+    fn get(&self, version: &str) -> Option<Vec<Key>> {
+        let cached = self.0.lock().ok()?;
+        let cached = cached.as_ref()?;
+        (cached.version == version && cached.read_at.elapsed() < CACHE_MAX_AGE)
+            .then(|| cached.keys.clone())
+    }
+
+    fn set(&self, version: String, keys: &[Key]) {
+        if let Ok(mut cached) = self.0.lock() {
+            *cached = Some(CachedKeys {
+                version,
+                read_at: Instant::now(),
+                keys: keys.to_vec(),
+            });
+        }
+    }
+}
+
+/// Whether rules imply a join that must be checked against the keys.
+#[must_use]
+pub fn are_needed(rules: &[TableErasure]) -> bool {
+    rules.len() > 1
+        || rules
+            .iter()
+            .any(|rule| rule.columns.is_empty() || !rule.follow.is_empty())
+}
+
+/// Whether the joins depend on the keys of unlisted tables too: see [`crate::rule_graph::RuleGraph::rival_key`].
+fn need_descendants(rules: &[TableErasure]) -> bool {
+    let erases_more = rules
+        .iter()
+        .filter(|rule| !clears_only_matched_columns(rule));
+    let erased: BTreeSet<_> = erases_more.map(|rule| split(&rule.table)).collect();
+    rules
+        .iter()
+        .any(|rule| !erased.contains(&split(&rule.table)))
+}
+
+fn from_row(row: &Row) -> Result<Key, tokio_postgres::Error> {
+    let name = |schema: usize| -> Result<String, tokio_postgres::Error> {
+        let parts: (Option<&str>, Option<&str>) = (row.try_get(schema)?, row.try_get(schema + 1)?);
+        Ok(match parts {
+            (Some(schema), Some(table)) => table_name::join(DEFAULT_SCHEMA, schema, table),
+            _ => String::new(),
+        })
+    };
+    let (parent, referenced): (u32, Vec<String>) = (row.try_get(4)?, row.try_get(7)?);
+    Ok(Key {
+        table: row.try_get(0)?,
+        table_name: name(1)?,
+        columns: row.try_get(3)?,
+        refers_to: (parent != 0).then_some((parent, referenced)),
+        parent_name: name(5)?,
+        on_delete: match row.try_get(8)? {
+            "c" => OnDelete::Cascade,
+            "n" | "d" => OnDelete::Unlink,
+            _ => OnDelete::Restrict,
+        },
+        operator_schemas: row.try_get(9)?,
+        access: match (row.try_get(10)?, row.try_get(11)?, row.try_get(12)?) {
+            (true, true, _) => ReadAccess::Table,
+            (true, false, true) => ReadAccess::KeyColumns,
+            _ => ReadAccess::None,
+        },
+    })
+}
+
+impl PostgreSql {
+    /// The keys against which the joins of `rules` are resolved. `version` is the result of [`CONSTRAINTS_VERSION`].
+    pub(super) async fn join_keys(
+        &self,
+        connection: &Connection,
+        rules: &[TableErasure],
+        version: String,
+    ) -> Result<Vec<Key>, Fault> {
+        // `referencedBy` depends on the worker's privileges too, which the version does not cover.
+        let is_cacheable = rules.iter().all(|rule| rule.referenced_by.is_empty());
+        if let Some(keys) = self.key_cache.get(&version).filter(|_| is_cacheable) {
+            return Ok(keys);
+        }
+        let keys = self
+            .read_keys(connection, rules, need_descendants(rules))
+            .await?;
+        self.key_cache.set(version, &keys);
+        Ok(keys)
+    }
+
+    /// The keys of the tables of `rules`, and of all tables that refer to them, directly or not.
+    pub(super) async fn descendant_keys(
+        &self,
+        connection: &Connection,
+        rules: &[TableErasure],
+    ) -> Result<Vec<Key>, Fault> {
+        self.read_keys(connection, rules, true).await
+    }
+
+    async fn read_keys(
+        &self,
+        connection: &Connection,
+        rules: &[TableErasure],
+        descendants: bool,
+    ) -> Result<Vec<Key>, Fault> {
+        let doing = "reading foreign keys";
+        let (schemas, tables): (Vec<String>, Vec<String>) =
+            rules.iter().map(|r| split(&r.table)).unzip();
+        let parameters: [Parameter<'_>; 3] = [
+            (&schemas, Type::TEXT_ARRAY),
+            (&tables, Type::TEXT_ARRAY),
+            (&descendants, Type::BOOL),
+        ];
+        let rows = self
+            .asked(connection.rows(KEYS, &parameters), doing)
+            .await?;
+        let keys = rows
+            .iter()
+            .map(|row| from_row(row).map_err(|e| Fault::of(&e, doing)));
+        keys.collect()
+    }
+}

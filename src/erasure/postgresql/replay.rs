@@ -1,0 +1,86 @@
+//! Selects the stored rules that a restore can replay.
+//!
+//! An earlier release accepted joins that contradict foreign keys, and the erasure journal still holds such rules. Replaying
+//! one would erase other data subjects' rows again; failing on it would make the backup impossible to restore.
+
+use tokio_postgres::types::Type;
+
+use super::catalogue::{self, Catalogue, Key, split};
+use super::connection::Parameter;
+use super::fault::Fault;
+use super::{PostgreSql, following};
+use crate::joins;
+use domicile_api::rights_targets::TableErasure;
+use domicile_ledger::failure::Failure;
+
+/// A target's rules, divided by whether they are safe to run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplayableRules {
+    /// The rules to replay.
+    pub rules: Vec<TableErasure>,
+    /// The table of each skipped rule, with the reason.
+    pub skipped: Vec<(String, String)>,
+}
+
+impl PostgreSql {
+    /// The rules without those that contradict the database's foreign keys, and without those that depend on these.
+    ///
+    /// # Errors
+    /// If the catalog cannot be read. Rules that are refused for another reason are returned, and fail when they run.
+    pub async fn replayable_rules(&self) -> Result<ReplayableRules, Failure> {
+        let connection = self.connect("domicile-restore").await?;
+        let doing = "reading the restored tables";
+        let (schemas, tables): (Vec<String>, Vec<String>) =
+            self.rules.iter().map(|r| split(&r.table)).unzip();
+        let names: [Parameter<'_>; 2] = [(&schemas, Type::TEXT_ARRAY), (&tables, Type::TEXT_ARRAY)];
+        let read = async {
+            let tables = self
+                .asked(connection.rows(catalogue::TABLES, &names), doing)
+                .await?;
+            let tables = Catalogue::from_rows(&tables, &[]).map_err(|e| Fault::of(&e, doing))?;
+            Ok::<_, Fault>((
+                tables.tables,
+                self.descendant_keys(&connection, &self.rules).await?,
+            ))
+        };
+        let (tables, keys) = read.await.map_err(|fault| fault.failure)?;
+        let oids = (0..self.rules.len()).map(|index| tables.get(&index).map_or(0, |t| t.oid));
+        Ok(without_contradictions(
+            self.rules.clone(),
+            oids.collect(),
+            &keys,
+        ))
+    }
+}
+
+fn without_contradictions(
+    mut rules: Vec<TableErasure>,
+    mut oids: Vec<u32>,
+    keys: &[Key],
+) -> ReplayableRules {
+    let mut skipped = Vec::new();
+    loop {
+        let graph = following::graph(&rules, oids.iter().copied(), keys);
+        let Err(mut error) = joins::resolve(&graph) else {
+            break;
+        };
+        if error.contradicting.is_empty() && !skipped.is_empty() {
+            let is_orphaned =
+                |rule: &TableErasure| rule.joined_tables().any(|t| graph.table_named(t).is_none());
+            error
+                .contradicting
+                .extend(rules.iter().position(is_orphaned));
+            error.message = "it starts from the rows of a skipped rule".to_owned();
+        }
+        if error.contradicting.is_empty() {
+            break;
+        }
+        error.contradicting.sort_unstable();
+        error.contradicting.dedup();
+        for index in error.contradicting.into_iter().rev() {
+            oids.remove(index);
+            skipped.push((rules.remove(index).table, error.message.clone()));
+        }
+    }
+    ReplayableRules { rules, skipped }
+}

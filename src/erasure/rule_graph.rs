@@ -1,0 +1,347 @@
+//! A target's table rules together with the primary and foreign keys of its database.
+//!
+//! Join checks, coverage findings and exports all classify tables and rules through this type, so that they agree on which
+//! rows belong to a data subject. Pure, and shared by the PostgreSQL and MySQL connectors.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use domicile_api::rights_targets::TableErasure;
+use domicile_api::table_name::split_or;
+
+/// A primary key or a foreign key, as the catalog reports it.
+#[derive(Clone, Debug, Default)]
+pub struct Key {
+    /// The table that has the key.
+    pub table: u32,
+    /// That table's name, as a workflow writes it.
+    pub table_name: String,
+    /// The key's columns.
+    pub columns: Vec<String>,
+    /// For a foreign key: the parent table, and its columns in the order of `columns`.
+    pub refers_to: Option<(u32, Vec<String>)>,
+    /// The parent table's name, as a workflow writes it.
+    pub parent_name: String,
+    /// What the database does to this table's rows when their parent row is deleted.
+    pub on_delete: OnDelete,
+    /// PostgreSQL only: the schema of the equality operator of each column.
+    pub operator_schemas: Vec<String>,
+    /// How much of `table` the worker's role can read.
+    pub access: ReadAccess,
+}
+
+/// The referential action of a foreign key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum OnDelete {
+    /// `RESTRICT` or `NO ACTION`.
+    #[default]
+    Restrict,
+    /// `CASCADE`.
+    Cascade,
+    /// `SET NULL` or `SET DEFAULT`.
+    Unlink,
+}
+
+/// How much of a table the worker's role can read, in all of its rows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReadAccess {
+    /// Every column.
+    #[default]
+    Table,
+    /// The columns of the key.
+    KeyColumns,
+    /// Not even those.
+    None,
+}
+
+/// A [`Key`] that refers to another table.
+#[derive(Clone, Copy, Debug)]
+pub struct ForeignKey<'a> {
+    /// The catalog entry.
+    pub key: &'a Key,
+    /// The referencing table.
+    pub child: u32,
+    /// The referencing columns.
+    pub columns: &'a [String],
+    /// The referenced table.
+    pub parent: u32,
+    /// The referenced columns.
+    pub referenced: &'a [String],
+}
+
+impl ForeignKey<'_> {
+    /// Each referencing column with the column that it refers to.
+    pub fn pairs(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.columns.iter().zip(self.referenced)
+    }
+
+    /// Whether both are the same constraint.
+    #[must_use]
+    pub fn is(&self, other: &Self) -> bool {
+        std::ptr::eq(self.key, other.key)
+    }
+}
+
+/// A rule, and its table's number in the catalog.
+#[derive(Clone, Copy)]
+pub struct Listed<'a> {
+    /// The rule.
+    pub rule: &'a TableErasure,
+    /// The table.
+    pub table: u32,
+}
+
+/// Rules and keys, indexed by table: with one schema per tenant there are thousands of each.
+pub struct RuleGraph<'a> {
+    /// The rules, in the order of the workflow. A rule is identified by its index here.
+    pub rules: Vec<Listed<'a>>,
+    default_schema: &'a str,
+    by_name: BTreeMap<(String, String), Vec<usize>>,
+    by_table: BTreeMap<u32, Vec<usize>>,
+    primary_keys: BTreeMap<u32, &'a [String]>,
+    outgoing: BTreeMap<u32, Vec<ForeignKey<'a>>>,
+    incoming: BTreeMap<u32, Vec<ForeignKey<'a>>>,
+}
+
+impl<'a> RuleGraph<'a> {
+    /// `default_schema` is the schema or database of tables that a rule names without one.
+    #[must_use]
+    pub fn new(rules: Vec<Listed<'a>>, keys: &'a [Key], default_schema: &'a str) -> Self {
+        let mut graph = Self {
+            rules: Vec::new(),
+            default_schema,
+            by_name: BTreeMap::new(),
+            by_table: BTreeMap::new(),
+            primary_keys: BTreeMap::new(),
+            outgoing: BTreeMap::new(),
+            incoming: BTreeMap::new(),
+        };
+        for (index, listed) in rules.iter().enumerate() {
+            let name = split_or(default_schema, &listed.rule.table);
+            graph.by_name.entry(name).or_default().push(index);
+            graph.by_table.entry(listed.table).or_default().push(index);
+        }
+        graph.rules = rules;
+        for key in keys {
+            let Some((parent, referenced)) = &key.refers_to else {
+                graph.primary_keys.insert(key.table, &key.columns);
+                continue;
+            };
+            let foreign = ForeignKey {
+                key,
+                child: key.table,
+                columns: &key.columns,
+                parent: *parent,
+                referenced,
+            };
+            graph.outgoing.entry(key.table).or_default().push(foreign);
+            graph.incoming.entry(*parent).or_default().push(foreign);
+        }
+        graph
+    }
+
+    /// The table that a rule lists under this name.
+    #[must_use]
+    pub fn table_named(&self, name: &str) -> Option<u32> {
+        let indexes = self.by_name.get(&split_or(self.default_schema, name))?;
+        Some(self.rules.get(*indexes.first()?)?.table)
+    }
+
+    /// The schema or database of a rule's table.
+    #[must_use]
+    pub fn schema(&self, rule: &TableErasure) -> String {
+        split_or(self.default_schema, &rule.table).0
+    }
+
+    /// A table's name: as its rule has it, or else as the catalog does.
+    #[must_use]
+    pub fn name(&self, table: u32) -> &'a str {
+        let listed = self.rules_of(table).next().map(|(_, rule)| &rule.table);
+        let as_child = || self.outgoing(table).first().map(|k| &k.key.table_name);
+        let as_parent = || self.incoming(table).first().map(|k| &k.key.parent_name);
+        let name = listed.or_else(as_child).or_else(as_parent);
+        name.map_or("", String::as_str)
+    }
+
+    /// The rules of a table, with their indexes.
+    pub fn rules_of(&self, table: u32) -> impl Iterator<Item = (usize, &'a TableErasure)> {
+        let indexes = self.by_table.get(&table).into_iter().flatten();
+        indexes.filter_map(|index| Some((*index, self.rules.get(*index)?.rule)))
+    }
+
+    /// The rules of a table that find the data subject's own rows: all but those that [only clear a
+    /// reference](Self::clears_reference).
+    pub fn own_rules_of(&self, table: u32) -> impl Iterator<Item = (usize, &'a TableErasure)> {
+        self.rules_of(table)
+            .filter(|(index, _)| !self.clears_reference(*index))
+    }
+
+    /// Whether a rule finds the data subject's own rows in a table.
+    #[must_use]
+    pub fn has_own_rows(&self, table: u32) -> bool {
+        self.own_rules_of(table).next().is_some()
+    }
+
+    /// The columns of a table's primary key.
+    #[must_use]
+    pub fn primary_key(&self, table: u32) -> Option<&'a [String]> {
+        self.primary_keys.get(&table).copied()
+    }
+
+    /// All foreign keys.
+    pub fn foreign_keys(&self) -> impl Iterator<Item = &ForeignKey<'a>> {
+        self.outgoing.values().flatten()
+    }
+
+    /// The foreign keys that a table has.
+    #[must_use]
+    pub fn outgoing(&self, table: u32) -> &[ForeignKey<'a>] {
+        self.outgoing.get(&table).map_or(&[], Vec::as_slice)
+    }
+
+    /// The foreign keys that refer to a table.
+    #[must_use]
+    pub fn incoming(&self, table: u32) -> &[ForeignKey<'a>] {
+        self.incoming.get(&table).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether a column is part of a foreign key.
+    #[must_use]
+    pub fn is_reference(&self, table: u32, column: &String) -> bool {
+        let mut keys = self.outgoing(table).iter();
+        keys.any(|key| key.columns.contains(column))
+    }
+
+    /// Whether a rule only removes a reference to the data subject from rows of other data subjects.
+    ///
+    /// A `where` rule that clears just the columns that it matches is ambiguous: `invoice.customer_id` marks the subject's
+    /// own rows, `orders.seller_id` does not. It counts as a reference if another rule of the table finds the own rows, or
+    /// another foreign key leads to data subjects too.
+    #[must_use]
+    pub fn clears_reference(&self, index: usize) -> bool {
+        let Some(&Listed { rule, table }) = self.rules.get(index) else {
+            return false;
+        };
+        if !clears_only_matched_columns(rule) {
+            return false;
+        }
+        let by_foreign_key = rule.columns.keys().all(|c| self.is_reference(table, c));
+        let same_identifier = |other: &TableErasure| {
+            let mut identifiers = rule.columns.values();
+            identifiers.any(|name| other.columns.values().any(|theirs| theirs == name))
+        };
+        let finds_own_rows = |(_, other): (usize, &TableErasure)| {
+            !clears_only_matched_columns(other)
+                && !other.columns.keys().eq(rule.columns.keys())
+                && (by_foreign_key || same_identifier(other))
+        };
+        let has_rival =
+            |key: &ForeignKey<'a>| self.matches_by(rule, key) && self.rival_key(key).is_some();
+        rule.columns.is_empty()
+            || self.rules_of(table).any(finds_own_rows)
+            || (by_foreign_key && self.outgoing(table).iter().any(has_rival))
+    }
+
+    /// Another foreign key of the same table that leads, directly or not, to the same data subjects as `key`.
+    #[must_use]
+    pub fn rival_key(&self, key: &ForeignKey<'a>) -> Option<&ForeignKey<'a>> {
+        let ancestors = |table| reachable(table, |t| self.outgoing(t).iter().map(|key| key.parent));
+        let mut searched = ancestors(key.parent);
+        searched.retain(|table| {
+            self.rules_of(*table)
+                .any(|(_, rule)| !rule.columns.is_empty())
+        });
+        let mut others = self
+            .outgoing(key.child)
+            .iter()
+            .filter(|k| !k.is(key) && k.parent != key.child);
+        others.find(|other| !ancestors(other.parent).is_disjoint(&searched))
+    }
+
+    /// Whether a table identifies data subjects itself: a rule matches an identifier in a column that is not a foreign key.
+    #[must_use]
+    pub fn identifies_subjects(&self, table: u32) -> bool {
+        let mut columns = self.own_rules_of(table).flat_map(|(_, r)| r.columns.keys());
+        columns.any(|column| !self.is_reference(table, column))
+    }
+
+    /// Whether only `referencedBy` rules find own rows in a table. They skip every row that another row refers to.
+    #[must_use]
+    pub fn is_shared_parent(&self, table: u32) -> bool {
+        let mut rules = self.own_rules_of(table);
+        self.has_own_rows(table) && rules.all(|(_, rule)| !rule.referenced_by.is_empty())
+    }
+
+    /// Whether a rule finds rows by this foreign key of its table.
+    #[must_use]
+    pub fn matches_by(&self, rule: &TableErasure, key: &ForeignKey<'_>) -> bool {
+        let matched = |c: &String| rule.columns.contains_key(c) || rule.follow.contains_key(c);
+        // A column such as tenant_id, which other keys have too, does not select this key.
+        let distinctive = |column: &&String| {
+            let mut others = self.outgoing(key.child).iter().filter(|k| !k.is(key));
+            !others.any(|other| other.columns.contains(column))
+        };
+        key.columns.iter().all(matched) || key.columns.iter().filter(distinctive).any(matched)
+    }
+
+    /// Whether any rule of the referencing table finds rows by this foreign key.
+    #[must_use]
+    pub fn is_covered(&self, key: &ForeignKey<'_>) -> bool {
+        let mut rules = self.rules_of(key.child);
+        rules.any(|(_, rule)| self.matches_by(rule, key))
+    }
+
+    /// Whether a rule's `referencedBy` names this foreign key.
+    #[must_use]
+    pub fn is_referenced_by(&self, rule: &TableErasure, key: &ForeignKey<'_>) -> bool {
+        let of_child = |(_, table): &(&String, &String)| self.table_named(table) == Some(key.child);
+        let named = rule.referenced_by.iter().filter(of_child);
+        let named: BTreeSet<&String> = named.map(|(column, _)| column).collect();
+        named == key.columns.iter().collect()
+    }
+
+    /// The foreign keys along which the database cascades a deletion by these rules, nearest first.
+    ///
+    /// A key that a rule covers is left out, since the rule decides about its rows. So are the keys to rows that
+    /// `referencedBy` deletes, since no row refers to those.
+    #[must_use]
+    pub fn cascades(&self) -> Vec<ForeignKey<'a>> {
+        let deletes = |l: &&Listed<'_>| l.rule.clear_columns.is_empty();
+        let roots = self.rules.iter().filter(deletes);
+        let roots = roots.filter(|listed| listed.rule.referenced_by.is_empty());
+        let mut visited: BTreeSet<u32> = roots.map(|listed| listed.table).collect();
+        let mut queue: VecDeque<u32> = visited.iter().copied().collect();
+        let mut cascades = Vec::new();
+        while let Some(table) = queue.pop_front() {
+            for key in self.incoming(table) {
+                if key.key.on_delete == OnDelete::Cascade && !self.is_covered(key) {
+                    cascades.push(*key);
+                    if visited.insert(key.child) {
+                        queue.push_back(key.child);
+                    }
+                }
+            }
+        }
+        cascades
+    }
+}
+
+/// Whether a rule clears nothing but the columns by which it finds a row.
+#[must_use]
+pub fn clears_only_matched_columns(rule: &TableErasure) -> bool {
+    let matched = |c: &String| rule.columns.contains_key(c) || rule.follow.contains_key(c);
+    !rule.clear_columns.is_empty() && rule.clear_columns.iter().all(matched)
+}
+
+/// `start`, and everything that repeating `next` leads to.
+pub fn reachable<T: Copy + Ord, I: IntoIterator<Item = T>>(
+    start: T,
+    next: impl Fn(T) -> I,
+) -> BTreeSet<T> {
+    let (mut visited, mut open) = (BTreeSet::new(), vec![start]);
+    while let Some(node) = open.pop() {
+        if visited.insert(node) {
+            open.extend(next(node));
+        }
+    }
+    visited
+}

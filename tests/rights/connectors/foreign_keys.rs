@@ -1,0 +1,340 @@
+//! Rules against foreign keys in both directions, on PostgreSQL and MariaDB: wrong joins, shared parent rows, coverage findings
+//! and the export of cascading tables.
+
+use domicile::api::rights_targets::TableErasure;
+use domicile::connectors::Connector;
+use domicile::ledger::model::{Finding, Identifiers, Weight};
+use serde_json::{Value, json};
+
+use super::mysql::MariaDb;
+use super::postgres::{Postgres, ROLE, taken, world};
+use super::suite::{Piece, erase, erased, exported, identifiers, proven};
+
+enum Server {
+    PostgreSql(Box<Postgres>),
+    MariaDb(Box<MariaDb>),
+}
+
+impl Server {
+    async fn both(schema: &str) -> [Self; 2] {
+        let (postgres, mariadb) = tokio::join!(
+            Box::pin(world(schema)),
+            Box::pin(MariaDb::with(&[], schema))
+        );
+        [
+            Self::PostgreSql(Box::new(postgres)),
+            Self::MariaDb(Box::new(mariadb)),
+        ]
+    }
+
+    fn connector(&self, rules: &Value) -> Box<dyn Connector> {
+        let rules: Vec<TableErasure> = serde_json::from_value(rules.clone()).unwrap();
+        match self {
+            Self::PostgreSql(world) => world.by(rules),
+            Self::MariaDb(world) => world.by(rules),
+        }
+    }
+
+    /// The values of a text column that are not NULL, sorted.
+    async fn values(&self, table: &str, column: &str) -> String {
+        match self {
+            Self::PostgreSql(world) => {
+                let sql =
+                    format!("SELECT string_agg({column}, ' ' ORDER BY {column}) FROM {table}");
+                world.server.value(&sql).await
+            }
+            Self::MariaDb(world) => {
+                let sql =
+                    format!("SELECT {column} FROM {table} WHERE {column} IS NOT NULL ORDER BY 1");
+                world.server.column(&sql).await.join(" ")
+            }
+        }
+    }
+
+    /// Leaves the worker only the privileges to erase from `users`.
+    async fn restrict_to_users(&self) {
+        match self {
+            Self::PostgreSql(world) => {
+                let sql = format!(
+                    "REVOKE ALL ON ALL TABLES IN SCHEMA public FROM \"{ROLE}\"; GRANT SELECT, DELETE ON users TO \"{ROLE}\""
+                );
+                world.server.sql(&sql).await;
+            }
+            Self::MariaDb(world) => {
+                let sql = "REVOKE ALL ON shop.* FROM worker; GRANT REFERENCES ON shop.* TO worker; GRANT SELECT, DELETE ON shop.users TO worker";
+                world.server.sql(sql).await;
+            }
+        }
+    }
+}
+
+fn subjects(ids: &[&str]) -> Vec<Identifiers> {
+    ids.iter()
+        .map(|id| identifiers(&[("customerId", id)]))
+        .collect()
+}
+
+/// The names of the omissions, sorted.
+async fn omissions(connector: &dyn Connector) -> Vec<String> {
+    let findings = connector.check().await.unwrap();
+    assert!(
+        findings.iter().all(|f| f.weight != Weight::Fails),
+        "{findings:?}"
+    );
+    let omissions = findings
+        .into_iter()
+        .filter(|f| f.weight == Weight::LeavesOut);
+    let mut names: Vec<String> = omissions.filter_map(|f| f.about).collect();
+    names.sort();
+    names
+}
+
+/// `table:value` for the `label` column of each exported row, sorted.
+fn labels(pieces: &[Piece], label: &str) -> Vec<String> {
+    let records = pieces.iter().filter_map(|piece| match piece {
+        Piece::Record(table, record) => Some(format!("{table}:{}", record.get(label)?.as_str()?)),
+        Piece::File(..) => None,
+    });
+    let mut labels: Vec<String> = records.collect();
+    labels.sort();
+    labels
+}
+
+/// Customers 3 and 4 share an address, and customer 5 shares one with a member of staff.
+const ADDRESSES: &str = "
+    CREATE TABLE address (address_id int PRIMARY KEY, street varchar(50));
+    CREATE TABLE customer (customer_id int PRIMARY KEY, address_id int, FOREIGN KEY (address_id) REFERENCES address (address_id));
+    CREATE TABLE staff (id int PRIMARY KEY, home int, FOREIGN KEY (home) REFERENCES address (address_id));
+    CREATE TABLE directions (id int PRIMARY KEY, place int, hint varchar(50), FOREIGN KEY (place) REFERENCES address (address_id));
+    INSERT INTO address VALUES (1, 'Bo'), (2, 'Una'), (3, 'Flat'), (4, 'Office');
+    INSERT INTO customer VALUES (1, 2), (2, 1), (3, 3), (4, 3), (5, 4);
+    INSERT INTO staff VALUES (1, 4);
+    INSERT INTO directions VALUES (1, 1, 'Bo'), (2, 2, 'Una'), (3, 3, 'Flat')";
+
+fn customer() -> Value {
+    json!({"table": "customer", "where": {"customer_id": "customerId"}})
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_join_against_the_foreign_key_is_refused_and_changes_nothing() {
+    for server in Server::both(ADDRESSES).await {
+        for (wrong, remedy) in [
+            (
+                json!({"table": "address", "follow": {"address_id": "customer"}, "clearColumns": ["street"]}),
+                "referencedBy: {address_id: customer}",
+            ),
+            (
+                json!({"table": "address", "where": {"address_id": "customerId"}, "clearColumns": ["street"]}),
+                "follow or referencedBy",
+            ),
+        ] {
+            let connector = server.connector(&json!([customer(), wrong]));
+            let findings = connector.check().await.unwrap();
+            let refused = |f: &_| matches!(f, Finding { weight: Weight::Fails, detail, .. } if detail.contains(remedy));
+            assert!(findings.iter().any(refused), "{findings:?}");
+            let failure = erase(&*connector, &subjects(&["1"])).await.unwrap_err();
+            assert!(failure.detail.contains(remedy), "{failure}");
+        }
+        assert_eq!(
+            server.values("address", "street").await,
+            "Bo Flat Office Una"
+        );
+        assert_eq!(
+            omissions(&*server.connector(&json!([customer()]))).await,
+            ["address"]
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_referenced_row_is_erased_with_the_last_data_subject_who_shares_it() {
+    // In two transactions, and in one.
+    for (clear, batches) in [
+        (json!(["street"]), vec![vec!["3"], vec!["4"]]),
+        (json!([]), vec![vec!["3", "4"]]),
+    ] {
+        for server in Server::both(ADDRESSES).await {
+            let connector = server.connector(&json!([
+                customer(),
+                {"table": "address", "referencedBy": {"address_id": "customer"}, "clearColumns": clear},
+                {"table": "directions", "follow": {"place": "address"}},
+            ]));
+            assert_eq!(omissions(&*connector).await, ["staff"]);
+            let (_, pieces) = exported(&*connector, &subjects(&["3"])[0]).await;
+            assert_eq!(labels(&pieces, "street"), ["address:Flat"]);
+            assert_eq!(
+                labels(&pieces, "hint"),
+                [""; 0],
+                "the details of a shared row may be the other subject's"
+            );
+
+            let batch = subjects(&["1", "5"]);
+            let evidence = erased(&*connector, &batch).await;
+            assert_eq!(
+                taken(&evidence[0]),
+                ["address 1", "customer 1", "directions 1"]
+            );
+            assert_eq!(evidence[0].0.get("sharedRowsKeptIn"), None);
+            assert_eq!(taken(&evidence[1]), ["customer 1"]);
+            assert_eq!(evidence[1].0["sharedRowsKeptIn"], json!(["address"]));
+            proven(&*connector, &batch, &evidence).await;
+
+            for batch in &batches {
+                assert_eq!(server.values("address", "street").await, "Bo Flat Office");
+                assert_eq!(server.values("directions", "hint").await, "Bo Flat");
+                erased(&*connector, &subjects(batch)).await;
+            }
+            assert_eq!(server.values("address", "street").await, "Bo Office");
+            assert_eq!(server.values("directions", "hint").await, "Bo");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_erasures_do_not_both_keep_a_shared_row() {
+    let pairs = (1..=20).map(|n| format!("INSERT INTO address VALUES ({n}, 'Flat'); INSERT INTO customer VALUES ({n}, {n}), ({}, {n})", n + 100));
+    let tables = &ADDRESSES[..ADDRESSES.find("CREATE TABLE staff").unwrap()];
+    let schema = format!("{tables}{}", pairs.collect::<Vec<_>>().join(";"));
+    let rules =
+        json!([customer(), {"table": "address", "referencedBy": {"address_id": "customer"}}]);
+    for server in Server::both(&schema).await {
+        let (one, other) = (server.connector(&rules), server.connector(&rules));
+        // A lock timeout on a busy machine is retried, as a worker would.
+        let erase_fully = async |connector: &dyn Connector, id: i32| {
+            let subject = subjects(&[&id.to_string()]);
+            crate::servers::until("the erasure succeeds", async || {
+                erase(connector, &subject).await.is_ok_and(|a| a[0].is_ok())
+            })
+            .await;
+        };
+        for n in 1..=20 {
+            tokio::join!(
+                Box::pin(erase_fully(&*one, n)),
+                Box::pin(erase_fully(&*other, n + 100))
+            );
+        }
+        assert_eq!(server.values("address", "street").await, "");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mariadb_refuses_referenced_by_while_foreign_keys_may_be_invisible() {
+    let world = MariaDb::with(&[], ADDRESSES).await;
+    let narrow = "REVOKE ALL ON shop.* FROM worker; GRANT SELECT, DELETE ON shop.customer TO worker; GRANT SELECT, UPDATE ON shop.address TO worker";
+    world.server.sql(narrow).await;
+    let server = Server::MariaDb(Box::new(world));
+    let address = json!({"table": "address", "referencedBy": {"address_id": "customer"}, "clearColumns": ["street"]});
+    let failure = erase(
+        &*server.connector(&json!([customer(), address])),
+        &subjects(&["5"]),
+    )
+    .await
+    .unwrap_err();
+    assert!(
+        failure.detail.ends_with("GRANT REFERENCES ON `shop`.*"),
+        "{failure}"
+    );
+}
+
+const FORUM: &str = "
+    CREATE TABLE users (id int PRIMARY KEY, email varchar(50), label varchar(50));
+    CREATE TABLE posts (id int PRIMARY KEY, author int, label varchar(50), FOREIGN KEY (author) REFERENCES users (id) ON DELETE CASCADE);
+    CREATE TABLE attachments (id int PRIMARY KEY, post int, label varchar(50), FOREIGN KEY (post) REFERENCES posts (id) ON DELETE CASCADE);
+    CREATE TABLE comments (id int PRIMARY KEY, author int, post int, label varchar(50),
+      FOREIGN KEY (author) REFERENCES users (id) ON DELETE CASCADE, FOREIGN KEY (post) REFERENCES posts (id) ON DELETE CASCADE);
+    INSERT INTO users VALUES (1, 'una@example.com', 'una'), (2, 'bo@example.com', 'bo');
+    INSERT INTO posts VALUES (1, 2, 'bo'), (2, 1, 'una');
+    INSERT INTO attachments VALUES (1, 1, 'bo'), (2, 2, 'una');
+    INSERT INTO comments VALUES (1, 1, 2, 'una-on-una'), (2, 2, 2, 'bo-on-una'), (3, 1, 1, 'una-on-bo'), (4, 2, 1, 'bo-on-bo')";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn foreign_keys_to_an_anonymized_row_are_reported() {
+    for server in Server::both(FORUM).await {
+        let users =
+            json!({"table": "users", "where": {"id": "customerId"}, "clearColumns": ["email"]});
+        let connector = server.connector(&json!([users]));
+        assert_eq!(omissions(&*connector).await, ["comments", "posts"]);
+        let findings = connector.check().await.unwrap();
+        assert!(
+            findings
+                .iter()
+                .all(|f| f.deferrable == (f.weight == Weight::LeavesOut)),
+            "{findings:?}"
+        );
+        // A listed table can still have a key that no rule covers.
+        let posts = json!({"table": "posts", "follow": {"author": "users"}});
+        let comments =
+            |column: &str, table: &str| json!({"table": "comments", "follow": {column: table}});
+        let rules = json!([users, posts, comments("post", "posts")]);
+        assert_eq!(
+            omissions(&*server.connector(&rules)).await,
+            ["comments.author"]
+        );
+        let rules = json!([users, posts, comments("author", "users")]);
+        assert_eq!(omissions(&*server.connector(&rules)).await, [""; 0]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_has_the_own_rows_of_cascading_tables_once_and_names_what_it_omits() {
+    for server in Server::both(FORUM).await {
+        let by_id = json!({"table": "users", "where": {"id": "customerId"}});
+        let by_email = json!({"table": "users", "where": {"email": "email"}});
+        let posts = json!({"table": "posts", "follow": {"author": "users"}});
+        let una = identifiers(&[("customerId", "1"), ("email", "una@example.com")]);
+        for rules in [json!([by_id]), json!([by_id, by_email, posts])] {
+            let (evidence, pieces) = exported(&*server.connector(&rules), &una).await;
+            let expected = [
+                "attachments:una",
+                "comments:una-on-bo",
+                "comments:una-on-una",
+                "posts:una",
+                "users:una",
+            ];
+            assert_eq!(labels(&pieces, "label"), expected, "{rules}");
+            assert_eq!(
+                taken(&evidence),
+                ["attachments 1", "comments 2", "posts 1", "users 1"]
+            );
+            assert_eq!(evidence.0["partlyExportedTables"], json!(["comments"]));
+        }
+
+        server.restrict_to_users().await;
+        let connector = server.connector(&json!([by_id]));
+        let (evidence, pieces) = exported(&*connector, &una).await;
+        assert_eq!(labels(&pieces, "label"), ["users:una"]);
+        assert_eq!(
+            evidence.0["unreadableTables"],
+            json!(["attachments", "comments", "posts"])
+        );
+        let findings = connector.check().await.unwrap();
+        assert!(
+            findings
+                .iter()
+                .any(|f| f.detail.starts_with("exports omit posts")),
+            "{findings:?}"
+        );
+    }
+}
+
+/// Pagila declares the foreign keys of `payment` on its partitions.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_foreign_key_of_a_partition_counts_as_its_tables() {
+    let server = Server::PostgreSql(Box::new(
+        world(
+            "CREATE TABLE users (id int PRIMARY KEY, email text); \
+             CREATE TABLE payment (payer int, at int) PARTITION BY RANGE (at); \
+             CREATE TABLE payment_1 PARTITION OF payment (FOREIGN KEY (payer) REFERENCES users) FOR VALUES FROM (0) TO (9); \
+             CREATE TABLE visit (visitor int REFERENCES users, day int) PARTITION BY RANGE (day); \
+             CREATE TABLE visit_1 PARTITION OF visit FOR VALUES FROM (0) TO (9)",
+        )
+        .await,
+    ));
+    let users = json!({"table": "users", "where": {"id": "customerId"}, "clearColumns": ["email"]});
+    assert_eq!(
+        omissions(&*server.connector(&json!([users]))).await,
+        ["payment", "visit"]
+    );
+    let rules = json!([users, {"table": "payment", "follow": {"payer": "users"}}, {"table": "visit", "follow": {"visitor": "users"}}]);
+    assert_eq!(omissions(&*server.connector(&rules)).await, [""; 0]);
+}

@@ -1,0 +1,207 @@
+//! A seeded property test on PostgreSQL: random schemas and random rules, some of them wrong.
+//!
+//! `DOMICILE_SCHEMAS=n` sets the number of seeds. A failure prints the seed's schema and rules.
+
+mod model;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use domicile::ledger::model::{Evidence, Finding, Weight};
+use serde_json::{Value, json};
+use tokio_postgres::Client;
+
+use self::model::{Meaning, Model, PERSON, Row};
+use super::postgres::{Postgres, ROLE};
+use super::suite::{Piece, erase, exported, identifiers};
+
+const DEFAULT_SEEDS: u64 = 100;
+const SUBJECT: Row = Row {
+    table: PERSON,
+    tenant: 1,
+    key: 1,
+};
+
+/// All rows, by their `uid`.
+type Snapshot = BTreeMap<String, Value>;
+
+async fn snapshot(admin: &Client, model: &Model) -> Snapshot {
+    let tables = model
+        .tables
+        .iter()
+        .map(|t| format!("SELECT uid, to_jsonb(t) FROM {} AS t", t.name));
+    let rows = admin
+        .query(&tables.collect::<Vec<_>>().join(" UNION ALL "), &[])
+        .await
+        .unwrap();
+    rows.iter().map(|row| (row.get(0), row.get(1))).collect()
+}
+
+/// What one seed showed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Verdict {
+    Refused,
+    Incomplete,
+    Complete,
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_accepted_rule_set_erases_or_exports_another_data_subjects_rows() {
+    let seeds = std::env::var("DOMICILE_SCHEMAS").map_or(DEFAULT_SEEDS, |n| n.parse().unwrap());
+    let world = Postgres::bare().await;
+    let admin = world.server.admin().await;
+    let mut verdicts: BTreeMap<Verdict, u64> = BTreeMap::new();
+    for seed in 0..seeds {
+        let model = Model::generate(seed);
+        let grant =
+            format!("GRANT SELECT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO \"{ROLE}\"");
+        admin.batch_execute(&(model.sql() + &grant)).await.unwrap();
+        match Box::pin(check(&world, &admin, &model)).await {
+            Ok(verdict) => *verdicts.entry(verdict).or_default() += 1,
+            Err(violation) => panic!(
+                "seed {seed}: {violation}\n{}\n{}",
+                json!(model.rules),
+                model.sql()
+            ),
+        }
+        let tables: Vec<&str> = model.tables.iter().map(|t| t.name.as_str()).collect();
+        admin
+            .batch_execute(&format!("DROP TABLE {}", tables.join(", ")))
+            .await
+            .unwrap();
+    }
+    // Refusing every rule set, or reporting an omission for each, would satisfy the properties too.
+    println!("{verdicts:?}");
+    for verdict in [Verdict::Refused, Verdict::Incomplete, Verdict::Complete] {
+        assert!(
+            verdicts.get(&verdict).is_some_and(|n| *n >= seeds / 8),
+            "{verdicts:?}"
+        );
+    }
+}
+
+async fn check(world: &Postgres, admin: &Client, model: &Model) -> Result<Verdict, String> {
+    let connector = world.by(serde_json::from_value(json!(model.rules)).unwrap());
+    let subject = [identifiers(&[("personId", "1"), ("code", "1")])];
+    let findings = connector.check().await.unwrap();
+    let is_complete = findings
+        .iter()
+        .all(|finding| finding.weight == Weight::Advice);
+    if is_complete {
+        let (evidence, pieces) = exported(&*connector, &subject[0]).await;
+        check_export(model, &evidence, &pieces)?;
+    }
+    let before = snapshot(admin, model).await;
+    let result = erase(&*connector, &subject).await;
+    let after = snapshot(admin, model).await;
+    if !result.is_ok_and(|answers| answers[0].is_ok()) {
+        return if before == after {
+            Ok(Verdict::Refused)
+        } else {
+            Err("a failed erasure changed rows".into())
+        };
+    }
+    for (row, _) in &model.rows {
+        if model.owners(*row) != BTreeSet::from([SUBJECT]) {
+            check_other_subjects_row(model, *row, &findings, &before, &after)?;
+        }
+        if is_complete {
+            check_nothing_is_left(model, *row, &after)?;
+        }
+    }
+    Ok(if is_complete {
+        Verdict::Complete
+    } else {
+        Verdict::Incomplete
+    })
+}
+
+/// Another subject's row changes only by losing a reference to an erased row, or by a reported cascade.
+fn check_other_subjects_row(
+    model: &Model,
+    row: Row,
+    findings: &[Finding],
+    before: &Snapshot,
+    after: &Snapshot,
+) -> Result<(), String> {
+    let is_deleted = |row: Row| !after.contains_key(&row.uid());
+    let Some(now) = after.get(&row.uid()) else {
+        let name = &model.tables[row.table].name;
+        let reports = [
+            format!("rows of {name} go with"),
+            format!("cascades to the rows of {name} "),
+        ];
+        let is_reported = findings
+            .iter()
+            .any(|f| reports.iter().any(|report| f.detail.contains(report)));
+        // Further down a cascade, the report names the table in which it first left the subject's rows.
+        let mut deleted_parents = model
+            .references(row)
+            .filter(|(key, to)| key.action == "CASCADE" && is_deleted(*to));
+        let is_explained =
+            deleted_parents.any(|(_, to)| is_reported || !model.owners(to).contains(&SUBJECT));
+        return is_explained
+            .then_some(())
+            .ok_or_else(|| format!("{row:?} was deleted without a report: {findings:?}"));
+    };
+    let mut expected = before[&row.uid()].clone();
+    for (key, to) in model.references(row) {
+        if (to == SUBJECT || is_deleted(to)) && now[&key.column].is_null() {
+            expected[&key.column] = Value::Null;
+        }
+    }
+    (*now == expected)
+        .then_some(())
+        .ok_or_else(|| format!("{row:?} of another subject became {now}"))
+}
+
+fn check_nothing_is_left(model: &Model, row: Row, after: &Snapshot) -> Result<(), String> {
+    let Some(now) = after.get(&row.uid()) else {
+        return Ok(());
+    };
+    let is_own = model.owners(row) == BTreeSet::from([SUBJECT]);
+    let mut mentions = model
+        .references(row)
+        .filter(|(key, to)| key.meaning == Meaning::Mention && *to == SUBJECT);
+    if (is_own && !now[&model.tables[row.table].data].is_null())
+        || mentions.any(|(key, _)| !now[&key.column].is_null())
+    {
+        return Err(format!("{row:?} is left without a finding: {now}"));
+    }
+    Ok(())
+}
+
+fn check_export(model: &Model, evidence: &Evidence, pieces: &[Piece]) -> Result<(), String> {
+    let uids = pieces.iter().filter_map(|piece| match piece {
+        Piece::Record(_, record) => record.get("uid")?.as_str(),
+        Piece::File(..) => None,
+    });
+    let uids: Vec<&str> = uids.collect();
+    for (row, _) in &model.rows {
+        let count = uids.iter().filter(|uid| **uid == row.uid()).count();
+        let ancestry = model.ancestry(*row);
+        let mentions = || {
+            ancestry
+                .iter()
+                .flat_map(|r| model.references(*r))
+                .filter(|(key, _)| key.meaning == Meaning::Mention)
+        };
+        let allowed = if model.owners(*row).contains(&SUBJECT) {
+            // A cascading row that names another subject too may be omitted, if the export reports that.
+            let partial = evidence
+                .0
+                .get("partlyExportedTables")
+                .and_then(Value::as_array);
+            let is_reported =
+                partial.is_some_and(|tables| tables.contains(&json!(model.tables[row.table].name)));
+            usize::from(!(is_reported && mentions().any(|(_, to)| to != SUBJECT)))..=1
+        } else {
+            // The schema itself treats a row as the subject's if it cascades from them directly.
+            let cascades = mentions().any(|(key, to)| key.action == "CASCADE" && to == SUBJECT);
+            0..=usize::from(cascades && row.table != PERSON)
+        };
+        if !allowed.contains(&count) {
+            return Err(format!("{row:?} is exported {count} times: {evidence:?}"));
+        }
+    }
+    Ok(())
+}
