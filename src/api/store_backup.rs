@@ -294,7 +294,7 @@ pub struct DrillSeen {
     pub message: Option<String>,
 }
 
-/// What a restore came to. Numbers and times only.
+/// What a restore came to. Numbers, times and table names only.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreRecord {
@@ -327,6 +327,13 @@ pub struct RestoreRecord {
     #[schemars(range(min = 0))]
     pub left: i64,
 
+    /// Tables whose stored erasure rule was not replayed because it contradicts a foreign key, or depends on a rule that does.
+    /// Rows of erased data subjects may remain there. At most 8 are listed; the restore's log has all, with the reasons.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 8), inner(length(min = 1, max = 140)))]
+    #[x_kube(merge_strategy = ListMerge::Atomic)]
+    pub skipped_rules: Vec<String>,
+
     /// Seconds for fetching and unpacking the base backup.
     #[schemars(range(min = 0))]
     pub fetch_seconds: i64,
@@ -342,4 +349,18 @@ pub struct RestoreRecord {
     /// When it was done.
     #[schemars(schema_with = "date_time_schema")]
     pub finished_at: MicroTime,
+}
+
+impl RestoreRecord {
+    /// The warning about `skipped_rules`, if there are any.
+    #[must_use]
+    pub fn skipped_rules_warning(&self) -> Option<String> {
+        (!self.skipped_rules.is_empty()).then(|| {
+            format!(
+                "the restore skipped the stored erasure rules of {}, which contradict foreign keys: rows of erased data subjects may \
+                 remain there",
+                self.skipped_rules.join(", ")
+            )
+        })
+    }
 }

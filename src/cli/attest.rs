@@ -384,6 +384,9 @@ fn newest(checked: &[Checked]) -> String {
             "  restored from the backup {} of {}, up to {}; {} people erased since, {} of them found and erased again, {} left",
             record.backup, record.store, record.lsn, record.listed, record.erased, record.left
         );
+        if let Some(warning) = record.skipped_rules_warning() {
+            let _ = writeln!(out, "  warning  {warning}");
+        }
     }
     if let Some(note) = &statement.note {
         let _ = writeln!(out, "  note     {note}");

@@ -159,8 +159,10 @@ fn drilled(drill: &DrillSeen, now: Timestamp) -> String {
 fn told(record: &RestoreRecord) -> String {
     let commit = record.last_commit.as_ref();
     let commit = commit.map_or_else(String::new, |at| format!(" as of {}", show(at)));
+    let warning = record.skipped_rules_warning();
+    let warning = warning.map_or_else(String::new, |warning| format!("; {warning}"));
     format!(
-        "{}{commit}: {} erasures since, {} people found and erased again, {} left",
+        "{}{commit}: {} erasures since, {} people found and erased again, {} left{warning}",
         record.store, record.listed, record.erased, record.left
     )
 }

@@ -49,6 +49,7 @@ mod residue;
 mod restore;
 mod restore_chain;
 mod restore_order;
+mod restore_rules;
 mod rights;
 mod slow;
 mod standstill;

@@ -261,14 +261,19 @@ pub async fn erase(node: &Node, table: &str, name: &str) {
 
 /// As [`erase`], together.
 pub async fn erase_all(node: &Node, table: &str, names: &[String]) {
+    let rules = format!(r#"[{{"table":"{table}","where":{{"id":"name"}}}}]"#);
+    erase_by(node, &rules, names).await;
+}
+
+/// As [`erase_all`], by these rules in JSON.
+pub async fn erase_by(node: &Node, rules: &str, names: &[String]) {
     let socket = Socket {
         folder: node.config.run.clone(),
         port: PORT,
         database: "app".into(),
         role: "postgres".into(),
     };
-    let rule = format!(r#"[{{"table":"{table}","where":{{"id":"name"}}}}]"#);
-    let rules: Vec<_> = serde_json::from_str(&rule).unwrap();
+    let rules: Vec<_> = serde_json::from_str(rules).unwrap();
     let connector = over_socket(socket, &rules, Limits::default());
     let identifiers: Vec<Identifiers> = names
         .iter()

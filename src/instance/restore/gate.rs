@@ -11,15 +11,15 @@ use std::time::Duration;
 use futures::{StreamExt as _, TryStreamExt as _};
 use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::Client;
-use tracing::info;
+use tracing::{info, warn};
 use uuid::Uuid;
 
 use super::choice::{CLOCKS, Choice};
 use super::fetching::{fetch, look_for};
 use super::recovery::RecoveredPostgres;
 use super::schema::{
-    Suspect, Tables, as_it_was, named_columns, needed, quoted, split, suspects, tables,
-    without_missing,
+    Suspect, Tables, as_it_was, missing_references, named_columns, needed, quoted, split, suspects,
+    tables, without_missing,
 };
 use super::{STATEMENT, open};
 use crate::postgres::session::{Link, without_words};
@@ -30,7 +30,7 @@ use domicile_backup::erased::{Erased, Row, Rows, UNWRITTEN, WRITTEN, WrittenUpTo
 use domicile_backup::layout::erased_number;
 use domicile_backup::order::Order;
 use domicile_backup::place::Mounted;
-use domicile_erasure::{Connector, Limits, Presence, Socket, Subject, over_socket};
+use domicile_erasure::{Connector, Limits, PostgreSql, Presence, Socket, Subject};
 use domicile_ledger::failure::Failure;
 use domicile_ledger::model::{Evidence, Identifiers};
 use domicile_shared::files::read_bounded;
@@ -63,12 +63,14 @@ pub struct Gate<'a> {
 }
 
 /// How many people were erased again.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ErasedAgain {
     /// People who were erased since.
     pub listed: usize,
     /// Those who were found.
     pub erased: usize,
+    /// The tables whose rules were not replayed, since they contradict a foreign key.
+    pub skipped_rules: BTreeSet<String>,
 }
 
 /// The list of a history.
@@ -191,7 +193,15 @@ impl Gate<'_> {
         let mut outcome = ErasedAgain::default();
         for (rules, people) in people.into_values() {
             outcome.listed += people.len();
-            let rules = without_missing(rules, &there);
+            let connector = self.connector(&without_missing(rules, &there));
+            let replayable = connector.replayable_rules().await;
+            let replayable =
+                replayable.map_err(|e| format!("failed to check the stored erasure rules: {e}"))?;
+            for (table, reason) in replayable.skipped {
+                warn!(%table, %reason, "skipping a stored erasure rule: rows of erased data subjects may remain in this table");
+                outcome.skipped_rules.insert(table);
+            }
+            let rules = replayable.rules;
             if rules.is_empty() {
                 continue;
             }
@@ -236,6 +246,7 @@ impl Gate<'_> {
             };
             let columns = named_columns(rule).filter(|column| !table.columns.contains(*column));
             let columns = columns.map(|column| format!("{}.{column}", rule.table));
+            let columns = columns.chain(missing_references(rule, there));
             columns.filter(|column| !absent.contains(column)).collect()
         });
         let lacking: BTreeSet<String> = lacking.collect();
@@ -363,7 +374,7 @@ impl Gate<'_> {
         Ok(found)
     }
 
-    fn connector(&self, rules: &[TableErasure]) -> Box<dyn Connector> {
+    fn connector(&self, rules: &[TableErasure]) -> PostgreSql {
         let socket = Socket {
             folder: self.server.run.clone(),
             port: POSTGRES_PORT,
@@ -378,7 +389,7 @@ impl Gate<'_> {
             whole: long,
             ..Limits::default()
         };
-        over_socket(socket, rules, limits)
+        PostgreSql::over_socket(socket, rules, limits)
     }
 }
 

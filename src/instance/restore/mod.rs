@@ -83,6 +83,8 @@ const ON_THEIR_WAY: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_secs(2);
 /// The longest reason that is reported.
 const WORDS: usize = 1000;
+/// The record travels in the container's termination message, which holds 4 KiB.
+const MAX_REPORTED_RULES: usize = 8;
 /// One statement that isn't expected to take long.
 const STATEMENT: Duration = Duration::from_secs(60);
 
@@ -165,7 +167,8 @@ async fn restore(args: &Args, children: &reaper::Children) -> Result<RestoreReco
     info!(
         listed = outcome.listed,
         erased = outcome.erased,
-        "nobody is left who was erased since"
+        skipped_rules = outcome.skipped_rules.len(),
+        "replayed the erasures made since the backup"
     );
     let whole = order.moment == Moment::Latest;
     if !whole && !args.drill && ledgers::were_there(&mounted, &choice).await? {
@@ -184,6 +187,11 @@ async fn restore(args: &Args, children: &reaper::Children) -> Result<RestoreReco
         listed: count(outcome.listed),
         erased: count(outcome.erased),
         left: 0,
+        skipped_rules: outcome
+            .skipped_rules
+            .into_iter()
+            .take(MAX_REPORTED_RULES)
+            .collect(),
         fetch_seconds: seconds(fetched),
         replay_seconds: seconds(replayed.saturating_sub(fetched)),
         erase_seconds: seconds(begun.elapsed().saturating_sub(replayed)),

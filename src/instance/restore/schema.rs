@@ -10,7 +10,7 @@ use tokio_postgres::Client;
 
 use crate::postgres::session::without_words;
 use domicile_api::rights_targets::TableErasure;
-use domicile_api::table_name::split_or;
+use domicile_api::table_name::{self, split_or};
 
 /// Where tables are whose schema isn't given.
 const DEFAULT_SCHEMA: &str = "public";
@@ -36,6 +36,19 @@ pub struct RestoredTable {
 pub fn named_columns(rule: &TableErasure) -> impl Iterator<Item = &String> {
     let by = rule.columns.keys().chain(rule.only.keys());
     by.chain(rule.follow.keys()).chain(&rule.clear_columns)
+}
+
+/// The columns that a rule's `referencedBy` names and that the backup lacks, as `TABLE.COLUMN`.
+pub fn missing_references<'a>(
+    rule: &'a TableErasure,
+    there: &'a Tables,
+) -> impl Iterator<Item = String> {
+    let missing = rule.referenced_by.iter().filter(|(column, table)| {
+        there
+            .get(&split(table))
+            .is_some_and(|t| !t.columns.contains(*column))
+    });
+    missing.map(|(column, table)| format!("{table}.{column}"))
 }
 
 /// Schema and name of a table.
@@ -64,7 +77,9 @@ pub fn without_missing(mut rules: Vec<TableErasure>, there: &Tables) -> Vec<Tabl
         rule.follow.retain(|column, _| has(column));
         // Without one of several conditions others would match, too; and rows may not go that were to be kept.
         let mut conditions = rule.columns.keys().chain(rule.only.keys());
-        conditions.all(has) && !(clears && rule.clear_columns.is_empty())
+        conditions.all(has)
+            && missing_references(rule, there).next().is_none()
+            && !(clears && rule.clear_columns.is_empty())
     });
     loop {
         let listed: BTreeSet<_> = rules.iter().map(|rule| split(&rule.table)).collect();
@@ -72,7 +87,10 @@ pub fn without_missing(mut rules: Vec<TableErasure>, there: &Tables) -> Vec<Tabl
             rule.follow.retain(|_, to| listed.contains(&split(to)));
         }
         let before = rules.len();
-        rules.retain(|rule| !rule.columns.is_empty() || !rule.follow.is_empty());
+        rules.retain(|rule| {
+            let mut referencing = rule.referenced_by.values();
+            rule.selects_rows() && referencing.all(|table| listed.contains(&split(table)))
+        });
         if rules.len() == before {
             return rules;
         }
@@ -94,7 +112,7 @@ pub fn needed<'r>(
     if (1..rule.columns.len()).contains(&lacking) {
         return rule.columns.keys().find(lacks);
     }
-    let followed = rules.iter().flat_map(|rule| rule.follow.values());
+    let followed = rules.iter().flat_map(TableErasure::joined_tables);
     let followed = followed.map(|to| split(to)).any(|to| to == own);
     let nothing_left = rule.clear_columns.iter().all(|column| lacks(&column));
     // One that could find nothing in this backup leads nowhere.
@@ -139,6 +157,11 @@ pub fn as_it_was(
         for to in rule.follow.values_mut() {
             *to = table(std::mem::take(to));
         }
+        let referenced_by = rule.referenced_by.into_iter().map(|(now, child)| {
+            let then = renamed.get(&format!("{child}.{now}"));
+            (then.cloned().unwrap_or(now), table(child))
+        });
+        rule.referenced_by = referenced_by.collect();
         for compared in &mut rule.compare {
             compared.column = column(std::mem::take(&mut compared.column));
         }
@@ -173,11 +196,23 @@ pub fn suspects(
     let ruled_out: BTreeSet<_> = unrelated.iter().map(|name| split(name)).collect();
     let mut all = Vec::new();
     for rule in rules {
+        // Without the referencing column, no row of the backup was reached by this rule.
+        let mut referencing = rule.referenced_by.values();
+        if referencing.any(|t| !there.contains_key(&split(t)))
+            || missing_references(rule, there).next().is_some()
+        {
+            continue;
+        }
         match there.get(&split(&rule.table)) {
             None => all.extend(there.iter().filter_map(|(name, table)| {
                 let by = || {
                     let by = rule.columns.keys().chain(rule.only.keys());
-                    by.chain(rule.follow.keys())
+                    let by = by.chain(rule.follow.keys());
+                    by.chain(
+                        rule.clear_columns
+                            .iter()
+                            .filter(|_| !rule.referenced_by.is_empty()),
+                    )
                 };
                 let has_rows = ["r", "p", "m"].contains(&table.kind.as_str()) && !table.partition;
                 let alike = by().all(|column| table.columns.contains(column));
@@ -245,14 +280,7 @@ fn columns_like(
 
 /// A table's name, as rules have it.
 fn show((schema, table): &(String, String)) -> String {
-    let part = |name: &String| match name.contains(['.', '"']) {
-        true => format!("\"{}\"", name.replace('"', "\"\"")),
-        false => name.clone(),
-    };
-    match schema.as_str() {
-        DEFAULT_SCHEMA => part(table),
-        _ => format!("{}.{}", part(schema), part(table)),
-    }
+    table_name::join(DEFAULT_SCHEMA, schema, table)
 }
 
 /// What there is.

@@ -220,7 +220,9 @@ fn result(pod: &Pod) -> Option<DrillSeen> {
     Some(match outcome {
         Some(RestoreProgress::Done(record)) => DrillSeen {
             passed: record.left == 0,
-            message: None,
+            message: record
+                .skipped_rules_warning()
+                .map(|w| domicile_api::text::cut(&w, 1024).to_owned()),
             record: Some(*record),
             ..failed(String::new())
         },
