@@ -2,7 +2,7 @@
 //!
 //! Owns the order of things: the table is shown as it is understood, a person agrees, the requests are filed, and the table is written
 //! again with what became of each row. What a table says is understood by `domicile-table`.
-//! Never: files anything while something is in doubt; shows what stands in a person's row.
+//! Never: files anything while something is in doubt; prints values of a row in an unattended run.
 
 pub mod filing;
 mod preview;
@@ -24,7 +24,8 @@ use domicile_api::rights_workflow::RightsWorkflow;
 use domicile_rights::gateway::validate::RECEIVED_AGO_MAX;
 use domicile_rules::deadlines::Kind;
 use domicile_table::grid::BYTES_MAX;
-use domicile_table::settings::{self, DateOrder, Digits, Facts, HiddenRows, Settings};
+use domicile_table::open::too_large;
+use domicile_table::settings::{self, DateOrder, Digits, Facts, RowAction, Settings};
 use domicile_table::{NoTable, results, understand};
 
 /// How the program ends if some rows weren't filed.
@@ -58,7 +59,8 @@ pub struct FileArgs {
     /// The day on which the rows came in that don't say it, such as 2026-12-31.
     #[arg(long, value_name = "DAY", help_heading = TABLE)]
     pub received: Option<Date>,
-    /// What a column says, by its name or its letter: "E-Mail=email", "C=received", "D=kind", "E=law"; "F=" for nothing.
+    /// What a column says, by its name or its letter: "E-Mail=email", "C=received", "D=kind", "E=law", "F=message", "G=status";
+    /// "H=" for nothing.
     #[arg(long, value_name = "COLUMN=WORD", value_parser = settings::pair, help_heading = TABLE)]
     pub column: Vec<(String, String)>,
     /// How dates such as 03/04/2026 are meant: day-first or month-first.
@@ -68,8 +70,12 @@ pub struct FileArgs {
     #[arg(long, value_name = "IDENTIFIER=N", value_parser = settings::digits, help_heading = TABLE)]
     pub digits: Vec<(String, Digits)>,
     /// What becomes of rows that a filter hides: file or leave-out.
-    #[arg(long, value_name = "WHAT", value_parser = settings::hidden_rows, help_heading = TABLE)]
-    pub hidden_rows: Option<HiddenRows>,
+    #[arg(long, value_name = "WHAT", value_parser = settings::row_action, help_heading = TABLE)]
+    pub hidden_rows: Option<RowAction>,
+    /// Submit (file) or skip (leave-out) a group of rows: by status ("D:Rejected=leave-out"), by strikethrough ("struck=leave-out"), or
+    /// by the heading above them ("below:4=file"). "D:*" and "below:*" cover the remaining groups.
+    #[arg(long, value_name = "GROUP=ACTION", value_parser = settings::parse_row_decision, help_heading = TABLE)]
+    pub rows: Vec<(String, RowAction)>,
     /// The row with the columns' names, if it isn't found; 0: there is none.
     #[arg(long, value_name = "ROW", help_heading = TABLE)]
     pub header: Option<u32>,
@@ -105,6 +111,7 @@ impl FileArgs {
             dates: self.dates,
             received: self.received,
             hidden: self.hidden_rows,
+            rows: self.rows.clone(),
             digits: self.digits.clone(),
         }
     }
@@ -147,7 +154,13 @@ pub async fn run(
         anyhow::anyhow!("{}: {}", table.display(), preview::doubt(&doubt))
     })?;
     drop(bytes);
-    say(&preview::render(&table.display().to_string(), &understood))?;
+    // The output of an unattended run ends up in job logs, which must not hold personal data.
+    let with_samples = !args.yes || std::io::stdout().is_terminal();
+    say(&preview::render(
+        &table.display().to_string(),
+        &understood,
+        with_samples,
+    ))?;
     if !understood.doubts.is_empty() {
         bail!("nothing is filed before what is in doubt is settled");
     }
@@ -197,6 +210,13 @@ fn read(table: &Path) -> anyhow::Result<Vec<u8>> {
     use std::io::Read as _;
     let context = || format!("{} can't be read", table.display());
     let file = std::fs::File::open(table).with_context(context)?;
+    let size = file.metadata().with_context(context)?.len();
+    ensure!(
+        size <= BYTES_MAX as u64,
+        "{}: {}",
+        table.display(),
+        too_large(Some(size))
+    );
     let mut bytes = Vec::new();
     // One more than is taken, so that a larger one is refused, and not cut.
     let most = BYTES_MAX as u64 + 1;

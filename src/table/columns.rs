@@ -1,8 +1,9 @@
 //! Which column says what, by its name or as a person has decided.
 
 use crate::NoTable;
-use crate::grid::{Grid, column_of, letters};
+use crate::grid::{Grid, Row, column_of, letters};
 use crate::settings::{Doubt, Facts, Settings};
+use crate::suggestions::{column_choices, identifier_columns, list_candidates};
 use crate::words::{Topic, is_email, plain, same_identifier, topic};
 
 /// The longest name of a column; what is longer is a text.
@@ -19,6 +20,10 @@ pub enum Meaning {
     Law,
     /// When the request came in.
     Received,
+    /// The data subject's own text, such as what is to be corrected.
+    Message,
+    /// A processing status, which selects the rows to submit.
+    Status,
     /// Nothing that is needed.
     Unused,
 }
@@ -121,9 +126,23 @@ pub fn assign(
             several => doubts.push(unclear(&columns, several, &meaning)),
         }
     }
+    // A tracker may have several status columns.
+    for column in columns
+        .iter_mut()
+        .filter(|c| is_free(c) && c.meaning == Meaning::Unused)
+    {
+        if column.name.as_deref().and_then(topic) == Some(Topic::Status) {
+            column.meaning = Meaning::Status;
+        }
+    }
     let is_identifier = |column: &Column| matches!(column.meaning, Meaning::Identifier(_));
     if doubts.is_empty() && !columns.iter().any(is_identifier) {
-        doubts.push(nobody(grid, &columns, facts));
+        let rows = grid.rows.iter().filter(|row| Some(row.number) > header);
+        doubts.push(missing_identifier(
+            &rows.collect::<Vec<_>>(),
+            &columns,
+            facts,
+        ));
     }
     Ok((columns, doubts))
 }
@@ -144,7 +163,12 @@ fn candidates(
     for identifier in &facts.identifiers {
         let exactly = those(&|name| plain(name) == plain(identifier));
         let alike = || those(&|name| same_identifier(name, identifier));
-        let found = if exactly.is_empty() { alike() } else { exactly };
+        // Next to "Consumer email", a column "Email" may hold the address of an agent.
+        let found = if exactly.is_empty() || is_email(identifier) {
+            alike()
+        } else {
+            exactly
+        };
         all.push((Meaning::Identifier(identifier.clone()), found));
     }
     let about = |wanted: Topic| {
@@ -164,25 +188,31 @@ fn candidates(
         received
     };
     all.push((Meaning::Received, received));
+    all.push((Meaning::Message, about(Topic::Message)));
     all.retain(|(meaning, _)| !is_decided(meaning));
     all
 }
 
-/// The word by which a setting gives a column its meaning.
-fn word(meaning: &Meaning) -> &str {
-    match meaning {
-        Meaning::Identifier(name) => name,
-        Meaning::Kind => "kind",
-        Meaning::Law => "law",
-        Meaning::Received => "received",
-        Meaning::Unused => "",
+impl Meaning {
+    /// The keyword by which the setting `column` assigns this meaning.
+    #[must_use]
+    pub fn keyword(&self) -> &str {
+        match self {
+            Self::Identifier(name) => name,
+            Self::Kind => "kind",
+            Self::Law => "law",
+            Self::Received => "received",
+            Self::Message => "message",
+            Self::Status => "status",
+            Self::Unused => "",
+        }
     }
 }
 
 fn unclear(columns: &[Column], several: &[usize], meaning: &Meaning) -> Doubt {
     let those = columns.iter().filter(|c| several.contains(&c.at));
     let titles: Vec<String> = those.map(Column::title).collect();
-    let word = word(meaning);
+    let word = meaning.keyword();
     let what = match titles.as_slice() {
         [one] => format!("column {one} may say more than one thing: does it say {word}?"),
         all => format!("columns {} may all say {word}: which does?", all.join(", ")),
@@ -191,27 +221,22 @@ fn unclear(columns: &[Column], several: &[usize], meaning: &Meaning) -> Doubt {
     Doubt::new(what, "column", choices)
 }
 
-/// What is said if no column says who the people are.
-fn nobody(grid: &Grid, columns: &[Column], facts: &Facts) -> Doubt {
-    let sample = || grid.rows.iter().take(200);
-    let has_addresses = |column: &&Column| {
-        let filled = sample().filter_map(|row| row.cell(column.at));
-        let (all, addresses) = filled.fold((0, 0), |(all, addresses), cell| {
-            (all + 1, addresses + usize::from(cell.text.contains('@')))
-        });
-        addresses > 0 && addresses * 2 >= all
-    };
-    let address = facts.identifiers.iter().find(|i| is_email(i));
-    let likely = columns.iter().find(has_addresses);
+/// The question if no column holds an identifier.
+fn missing_identifier(rows: &[&Row], columns: &[Column], facts: &Facts) -> Doubt {
+    let (mut candidates, mut settled_by) = (Vec::new(), Vec::new());
+    for identifier in &facts.identifiers {
+        let found = identifier_columns(rows, columns, identifier);
+        settled_by.extend(column_choices(&found, identifier));
+        candidates.extend(found);
+    }
+    candidates.sort_by_key(|column| column.at);
+    candidates.dedup();
     let what = format!(
-        "no column is known to say who the people are, by {}",
-        facts.identifiers.join(", ")
+        "no column is recognized as the data subject's identifier ({}){}",
+        facts.identifiers.join(", "),
+        list_candidates(&candidates)
     );
-    let choices: Vec<String> = match (address, likely) {
-        (Some(address), Some(column)) => vec![format!("{}={address}", letters(column.at))],
-        _ => facts.identifiers.iter().map(|i| format!("A={i}")).collect(),
-    };
-    Doubt::new(what, "column", choices)
+    Doubt { what, settled_by }
 }
 
 /// The column that a person means.
@@ -254,8 +279,10 @@ fn meaning_of(word: &str, facts: &Facts) -> Result<Meaning, NoTable> {
         "kind" => Ok(Meaning::Kind),
         "law" => Ok(Meaning::Law),
         "received" => Ok(Meaning::Received),
+        "message" => Ok(Meaning::Message),
+        "status" => Ok(Meaning::Status),
         other => Err(NoTable::new(format!(
-            "a column can't say {other}: it can say {}, kind, law, received, or nothing",
+            "a column can't say {other}: it can say {}, kind, law, received, message, status, or nothing",
             facts.identifiers.join(", ")
         ))),
     }

@@ -2,6 +2,8 @@
 //!
 //! Owns that 03/04/2026 is never guessed: only other dates of the column, or a person, can say what it is.
 
+use std::fmt;
+
 use jiff::civil::Date;
 use jiff::{Timestamp, ToSpan as _};
 use unicode_normalization::UnicodeNormalization as _;
@@ -16,6 +18,15 @@ pub enum Received {
     On(Date),
     /// At a moment.
     At(Timestamp),
+}
+
+impl fmt::Display for Received {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::On(day) => day.fmt(f),
+            Self::At(timestamp) => timestamp.fmt(f),
+        }
+    }
 }
 
 /// What a text says of a day.

@@ -2,11 +2,13 @@
 //!
 //! Owns how much of it there may be.
 
-use crate::NoTable;
+use std::collections::BTreeSet;
+
+use crate::{NoTable, header};
 
 /// The largest file.
 pub const BYTES_MAX: usize = 64 << 20;
-/// The most rows with something in them.
+/// The maximum number of non-empty rows below the header.
 pub const ROWS_MAX: usize = 100_000;
 /// The most columns.
 pub const COLUMNS_MAX: usize = 1_000;
@@ -23,6 +25,10 @@ pub enum Form {
     Number,
     /// A number of which a spreadsheet has kept only the first digits.
     Rounded,
+    /// A value as its number format displays it, which differs from the stored value.
+    Formatted,
+    /// A number whose displayed text cannot be reproduced. The text is the stored number.
+    UnsupportedFormat,
     /// A date or a time, whose text is ISO 8601.
     Day,
     /// An error, such as `#REF!`.
@@ -86,6 +92,10 @@ impl Row {
 pub struct Grid {
     /// Rows with something in them, by their numbers.
     pub rows: Vec<Row>,
+    /// The numbers of rows with struck-through text.
+    pub struck_rows: BTreeSet<u32>,
+    /// Whether conditional formatting may strike through further rows.
+    pub conditional_strikethrough: bool,
     cells: usize,
 }
 
@@ -108,7 +118,7 @@ impl Grid {
                 cells.len()
             )));
         }
-        if self.rows.len() == ROWS_MAX || self.cells > CELLS_MAX {
+        if self.rows.len() == ROWS_MAX + header::DEPTH || self.cells > CELLS_MAX {
             return Err(too_long());
         }
         self.rows.push(Row {
@@ -179,7 +189,7 @@ mod tests {
     #[test]
     fn a_table_ends_where_it_is_too_long() {
         let mut grid = Grid::default();
-        for number in 1..=u32::try_from(ROWS_MAX).unwrap() {
+        for number in 1..=u32::try_from(ROWS_MAX + header::DEPTH).unwrap() {
             grid.push(number, false, vec![Cell::text("a")]).unwrap();
         }
         grid.push(200_000, false, vec![Cell::text(" ")]).unwrap();

@@ -7,7 +7,7 @@ use crate::grid::{Cell, Grid};
 use crate::settings::Settings;
 
 /// How far down it may be.
-const DEPTH: usize = 50;
+pub(crate) const DEPTH: usize = 50;
 
 /// The number of that row; none: the first row is a person's already. `known`: whether a text is a column's name.
 ///

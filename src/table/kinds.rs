@@ -1,5 +1,6 @@
 //! What people ask for, in the words of a table.
 
+use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use domicile_rules::deadlines::rules::Kind;
@@ -14,20 +15,23 @@ const WORD_MAX: usize = 60;
 const WORDS_MAX: usize = 12;
 /// Of how many words what is asked for is at most: "Right to erasure (right to be forgotten)" has seven. What is longer is a sentence.
 const LABEL: usize = 8;
+/// The maximum number of words in each request type of a list.
+const MAX_LISTED_WORDS: usize = 4;
 
 /// Beginnings of what stands for a kind, at the beginning of a word and of those behind it. None may begin another word that people
 /// write there: "forgot", "cancellation", "wissen", which is to know in German.
 const STEMS: [(Kind, &str); 4] = [
     (
         Kind::Deletion,
-        "delet eras forgetme tobeforgotten losch datenlosch kontolosch entfern vergessenwerden effac droitaloubli supprimer \
+        "rtbf delet eras forgetme tobeforgotten losch datenlosch kontolosch entfern vergessenwerden effac droitaloubli supprimer \
          suppressiondesdonnees supres suprim borra elimin cancellazion cancellare oblio verwijder wistgegevens gegevenswissen \
          vergetelheid vergetenteworden exclusao excluir apag esquecim usun skasow slett radera slette poista 削除 删除 刪除 삭제 удал",
     ),
     (
         Kind::Access,
         "access auskunft selbstauskunft datenauskunft acces accesso inzage dostep innsyn indsigt registerutdrag copyof copyofdata \
-         datenkopie kopie righttoknow requesttoknow dsar 開示 访问 查阅 열람 доступ",
+         datenkopie kopie righttoknow requesttoknow dsar portabilit portabilid \
+         datenubertragbar 開示 访问 查阅 열람 доступ",
     ),
     (
         Kind::Correction,
@@ -38,6 +42,14 @@ const STEMS: [(Kind, &str); 4] = [
         Kind::OptOut,
         "optout donotsell dontsell dontshare donotshare nosell widerspr werbewiderspr oppos object bezwaar sprzeciw optar 利用停止 退出",
     ),
+];
+/// Labels that name a type only as the whole text: "SAR" also begins "Sarah", and "know" occurs in any sentence.
+const EXACT_LABELS: [(Kind, &str); 2] = [
+    (
+        Kind::Access,
+        "sar sarrequest know inforequest informationrequest requestforinformation",
+    ),
+    (Kind::Correction, "updatedata dataupdate updatemydata"),
 ];
 /// Words that turn what follows into its opposite. Only who opts out says so.
 const NOT: &str = "not no don dont never nicht kein keine keinen nie ne pas non jamais nunca niet geen nao nie ej inte ikke ei не";
@@ -69,6 +81,10 @@ pub fn kind(text: &str, own: &[(String, Kind)]) -> Option<Kind> {
     if let Some((_, kind)) = own.iter().find(|(word, _)| plain(word) == whole) {
         return Some(*kind);
     }
+    let is_label = |labels: &str| labels.split(' ').any(|label| label == whole);
+    if let Some((kind, _)) = EXACT_LABELS.iter().find(|(_, labels)| is_label(labels)) {
+        return Some(*kind);
+    }
     let words = words(text);
     if words.len() > LABEL {
         return None;
@@ -83,23 +99,54 @@ pub fn kind(text: &str, own: &[(String, Kind)]) -> Option<Kind> {
     let (Some((kind, _)), None) = (found.next(), found.next()) else {
         return None;
     };
-    let denied = words
+    (!is_negated(&words) || *kind == Kind::OptOut).then_some(*kind)
+}
+
+fn is_negated(words: &[String]) -> bool {
+    words
         .iter()
-        .any(|word| NOT.split(' ').any(|not| not == word));
-    (!denied || *kind == Kind::OptOut).then_some(*kind)
+        .any(|word| NOT.split(' ').any(|not| not == word))
+}
+
+/// The request types in a cell, which may list several: `Access; Deletion`. Empty if the cell is not recognized.
+#[must_use]
+pub fn parse_kinds(text: &str, own: &[(String, Kind)]) -> Vec<Kind> {
+    // In "Do not sell, share or delete", the negation extends past the comma.
+    let commas_separate = !is_negated(&words(text));
+    let is_separator = |c: char| ";|+\n".contains(c) || commas_separate && ",&".contains(c);
+    let parts: Vec<&str> = text
+        .split(is_separator)
+        .filter(|p| !plain(p).is_empty())
+        .collect();
+    let is_overridden = own.iter().any(|(word, _)| plain(word) == plain(text));
+    if parts.len() > 1 && !is_overridden {
+        let listed: Vec<Option<Kind>> = parts.iter().map(|part| kind(part, own)).collect();
+        let kinds: BTreeSet<Kind> = listed.iter().flatten().copied().collect();
+        // Only short labels form a list. Clauses of a sentence do not.
+        if !listed.contains(&None)
+            && parts
+                .iter()
+                .all(|part| words(part).len() <= MAX_LISTED_WORDS)
+        {
+            return kinds.into_iter().collect();
+        }
+        if kinds.len() > 1 {
+            return Vec::new();
+        }
+    }
+    kind(text, own).into_iter().collect()
 }
 
 /// Texts of a table's column of kinds that are known, as they stand there, with what they were taken for: nobody is to be erased by a
 /// misunderstanding.
 #[must_use]
-pub fn known(understood: &Understood, own: &[(String, Kind)]) -> Vec<(String, Kind)> {
-    let mut found: Vec<(String, String, Kind)> = Vec::new();
+pub fn known(understood: &Understood, own: &[(String, Kind)]) -> Vec<(String, Vec<Kind>)> {
+    let mut found: Vec<(String, String, Vec<Kind>)> = Vec::new();
     for text in cells(understood) {
         let same = plain(text);
-        if found.iter().all(|(_, known, _)| *known != same)
-            && let Some(kind) = kind(text, own)
-        {
-            found.push((text.to_owned(), same, kind));
+        if found.iter().all(|(_, known, _)| *known != same) {
+            let kinds = parse_kinds(text, own);
+            found.extend((!kinds.is_empty()).then(|| (text.to_owned(), same, kinds)));
         }
     }
     found
@@ -133,7 +180,7 @@ pub fn unknown(understood: &Understood, own: &[(String, Kind)]) -> Vec<String> {
         let is_known = same.is_empty()
             || same == header
             || found.iter().any(|(_, known)| *known == same)
-            || kind(text, own).is_some();
+            || !parse_kinds(text, own).is_empty();
         if is_word && !is_known {
             found.push((text.to_owned(), same));
         }
@@ -185,5 +232,32 @@ mod tests {
         }
         let own = [("Suppression".to_owned(), Kind::Deletion)];
         assert_eq!(kind(" suppression", &own), Some(Kind::Deletion));
+    }
+
+    #[test]
+    fn common_labels_and_lists_of_labels_are_recognized() {
+        use Kind::{Access, Correction, Deletion, OptOut};
+        let cases: [(&str, &[Kind]); 17] = [
+            ("SAR", &[Access]),
+            ("Info Request", &[Access]),
+            ("Know", &[Access]),
+            ("Portability", &[Access]),
+            ("Data Portability", &[Access]),
+            ("RTBF", &[Deletion]),
+            ("Update Data", &[Correction]),
+            ("Access; Deletion", &[Deletion, Access]),
+            ("Know, Delete", &[Deletion, Access]),
+            ("Do Not Sell; Delete", &[Deletion, OptOut]),
+            ("Deletion, Art. 17", &[Deletion]),
+            ("Sarah", &[]),
+            ("Let me know", &[]),
+            ("Access/Deletion", &[]),
+            ("Access, not deletion", &[]),
+            ("Do not sell, share or delete", &[]),
+            ("Know; Delete; Other", &[]),
+        ];
+        for (text, expected) in cases {
+            assert_eq!(parse_kinds(text, &[]), expected, "{text}");
+        }
     }
 }

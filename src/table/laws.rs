@@ -6,7 +6,7 @@ use domicile_rules::deadlines::{Rules, rules};
 use crate::words::plain;
 
 /// Short names, and the beginnings of the ids that they stand for.
-const SHORT: [(&str, &[&str]); 15] = [
+const SHORT: [(&str, &[&str]); 25] = [
     ("gdpr", &["eu-gdpr", "uk-gdpr"]),
     ("dsgvo", &["eu-gdpr"]),
     ("rgpd", &["eu-gdpr"]),
@@ -22,7 +22,23 @@ const SHORT: [(&str, &[&str]); 15] = [
     ("loi25", &["ca-qc"]),
     ("law25", &["ca-qc"]),
     ("pipa", &["kr-pipa"]),
+    ("vcdpa", &["us-va"]),
+    ("ctdpa", &["us-ct"]),
+    ("cpa", &["us-co"]),
+    ("ucpa", &["us-ut"]),
+    ("tdpsa", &["us-tx"]),
+    ("ocpa", &["us-or"]),
+    ("fadp", &["ch-fadp"]),
+    ("kvkk", &["tr-kvkk"]),
+    ("gb", &["uk-gdpr"]),
+    ("eea", &["eu-gdpr"]),
 ];
+
+/// Names and ISO 3166 codes of the countries in the European Economic Area.
+const EEA_COUNTRIES: &str = "austria at belgium be bulgaria bg croatia hr cyprus cy czechia czechrepublic cz denmark dk estonia ee \
+     finland fi france fr germany deutschland de greece gr hungary hu iceland is ireland ie italy it latvia lv liechtenstein li \
+     lithuania lt luxembourg lu malta mt netherlands thenetherlands nl norway no poland pl portugal pt romania ro slovakia sk \
+     slovenia si spain es sweden se";
 
 /// The laws that a text names, one or several.
 ///
@@ -52,6 +68,9 @@ fn law(text: &str, known: &[Regime]) -> Result<Regime, String> {
         let begins = text.trim().to_lowercase().replace(['_', ' '], "-") + "-";
         r.id.starts_with(&begins)
             || short.is_some_and(|(_, ids)| ids.contains(&r.id))
+            // A code such as CA or DE names a US state or a country. It is ambiguous if the workflow has the laws of both.
+            || r.id.strip_prefix("us-").and_then(|id| id.split('-').next()) == Some(name.as_str())
+            || r.id == "eu-gdpr" && EEA_COUNTRIES.split_ascii_whitespace().any(|country| country == name)
             || plain(r.title) == name
             || plain(r.place) == name
     };
@@ -82,6 +101,10 @@ mod tests {
             ("CCPA", vec![Regime::UsCaCcpa]),
             ("GDPR", vec![Regime::EuGdpr]),
             ("DS-GVO; Virginia", vec![Regime::EuGdpr, Regime::UsVa]),
+            ("VCDPA", vec![Regime::UsVa]),
+            ("VA", vec![Regime::UsVa]),
+            ("Germany", vec![Regime::EuGdpr]),
+            ("CA", vec![Regime::UsCaCcpa]),
             ("", vec![]),
         ] {
             assert_eq!(laws(text, &known), Ok(expected), "{text}");
@@ -94,5 +117,8 @@ mod tests {
                 .contains("eu-gdpr, uk-gdpr")
         );
         assert!(laws("us", &known).is_err());
+        let ambiguous = laws("CA", &[Regime::UsCaCcpa, Regime::CaPipeda]).unwrap_err();
+        assert!(ambiguous.contains("us-ca-ccpa, ca-pipeda"), "{ambiguous}");
+        assert!(laws("DE", &[Regime::UsDe, Regime::EuGdpr]).is_err());
     }
 }

@@ -5,13 +5,14 @@
 //! - [`columns`]: which column says what, by the [`words`] of common languages
 //! - [`dates`], [`kinds`], [`laws`], [`values`]: what cells say
 //! - [`rows`]: what is to be filed for each row, as [`requests`]
-//! - [`summary`]: all of them in numbers
+//! - [`selection`]: rows that a status, strikethrough or heading may exclude
+//! - [`summary`]: all of them in numbers; [`samples`]: a few with their values
 //! - [`results`]: the table again, with what became of each row
 //! - [`settings`]: what a person has decided, and what is still theirs to decide
 //! - [`sheet`]: other tables for spreadsheets
 //!
 //! Pure: bytes and the time are given. Never: guesses where a table can be read in two ways; has a value of a person in what it says
-//! of a table, except for its own cells.
+//! of a table, except for its own cells and the samples.
 
 pub mod columns;
 pub mod dates;
@@ -23,15 +24,17 @@ pub mod open;
 pub mod requests;
 pub mod results;
 pub mod rows;
+pub mod samples;
+pub mod selection;
 pub mod settings;
 pub mod sheet;
 pub mod summary;
 pub mod values;
 pub mod words;
 
-mod marks;
-mod marks_of_xls;
+mod formatting;
 mod plain_text;
+mod suggestions;
 mod unsettled;
 mod workbook;
 
@@ -67,7 +70,7 @@ pub struct Understood {
     pub columns: Vec<columns::Column>,
     /// What a person must settle before anything is filed.
     pub doubts: Vec<Doubt>,
-    /// What is to become of each row below the header, by its number.
+    /// What is to become of each row below the header, by its number. A row with several request types has an entry for each.
     pub rows: Vec<(u32, Fate)>,
 }
 
@@ -80,6 +83,15 @@ pub fn understand(bytes: &[u8], settings: &Settings, facts: &Facts) -> Result<Un
     let opened = open::open(bytes, settings, &known)?;
     let (grid, mut doubts) = (opened.grid, opened.doubts);
     let header = header::find(&grid, settings, &known)?;
+    if grid
+        .rows
+        .iter()
+        .filter(|row| Some(row.number) > header)
+        .count()
+        > grid::ROWS_MAX
+    {
+        return Err(grid::too_long());
+    }
     let (columns, more) = columns::assign(&grid, header, settings, facts)?;
     let settled = more.is_empty();
     doubts.extend(more);

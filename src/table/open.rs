@@ -38,11 +38,7 @@ pub fn open(
     known: &dyn Fn(&str) -> bool,
 ) -> Result<Opened, NoTable> {
     if bytes.len() > BYTES_MAX {
-        return Err(NoTable::new(format!(
-            "the file has {} MiB, and at most {} are read: split it, and file one part after the other",
-            bytes.len() >> 20,
-            BYTES_MAX >> 20
-        )));
+        return Err(too_large(None));
     }
     if bytes.starts_with(b"PK\x03\x04") || bytes.starts_with(b"PK\x05\x06") {
         return workbook::open_zipped(bytes, settings);
@@ -54,6 +50,17 @@ pub fn open(
         return Err(NoTable::new(format!("the file is {what}: {SAVE_AS}")));
     }
     plain_text::open(bytes, settings, known)
+}
+
+/// The error for a file above the size limit. `size` is in bytes, and unknown if the input was truncated at the limit.
+#[must_use]
+pub fn too_large(size: Option<u64>) -> NoTable {
+    let size = size.map(|bytes| format!(" ({} MiB)", bytes.div_ceil(1 << 20)));
+    NoTable::new(format!(
+        "the file{} exceeds the limit of {} MiB: split it, and submit the parts one by one",
+        size.unwrap_or_default(),
+        BYTES_MAX >> 20
+    ))
 }
 
 /// What to do with what can't be read.

@@ -54,6 +54,8 @@ pub struct Request {
     pub identifiers: Identifiers,
     /// When it came in.
     pub received: Received,
+    /// The data subject's own text. It is not part of the key, so that editing it does not create a second request.
+    pub message: Option<String>,
 }
 
 impl Request {
@@ -72,10 +74,7 @@ impl Request {
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         let laws: Vec<&str> = self.laws.iter().map(|law| rules(*law).id).collect();
-        let received = match self.received {
-            Received::On(day) => day.to_string(),
-            Received::At(moment) => moment.to_string(),
-        };
+        let received = self.received.to_string();
         let text = json!([1, self.kind, laws, self.identifiers.json(), received]).to_string();
         Sha256::digest(text).into()
     }
@@ -97,6 +96,9 @@ impl Request {
         if !self.laws.is_empty() {
             let laws = self.laws.iter().map(|law| rules(*law).id);
             body["regimes"] = laws.collect();
+        }
+        if let Some(message) = &self.message {
+            body["message"] = message.as_str().into();
         }
         body
     }

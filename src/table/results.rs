@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use csv::{QuoteStyle, WriterBuilder};
+use domicile_rules::deadlines::rules::Kind;
 
 use crate::Understood;
 use crate::grid::{Cell, Form, Grid, Row};
@@ -22,21 +23,50 @@ pub struct Outcome {
     pub reason: String,
 }
 
-/// What became of every row, by what became of those that were sent. `unsent`: what is said of the others.
+/// The outcomes of submitted requests, by row number and request type.
+pub type Submissions = BTreeMap<(u32, Kind), Outcome>;
+
+/// The outcome of every row. A row with several requests lists their references and differing results, separated by semicolons.
 #[must_use]
 pub fn of_all_rows(
     understood: &Understood,
-    sent: &BTreeMap<u32, Outcome>,
+    sent: &Submissions,
     unsent: &str,
 ) -> BTreeMap<u32, Outcome> {
+    let outcomes = of_all_requests(understood, sent, unsent);
+    let rows = outcomes.chunk_by(|(one, _), (other, _)| one == other);
+    let merged = rows.filter_map(|outcomes| {
+        let join = |field: fn(&Outcome) -> &str| {
+            let values = outcomes.iter().map(|(_, outcome)| field(outcome));
+            let mut values: Vec<&str> = values.filter(|value| !value.is_empty()).collect();
+            values.dedup();
+            values.join("; ")
+        };
+        let outcome = Outcome {
+            reference: join(|outcome| &outcome.reference),
+            result: join(|outcome| &outcome.result),
+            reason: join(|outcome| &outcome.reason),
+        };
+        Some((outcomes.first()?.0, outcome))
+    });
+    merged.collect()
+}
+
+/// The outcome of every entry in [`Understood::rows`]. `unsent` is the reason for requests that are missing from `sent`.
+#[must_use]
+pub fn of_all_requests(
+    understood: &Understood,
+    sent: &Submissions,
+    unsent: &str,
+) -> Vec<(u32, Outcome)> {
     let not = |reason: String| Outcome {
         result: "not filed".to_owned(),
         reason,
         ..Outcome::default()
     };
     let outcome = |fate: &Fate, row: u32| match fate {
-        Fate::File(_) => sent.get(&row).cloned(),
-        Fate::SameAs(earlier) => sent.get(earlier).map(|of| Outcome {
+        Fate::File(request) => sent.get(&(row, request.kind)).cloned(),
+        Fate::SameAs(earlier, kind) => sent.get(&(*earlier, *kind)).map(|of| Outcome {
             result: format!("same as row {earlier}"),
             ..of.clone()
         }),
@@ -123,7 +153,7 @@ pub fn is_header(line: &str) -> bool {
 }
 
 /// How wide the table was before these columns were added.
-fn earlier(names: &Row) -> Option<usize> {
+pub(crate) fn earlier(names: &Row) -> Option<usize> {
     let texts: Vec<&str> = names.cells.iter().map(|cell| cell.text.as_str()).collect();
     texts.ends_with(&ADDED).then(|| texts.len() - ADDED.len())
 }

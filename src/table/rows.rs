@@ -1,6 +1,5 @@
 //! What is to be filed for each row, or why nothing is.
 
-use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use domicile_api::rights_workflow::Regime;
@@ -12,23 +11,27 @@ use jiff::tz::TimeZone;
 use crate::columns::{Column, Meaning};
 use crate::dates::{self, Received, Written};
 use crate::grid::{Grid, Row};
-use crate::kinds::kind;
+use crate::kinds::parse_kinds;
 use crate::laws::laws;
 use crate::requests::Request;
-use crate::settings::{DateOrder, Digits, Doubt, Facts, HiddenRows, Settings};
-use crate::values::values;
+use crate::settings::{DateOrder, Digits, Doubt, Facts, RowAction, Settings};
+use crate::values::{values, without_apostrophe};
 use crate::words::{Writing, plain};
+use crate::{results, selection};
+
+/// The gateway's limit for a request's message.
+pub const MAX_MESSAGE_CHARS: usize = 4_000;
 
 /// What is to become of a row.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Fate {
     /// It is filed.
     File(Request),
-    /// It says the same as an earlier row.
-    SameAs(u32),
+    /// It repeats the request of this type in an earlier row.
+    SameAs(u32, Kind),
     /// It isn't filed: in which column, if in one, and why.
     Not(Option<usize>, String),
-    /// It is no request: a repeated header, or hidden.
+    /// It is left out for this reason: it is a header or heading, or the user excluded it.
     Passed(&'static str),
 }
 
@@ -45,7 +48,7 @@ pub(crate) struct Reading<'t> {
     people: Vec<Person<'t>>,
     /// What the texts of these columns say: many rows have the same.
     pub(crate) days: HashMap<String, Written>,
-    pub(crate) kinds: HashMap<String, Option<Kind>>,
+    pub(crate) kinds: HashMap<String, Vec<Kind>>,
 }
 
 /// A column that says who the people are.
@@ -112,28 +115,53 @@ impl<'t> Reading<'t> {
         let below: Vec<&Row> = below.collect();
         let own = &self.settings.kinds;
         self.days = each_once(&below, self.column(&Meaning::Received), dates::read);
-        self.kinds = each_once(&below, self.column(&Meaning::Kind), |text| kind(text, own));
+        self.kinds = each_once(&below, self.column(&Meaning::Kind), |text| {
+            parse_kinds(text, own)
+        });
         self.look_at_dates(&below, doubts);
-        self.look_at_kinds(doubts);
+        self.look_at_kinds(&below, doubts);
         self.look_at_identifiers(&below, guessed, doubts);
         if below.is_empty() {
             let what = "there are no rows below the header";
             doubts.push(Doubt::new(what, "header", ["0"]));
         }
         let names = grid.rows.iter().find(|row| Some(row.number) == header);
-        let mut first = HashMap::new();
-        let fates = below.into_iter().map(|row| {
-            let left_out = self.settings.hidden == Some(HiddenRows::LeaveOut);
-            let fate = if row.hidden && left_out {
-                Fate::Passed("hidden")
-            } else if names.is_some_and(|names| repeats(names, row)) {
-                Fate::Passed("the header again")
+        let is_header = |row: &Row| names.is_some_and(|names| repeats(names, row));
+        let is_left_out =
+            |row: &Row| row.hidden && self.settings.hidden == Some(RowAction::LeaveOut);
+        let listed = below
+            .iter()
+            .filter(|row| !is_left_out(row) && !is_header(row));
+        let listed: Vec<&Row> = listed.copied().collect();
+        let width = names
+            .and_then(results::earlier)
+            .unwrap_or(self.columns.len());
+        let excluded =
+            selection::exclude_rows(grid, &listed, width, self.columns, self.settings, doubts);
+        let (mut fates, mut first) = (Vec::new(), HashMap::new());
+        for row in below {
+            let reason = if is_left_out(row) {
+                Some("hidden")
+            } else if is_header(row) {
+                Some("the header again")
             } else {
-                self.fate(row, &mut first)
+                excluded.get(&row.number).copied()
             };
-            (row.number, fate)
-        });
-        fates.collect()
+            if let Some(reason) = reason {
+                fates.push((row.number, Fate::Passed(reason)));
+                continue;
+            }
+            match self.requests(row) {
+                Ok(requests) => {
+                    for request in requests {
+                        let fate = deduplicate(request, &mut first, &mut fates);
+                        fates.push((row.number, fate));
+                    }
+                }
+                Err((column, why)) => fates.push((row.number, Fate::Not(column, why))),
+            }
+        }
+        fates
     }
 
     /// The column that says something.
@@ -142,24 +170,11 @@ impl<'t> Reading<'t> {
         columns.find(|c| c.meaning == *meaning).map(|c| c.at)
     }
 
-    /// What becomes of a row. `first`: the rows of the requests before it, by their keys.
-    fn fate(&self, row: &Row, first: &mut HashMap<[u8; 32], u32>) -> Fate {
-        match self.request(row) {
-            Ok(request) => match first.entry(request.digest()) {
-                Entry::Occupied(earlier) => Fate::SameAs(*earlier.get()),
-                Entry::Vacant(place) => {
-                    place.insert(row.number);
-                    Fate::File(request)
-                }
-            },
-            Err((column, why)) => Fate::Not(column, why),
-        }
-    }
-
-    fn request(&self, row: &Row) -> Result<Request, Why> {
+    /// The requests of a row, one for each request type.
+    fn requests(&self, row: &Row) -> Result<Vec<Request>, Why> {
         let identifiers = self.identifiers(row)?;
-        let kind = self.kind(row)?;
-        if !kind.is_by_hand() {
+        let kinds = self.row_kinds(row)?;
+        if kinds.iter().any(|kind| !kind.is_by_hand()) {
             for (target, needs) in &self.facts.needs {
                 if let Some(name) = needs.iter().find(|name| !identifiers.contains_key(*name)) {
                     let column = self.column(&Meaning::Identifier(name.clone()));
@@ -170,12 +185,28 @@ impl<'t> Reading<'t> {
                 }
             }
         }
-        Ok(Request {
-            kind,
-            laws: self.laws(row)?,
-            identifiers: identifiers.into(),
-            received: self.received(row)?,
-        })
+        let (laws, received, message) = (self.laws(row)?, self.received(row)?, self.message(row)?);
+        let requests = kinds.iter().map(|kind| Request {
+            kind: *kind,
+            laws: laws.clone(),
+            identifiers: identifiers.clone().into(),
+            received,
+            message: message.clone(),
+        });
+        Ok(requests.collect())
+    }
+
+    fn message(&self, row: &Row) -> Result<Option<String>, Why> {
+        let column = self.column(&Meaning::Message);
+        let cell = column.and_then(|column| row.cell(column));
+        let message = cell.map(|cell| without_apostrophe(cell.text.trim()));
+        if message.is_some_and(|text| text.chars().count() > MAX_MESSAGE_CHARS) {
+            return Err((
+                column,
+                format!("the message exceeds {MAX_MESSAGE_CHARS} characters: shorten it"),
+            ));
+        }
+        Ok(message.map(str::to_owned))
     }
 
     fn identifiers(&self, row: &Row) -> Result<BTreeMap<String, BTreeSet<String>>, Why> {
@@ -197,15 +228,15 @@ impl<'t> Reading<'t> {
     }
 
     /// What a row asks for.
-    pub(crate) fn kind(&self, row: &Row) -> Result<Kind, Why> {
-        if let Some(kind) = self.settings.kind {
-            return Ok(kind);
+    pub(crate) fn row_kinds(&self, row: &Row) -> Result<&[Kind], Why> {
+        if let Some(kind) = &self.settings.kind {
+            return Ok(std::slice::from_ref(kind));
         }
         let column = self.column(&Meaning::Kind);
         let cell = column.and_then(|column| row.cell(column));
         let cell = cell.ok_or_else(|| (column, "nothing says what is asked for".to_owned()))?;
-        let known = self.kinds.get(&cell.text).copied().flatten();
-        known.ok_or_else(|| {
+        let known = self.kinds.get(&cell.text).filter(|kinds| !kinds.is_empty());
+        known.map(Vec::as_slice).ok_or_else(|| {
             (column, "this isn't known as one kind of request: write deletion, access, correction or opt-out".to_owned())
         })
     }
@@ -270,6 +301,34 @@ impl<'t> Reading<'t> {
         }
         Ok(received)
     }
+}
+
+/// Submits a request unless an earlier row has the same one, which then takes over its message.
+///
+/// `first` maps the digests of earlier requests to their indexes in `fates`. The result must be pushed to `fates` next.
+fn deduplicate(
+    request: Request,
+    first: &mut HashMap<[u8; 32], usize>,
+    fates: &mut [(u32, Fate)],
+) -> Fate {
+    let index = *first.entry(request.digest()).or_insert(fates.len());
+    let Some((row, Fate::File(earlier))) = fates.get_mut(index) else {
+        return Fate::File(request);
+    };
+    match (&mut earlier.message, request.message) {
+        (Some(text), Some(more)) if !text.contains(&more) => {
+            if text.chars().count() + 2 + more.chars().count() > MAX_MESSAGE_CHARS {
+                let why = format!(
+                    "this repeats row {row}, and their messages together exceed {MAX_MESSAGE_CHARS} characters: shorten them"
+                );
+                return Fate::Not(None, why);
+            }
+            text.extend(["\n\n", &more]);
+        }
+        (text @ None, more) => *text = more,
+        (Some(_), _) => {}
+    }
+    Fate::SameAs(*row, request.kind)
 }
 
 /// What each text of a column says, looked at once.

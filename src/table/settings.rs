@@ -7,6 +7,8 @@ use domicile_rules::deadlines::rules::Kind;
 use jiff::Timestamp;
 use jiff::civil::Date;
 
+use crate::grid::column_of;
+
 /// How dates are written that could be read in two ways.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DateOrder {
@@ -27,9 +29,9 @@ impl DateOrder {
     }
 }
 
-/// What becomes of rows that a spreadsheet hides.
+/// Whether to submit rows that are hidden, struck through or otherwise set apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HiddenRows {
+pub enum RowAction {
     /// They are filed as all others.
     File,
     /// They are left out.
@@ -56,7 +58,7 @@ pub struct Settings {
     pub separator: Option<char>,
     /// The number of the row with the columns' names; 0: there is none.
     pub header: Option<u32>,
-    /// Columns, by name or letters, and what they say: an identifier, `kind`, `law`, `received`, or nothing.
+    /// Columns, by name or letters, and what they say: an identifier, `kind`, `law`, `received`, `message`, `status`, or nothing.
     pub columns: Vec<(String, String)>,
     /// What is asked for in every row, whatever it says.
     pub kind: Option<Kind>,
@@ -69,7 +71,9 @@ pub struct Settings {
     /// The day on which rows came in that don't say it.
     pub received: Option<Date>,
     /// What becomes of hidden rows.
-    pub hidden: Option<HiddenRows>,
+    pub hidden: Option<RowAction>,
+    /// Decisions on groups of rows, by the keys that [`selection`](crate::selection) defines.
+    pub rows: Vec<(String, RowAction)>,
     /// Identifiers that are numbers, and their digits.
     pub digits: Vec<(String, Digits)>,
 }
@@ -98,7 +102,8 @@ impl Settings {
                 let day = value.trim().parse();
                 self.received = Some(day.map_err(|_| "this is no day, such as 2026-12-31")?);
             }
-            "hidden-rows" => self.hidden = Some(hidden_rows(value)?),
+            "hidden-rows" => self.hidden = Some(row_action(value)?),
+            "rows" => self.rows.push(parse_row_decision(value)?),
             "digits" => self.digits.push(digits(value)?),
             other => return Err(format!("there is no setting {other}")),
         }
@@ -162,12 +167,27 @@ pub fn date_order(text: &str) -> Result<DateOrder, String> {
 ///
 /// # Errors
 /// If it is neither.
-pub fn hidden_rows(text: &str) -> Result<HiddenRows, String> {
+pub fn row_action(text: &str) -> Result<RowAction, String> {
     match text {
-        "file" => Ok(HiddenRows::File),
-        "leave-out" => Ok(HiddenRows::LeaveOut),
+        "file" => Ok(RowAction::File),
+        "leave-out" => Ok(RowAction::LeaveOut),
         _ => Err("write file or leave-out".to_owned()),
     }
+}
+
+/// Parses a decision on a group of rows, such as `D:Rejected=leave-out`.
+///
+/// # Errors
+/// If the key or the action is malformed.
+pub fn parse_row_decision(text: &str) -> Result<(String, RowAction), String> {
+    let is_key = |key: &str| match key.split_once(':') {
+        Some((scope, _)) => scope == "below" || column_of(&scope.to_ascii_uppercase()).is_some(),
+        None => key == "struck",
+    };
+    let (key, action) = text.rsplit_once('=').filter(|(key, _)| is_key(key)).ok_or(
+        "expected GROUP=file or GROUP=leave-out, where GROUP is struck, below:ROW or COLUMN:STATUS, such as D:Rejected",
+    )?;
+    Ok((key.to_owned(), row_action(action)?))
 }
 
 /// What is known of the workflow, and when.
@@ -249,7 +269,7 @@ mod tests {
         );
         assert_eq!(settings.columns, [("a=b".to_owned(), "email".to_owned())]);
         assert_eq!(settings.dates, Some(DateOrder::MonthFirst));
-        assert_eq!(settings.hidden, Some(HiddenRows::LeaveOut));
+        assert_eq!(settings.hidden, Some(RowAction::LeaveOut));
         for (setting, value) in [
             ("kind", "erase"),
             ("digits", "customerId=0"),
@@ -257,6 +277,8 @@ mod tests {
             ("dates", "iso"),
             ("received", "soon"),
             ("header", "top"),
+            ("rows", "Rejected=leave-out"),
+            ("rows", "struck=skip"),
             ("colour", "red"),
         ] {
             assert!(settings.choose(setting, value).is_err(), "{setting}");

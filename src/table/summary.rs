@@ -51,6 +51,14 @@ impl Summary<'_> {
 }
 
 impl Understood {
+    /// The number of non-empty rows below the header.
+    #[must_use]
+    pub fn row_count(&self) -> usize {
+        self.rows
+            .chunk_by(|(one, _), (other, _)| one == other)
+            .count()
+    }
+
     /// What is to be filed, with the numbers of the rows.
     #[must_use]
     pub fn requests(&self) -> Vec<(u32, &Request)> {
@@ -81,7 +89,7 @@ impl Understood {
                     }
                     last = last.max(day);
                 }
-                Fate::SameAs(_) => summary.same += 1,
+                Fate::SameAs(..) => summary.same += 1,
                 Fate::Passed(_) => summary.passed += 1,
                 Fate::Not(column, why) => reasons.entry((*column, why)).or_default().push(*row),
             }

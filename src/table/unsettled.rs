@@ -9,6 +9,9 @@ use crate::dates::{self, Written};
 use crate::grid::{Cell, Form, Row, letters};
 use crate::rows::Reading;
 use crate::settings::{DateOrder, Doubt};
+use crate::suggestions::{
+    column_choices, date_columns, identifier_columns, kind_columns, list_candidates,
+};
 use crate::values::perhaps_shortened;
 use crate::words::Writing;
 
@@ -18,7 +21,14 @@ impl Reading<'_> {
         let Some(column) = self.column(&Meaning::Received) else {
             if self.settings.received.is_none() && self.settled {
                 let what = "nothing says when the requests came in, and their deadlines run from then: name the day. If part of the list was filed before, the same day as then, or those people are filed twice";
-                doubts.push(Doubt::new(what, "received", [self.today.to_string()]));
+                let candidates = date_columns(rows, self.columns, self.today);
+                let what = format!("{what}{}", list_candidates(&candidates));
+                // No date is suggested: today's date would move the deadlines past the legal ones.
+                let mut doubt = Doubt::new(what, "received", ["YYYY-MM-DD"]);
+                doubt
+                    .settled_by
+                    .splice(..0, column_choices(&candidates, "received"));
+                doubts.push(doubt);
             }
             return;
         };
@@ -53,25 +63,32 @@ impl Reading<'_> {
     }
 
     /// Looks whether rows say what is asked for.
-    pub(crate) fn look_at_kinds(&self, doubts: &mut Vec<Doubt>) {
+    pub(crate) fn look_at_kinds(&self, rows: &[&Row], doubts: &mut Vec<Doubt>) {
         if self.settings.kind.is_some() {
             return;
         }
         let kinds =
             [Kind::Deletion, Kind::Access, Kind::Correction, Kind::OptOut].map(|k| k.to_string());
+        // One type for all rows is not offered if a column may hold the types: it could turn access requests into deletions.
+        let question = |what: &str| match kind_columns(rows, self.columns).as_slice() {
+            [] => Doubt::new(what, "kind", kinds.clone()),
+            candidates => Doubt {
+                what: format!("{what}{}", list_candidates(candidates)),
+                settled_by: column_choices(candidates, "kind"),
+            },
+        };
         let Some(column) = self.column(&Meaning::Kind) else {
             if self.settled {
-                let what = "nothing says what the people ask for";
-                doubts.push(Doubt::new(what, "kind", kinds));
+                doubts.push(question("nothing says what the people ask for"));
             }
             return;
         };
-        if !self.kinds.is_empty() && self.kinds.values().all(Option::is_none) {
+        if !self.kinds.is_empty() && self.kinds.values().all(Vec::is_empty) {
             let what = format!(
                 "nothing in column {} is known as a kind of request",
                 letters(column)
             );
-            doubts.push(Doubt::new(what, "kind", kinds));
+            doubts.push(question(&what));
         }
     }
 
@@ -127,16 +144,18 @@ impl Reading<'_> {
             .columns
             .iter()
             .any(|c| matches!(c.meaning, Meaning::Identifier(_)));
-        let searches = |row: &&Row| self.kind(row).is_ok_and(|kind| !kind.is_by_hand());
+        let searches = |row: &&Row| {
+            self.row_kinds(row)
+                .is_ok_and(|kinds| kinds.iter().any(|kind| !kind.is_by_hand()))
+        };
         let searched = rows.iter().any(searches);
         if let Some((target, name)) = missing.filter(|_| anybody && self.settled && searched) {
-            let free = self.columns.iter().filter(|c| c.meaning == Meaning::Unused);
-            let choices: Vec<String> = free
-                .take(5)
-                .map(|c| format!("{}={name}", letters(c.at)))
-                .collect();
+            let candidates = identifier_columns(rows, self.columns, name);
             let what = format!("no column says {name}, without which nobody is found in {target}");
-            doubts.push(Doubt::new(what, "column", choices));
+            doubts.push(Doubt {
+                what: what + &list_candidates(&candidates),
+                settled_by: column_choices(&candidates, name),
+            });
         }
     }
 }

@@ -14,7 +14,7 @@ const VALUE_MAX: usize = 512;
 /// What is longer, in bytes, says something.
 const NOTHING_MAX: usize = 60;
 /// What people write where they know nothing.
-const NOTHING: [&str; 14] = [
+const NOTHING: [&str; 27] = [
     "na",
     "none",
     "null",
@@ -29,6 +29,19 @@ const NOTHING: [&str; 14] = [
     "sconosciuto",
     "onbekend",
     "nichtbekannt",
+    "tbd",
+    "tba",
+    "tbc",
+    "guest",
+    "gast",
+    "anonymous",
+    "pending",
+    "missing",
+    "undefined",
+    "notprovided",
+    "notapplicable",
+    "notfound",
+    "xxx",
 ];
 
 /// The values of an identifier in a cell: none, one, or several of the same person.
@@ -48,14 +61,20 @@ pub fn values(
             Some("a spreadsheet has made a date of this: copy it from its source again, as text")
         }
         Form::Error => Some("this is an error of the spreadsheet: mend its formula"),
-        Form::Text | Form::Number | Form::Merged => None,
+        Form::UnsupportedFormat => Some(
+            "the cell's number format displays a different value than the one stored: enter the identifier as text",
+        ),
+        Form::Text | Form::Number | Form::Formatted | Form::Merged => None,
     };
     if let Some(why) = why {
         return Err(why.to_owned());
     }
     let text: String = cell.text.chars().filter(|c| !is_unseen(*c)).collect();
     let text = without_apostrophe(text.trim());
-    if is_blank(text) || (text.len() <= NOTHING_MAX && NOTHING.contains(&&*plain(text))) {
+    if is_blank(text)
+        || is_zero(text)
+        || (text.len() <= NOTHING_MAX && NOTHING.contains(&&*plain(text)))
+    {
         return Ok(Vec::new());
     }
     if is_garbled(text) {
@@ -66,8 +85,11 @@ pub fn values(
     if writing == Writing::Address {
         return addresses(text);
     }
-    if text.contains(['\n', '\r', ';']) {
-        return Err("this looks like several values: give each person a row".to_owned());
+    if text.contains(['\n', '\r', ';']) || is_comma_list(text) {
+        return Err(
+            "this looks like several values: submit a separate request for each data subject"
+                .to_owned(),
+        );
     }
     if text.len() > VALUE_MAX {
         return Err(format!("this has more than {VALUE_MAX} bytes"));
@@ -76,6 +98,20 @@ pub fn values(
         return Ok(vec![text.to_owned()]);
     }
     number(text, digits).map(|value| vec![value])
+}
+
+/// Whether a value is `0`, `000000` or `0.0`, which exports write for a missing number.
+fn is_zero(text: &str) -> bool {
+    text.chars().all(|c| "0.,- ".contains(c))
+}
+
+/// Whether a value is a list such as `c-53, c-54`, as opposed to `Doe, Jane`, `4,711` or `4711,0`.
+fn is_comma_list(text: &str) -> bool {
+    let is_code = |part: &str| {
+        part.contains(|c: char| c.is_ascii_digit()) && !part.trim().contains([' ', '='])
+    };
+    let text = text.trim_end_matches(',');
+    text.contains(',') && text.split(',').all(is_code) && !is_grouped(text) && !text.ends_with(",0")
 }
 
 /// Whether there are only signs in it.
@@ -188,7 +224,7 @@ fn is_grouped(text: &str) -> bool {
 /// How many digits the numbers of a column may have had before a spreadsheet took zeros away in front. None: nothing looks like it.
 #[must_use]
 pub fn perhaps_shortened<'v>(values: impl Iterator<Item = &'v str>) -> Option<usize> {
-    let numbers: Vec<&str> = values.filter(|v| all_digits(v)).collect();
+    let numbers: Vec<&str> = values.filter(|v| all_digits(v) && !is_zero(v)).collect();
     let longest = numbers.iter().map(|n| n.len()).max()?;
     let longest_ones = numbers.iter().filter(|n| n.len() == longest).count();
     if longest_ones == numbers.len() {
@@ -280,6 +316,29 @@ mod tests {
         assert_eq!(kept, Ok(vec!["4.711".to_owned()]));
         assert_eq!(one("+49 151 1234567", "phone").unwrap().len(), 1);
         assert!(one("4.91511E+11", "phone").is_err());
+    }
+
+    #[test]
+    fn placeholders_are_not_identifiers() {
+        for text in ["TBD", "guest", "0", "000000", "0.0", "Not provided"] {
+            assert_eq!(one(text, "customerId"), Ok(vec![]), "{text}");
+        }
+        assert_eq!(one("100", "customerId"), Ok(vec!["100".to_owned()]));
+    }
+
+    #[test]
+    fn a_comma_separated_list_is_not_one_identifier() {
+        for text in ["c-53, c-54", "4866,4867"] {
+            assert!(
+                one(text, "customerId")
+                    .unwrap_err()
+                    .contains("several values"),
+                "{text}"
+            );
+        }
+        for text in ["Doe, Jane", "uid=u1,ou=2", "12 Main St, Apt 4"] {
+            assert_eq!(one(text, "customerId"), Ok(vec![text.to_owned()]));
+        }
     }
 
     #[test]

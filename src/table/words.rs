@@ -28,7 +28,8 @@ pub fn plain(text: &str) -> String {
 /// Names of identifiers that mean the same, whatever a workflow calls them.
 const IDENTIFIERS: [&str; 5] = [
     // E-mail addresses.
-    "email emails mail emailaddress emailaddresses mailaddress emailid customeremail useremail emailadresse mailadresse \
+    "email emails mail emailaddress emailaddresses mailaddress emailid customeremail useremail consumeremail consumeremailaddress \
+     customeremailaddress subjectemail datasubjectemail datasubjectemailaddress clientemail emailadresse mailadresse \
      courriel adresseemail adressemail adressecourriel adresseelectronique correo correoelectronico direcciondecorreo \
      direcciondecorreoelectronico posta postaelettronica indirizzoemail indirizzomail emailadres mailadres epost epostadress \
      epostadresse adresemail enderecodeemail eposta epostaadresi sahkoposti メール メールアドレス 電子メール 邮箱 电子邮件 电子邮箱 \
@@ -70,6 +71,14 @@ const KIND: &str = "kind request requesttype typeofrequest requestkind type righ
 const LAW: &str = "law laws regime regimes regulation legislation jurisdiction gesetz gesetze loi reglement ley normativa legge normativaapplicabile \
      wet lei ustawa 法律 法規 закон";
 
+/// Names of a column with the data subject's own text. Names for staff notes are deliberately missing.
+const MESSAGE: &str = "message messagetext consumermessage customermessage requestdetails requesttext nachricht mensaje messaggio mensagem";
+/// Names of a column with the processing status in a request tracker.
+const STATUS: &str = "status stage requeststatus requeststage requeststate ticketstatus casestatus currentstatus progress outcome \
+     decision resolution disposition verified verification verificationstatus identityverified idverified approved approval \
+     approvalstatus legalhold hold onhold withdrawn rejected completed done bearbeitungsstand bearbeitungsstatus erledigt statut \
+     estatus stato";
+
 /// What a column may say besides who a person is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Topic {
@@ -81,12 +90,16 @@ pub enum Topic {
     Kind,
     /// Under which law.
     Law,
+    /// The data subject's own text.
+    Message,
+    /// The processing status in a request tracker.
+    Status,
 }
 
 /// The same lists as words are compared: made once, since many cells are looked at.
 struct Lists {
     identifiers: Vec<HashSet<String>>,
-    topics: [(HashSet<String>, Topic); 4],
+    topics: [(HashSet<String>, Topic); 6],
 }
 
 static LISTS: LazyLock<Lists> = LazyLock::new(|| {
@@ -98,6 +111,8 @@ static LISTS: LazyLock<Lists> = LazyLock::new(|| {
             (set(DATE), Topic::Date),
             (set(KIND), Topic::Kind),
             (set(LAW), Topic::Law),
+            (set(MESSAGE), Topic::Message),
+            (set(STATUS), Topic::Status),
         ],
     }
 });

@@ -10,11 +10,11 @@ use calamine::{
 };
 use zip::ZipArchive;
 
+use crate::NoTable;
+use crate::formatting::{Cells, Formatting, ods, xls, xlsx};
 use crate::grid::{CELLS_MAX, Cell, Form, Grid, letters, too_long};
-use crate::marks::Marks;
 use crate::open::{Opened, SAVE_AS};
 use crate::settings::{Doubt, Settings};
-use crate::{NoTable, marks, marks_of_xls};
 
 /// The most that the parts of a workbook may be when they are unpacked.
 const UNPACKED_MAX: u64 = 256 << 20;
@@ -22,9 +22,6 @@ const UNPACKED_MAX: u64 = 256 << 20;
 const DIGITS_KEPT: f64 = 1e15;
 
 type Bytes<'a> = Cursor<&'a [u8]>;
-
-/// Cells by row and column, both from 0.
-type Cells = BTreeMap<(u32, u32), Cell>;
 
 /// A workbook.
 enum Book<'a> {
@@ -36,20 +33,23 @@ enum Book<'a> {
 /// Opens a workbook that is an archive.
 pub fn open_zipped(bytes: &[u8], settings: &Settings) -> Result<Opened, NoTable> {
     let mut archive = ZipArchive::new(Cursor::new(bytes)).map_err(damaged)?;
-    let has = |name: &str| archive.file_names().any(|n| n.eq_ignore_ascii_case(name));
-    let (xlsx, ods) = (has("xl/workbook.xml"), has("content.xml"));
-    if !xlsx && !ods {
+    // Before any part is parsed.
+    check_unpacked(&mut archive, UNPACKED_MAX)?;
+    let is_xlsx = xlsx::workbook_folder(bytes).is_some();
+    let is_ods = archive
+        .file_names()
+        .any(|n| n.eq_ignore_ascii_case("content.xml"));
+    if !is_xlsx && !is_ods {
         return Err(NoTable::new(format!(
             "the file is an archive, or a workbook of another kind: unpack it, or {SAVE_AS}"
         )));
     }
-    check_unpacked(&mut archive, UNPACKED_MAX)?;
     let reader = Cursor::new(bytes);
-    if xlsx {
+    if is_xlsx {
         let book = Xlsx::new(reader).map_err(damaged)?;
         return read(Book::Xlsx(Box::new(book)), bytes, settings);
     }
-    marks::check_ods(bytes)?;
+    ods::check_ods(bytes)?;
     let book = Ods::new(reader).map_err(damaged)?;
     read(Book::Ods(Box::new(book)), bytes, settings)
 }
@@ -60,7 +60,8 @@ pub fn check_unpacked(archive: &mut ZipArchive<Bytes<'_>>, most: u64) -> Result<
     for n in 0..archive.len() {
         let part = archive.by_index(n).map_err(damaged)?;
         // Images aren't looked at.
-        if !part.name().ends_with(".xml") && !part.name().ends_with(".rels") {
+        let name = part.name().to_ascii_lowercase();
+        if !name.ends_with(".xml") && !name.ends_with(".rels") {
             continue;
         }
         // What it says of its own size may be wrong.
@@ -81,7 +82,7 @@ pub fn check_unpacked(archive: &mut ZipArchive<Bytes<'_>>, most: u64) -> Result<
 
 /// Opens a workbook of before 2007.
 pub fn open_old(bytes: &[u8], settings: &Settings) -> Result<Opened, NoTable> {
-    marks_of_xls::check(bytes)?;
+    xls::check(bytes)?;
     let book = Xls::new(Cursor::new(bytes)).map_err(damaged)?;
     read(Book::Xls(Box::new(book)), bytes, settings)
 }
@@ -97,22 +98,22 @@ fn damaged(error: impl std::fmt::Display) -> NoTable {
 
 fn read(mut book: Book<'_>, bytes: &[u8], settings: &Settings) -> Result<Opened, NoTable> {
     let sheets = book.sheets();
-    let (name, cells) = choose(&mut book, &sheets, settings.sheet.as_deref())?;
+    let (name, mut cells) = choose(&mut book, &sheets, settings.sheet.as_deref())?;
     let place = sheets
         .iter()
         .position(|(n, _)| *n == name)
         .unwrap_or_default();
-    let marks = match &book {
-        Book::Xlsx(_) => marks::of_xlsx(bytes, &name),
-        Book::Ods(_) => marks::of_ods(bytes, &name),
-        Book::Xls(_) => marks_of_xls::of(bytes, place),
+    let mut formatting = match &book {
+        Book::Xlsx(_) => xlsx::read(bytes, &name, &mut cells),
+        Book::Ods(_) => ods::read(bytes, &name, &mut cells),
+        Book::Xls(_) => xls::read(bytes, place, &mut cells),
     };
     let merged = book.merged(&name);
     let mut grid = Grid::default();
-    let hidden = fill(&mut grid, cells, &marks, &merged)?;
+    let hidden = fill(&mut grid, cells, &mut formatting, &merged)?;
     let mut read_as = vec![format!("sheet \"{name}\"")];
-    if !marks.hidden_columns.is_empty() {
-        let columns: Vec<String> = marks
+    if !formatting.hidden_columns.is_empty() {
+        let columns: Vec<String> = formatting
             .hidden_columns
             .iter()
             .map(|c| letters(*c as usize))
@@ -177,30 +178,33 @@ fn choose(
 fn fill(
     grid: &mut Grid,
     mut cells: Cells,
-    marks: &Marks,
+    formatting: &mut Formatting,
     merged: &[Dimensions],
 ) -> Result<u32, NoTable> {
     for area in merged.iter().filter(|area| area.end.0 > area.start.0) {
-        let Some(text) = cells.get(&area.start).map(|cell| cell.text.clone()) else {
+        let Some(first) = cells.get(&area.start).cloned() else {
             continue;
+        };
+        // A value that is unusable in the first row is unusable in the others too.
+        let form = match first.form {
+            Form::Rounded | Form::UnsupportedFormat | Form::Error => first.form,
+            _ => Form::Merged,
         };
         // Of a merged area, the file has a value only in the first cell, and people see it beside each row.
         let last = area.end.0.min(area.start.0 + 1000);
         for row in area.start.0 + 1..=last {
             let place = cells.entry((row, area.start.1));
             place.or_insert_with(|| Cell {
-                text: text.clone(),
-                form: Form::Merged,
+                text: first.text.clone(),
+                form,
             });
+            if formatting.struck_cells.contains(&area.start) {
+                formatting.struck_cells.insert((row, area.start.1));
+            }
         }
     }
     let mut rows: BTreeMap<u32, Vec<Cell>> = BTreeMap::new();
-    for ((row, column), mut cell) in cells {
-        if let Some(width) = marks.padded.get(&(row, column))
-            && cell.form == Form::Number
-        {
-            cell = Cell::text(format!("{:0>width$}", cell.text));
-        }
+    for ((row, column), cell) in cells {
         let row = rows.entry(row).or_default();
         let column = column as usize;
         if column >= crate::grid::COLUMNS_MAX {
@@ -214,9 +218,15 @@ fn fill(
             *place = cell;
         }
     }
+    grid.struck_rows = formatting
+        .struck_cells
+        .iter()
+        .map(|(row, _)| row + 1)
+        .collect();
+    grid.conditional_strikethrough = formatting.conditional_strikethrough;
     let mut hidden = 0;
     for (row, cells) in rows {
-        let is_hidden = marks.hidden_rows.contains(&row);
+        let is_hidden = formatting.hidden_rows.contains(&row);
         hidden += u32::from(is_hidden);
         grid.push(row + 1, is_hidden, cells)?;
     }

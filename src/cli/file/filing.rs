@@ -2,7 +2,6 @@
 //!
 //! Owns that an interrupted run can go on: each request has the key of its row, by which the gateway knows it.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -15,7 +14,7 @@ use crate::cli::gateway_session::{GatewaySession, TOKEN_SECONDS};
 use domicile_api::rights_workflow::Regime;
 use domicile_rights::gateway::api::BULK_MAX;
 use domicile_table::requests::Request;
-use domicile_table::results::Outcome;
+use domicile_table::results::{Outcome, Submissions};
 
 /// The most bytes of a bulk; a gateway takes 4 MiB.
 const BULK_BYTES: usize = 3 << 20;
@@ -49,8 +48,8 @@ pub struct Terms<'t> {
 /// What became of the requests.
 #[derive(Debug, Default)]
 pub struct Filed {
-    /// By the numbers of their rows.
-    pub outcomes: BTreeMap<u32, Outcome>,
+    /// The gateway's response to each request that was sent.
+    pub outcomes: Submissions,
     /// Why it ended before all were filed.
     pub stopped: Option<String>,
 }
@@ -70,9 +69,9 @@ pub async fn file(
         match patiently(&body, &send, stop).await {
             Ok(results) if results.len() == count => {
                 let of_rows = now.iter().zip(&results);
-                filed
-                    .outcomes
-                    .extend(of_rows.map(|((row, _), result)| (*row, outcome(result))));
+                filed.outcomes.extend(
+                    of_rows.map(|((row, request), result)| ((*row, request.kind), outcome(result))),
+                );
             }
             Ok(_) => {
                 filed.stopped = Some(
@@ -167,7 +166,8 @@ fn outcome(result: &Value) -> Outcome {
             reference,
             result: "not filed".to_owned(),
             reason: match status {
-                Some(409) => "it was filed before, when the workflow had other laws, or with another --channel".to_owned(),
+                Some(409) => "already submitted with a different message, --channel or set of laws"
+                    .to_owned(),
                 _ => text(&result["problem"]["detail"]),
             },
         },

@@ -1,4 +1,4 @@
-//! What is said of a table: how it is understood, and what isn't filed. Rows by their numbers, and nothing that stands in them.
+//! Renders the preview of a spreadsheet and the summary after submission. Only the samples contain identifiers.
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ const REASONS: usize = 20;
 /// A doubt, and the options that settle it.
 pub fn doubt(doubt: &Doubt) -> String {
     let quoted = |value: &str| {
-        let plain = |b: u8| b.is_ascii_alphanumeric() || b"-_=.".contains(&b);
+        let plain = |b: u8| b.is_ascii_alphanumeric() || b"-_=.:".contains(&b);
         if value.bytes().all(plain) {
             value.to_owned()
         } else {
@@ -36,11 +36,11 @@ pub fn doubt(doubt: &Doubt) -> String {
 }
 
 /// A table as it is understood.
-pub fn render(file: &str, understood: &Understood) -> String {
+pub fn render(file: &str, understood: &Understood, with_samples: bool) -> String {
     let summary = understood.summary();
     let mut page = Page::default();
     page.line(format!("{file}: {}", understood.read_as.join(", ")));
-    let rows = match understood.rows.len() {
+    let rows = match understood.row_count() {
         1 => "1 row".to_owned(),
         many => format!("{many} rows"),
     };
@@ -58,6 +58,8 @@ pub fn render(file: &str, understood: &Understood) -> String {
                 Some((first, last)) => format!("when it came in, from {first} to {last}"),
                 None => "when it came in".to_owned(),
             },
+            Meaning::Message => "message".to_owned(),
+            Meaning::Status => "status".to_owned(),
             Meaning::Unused if column.name.is_none() => continue,
             Meaning::Unused => "not used".to_owned(),
         };
@@ -82,11 +84,19 @@ pub fn render(file: &str, understood: &Understood) -> String {
     }
     if summary.passed > 0 {
         page.line(format!(
-            "  passed over     {}, hidden or the header again",
+            "  passed over     {}: headings, repeated headers and rows that you left out",
             summary.passed
         ));
     }
     refused(&mut page, &summary);
+    let samples = understood.samples();
+    if with_samples && !samples.is_empty() {
+        page.line("");
+        page.line("  Sample values, as they will be submitted:");
+        for sample in samples {
+            page.line(format!("    row {}: {}", sample.row, sample.text));
+        }
+    }
     if !understood.doubts.is_empty() {
         page.line("");
         page.line("  In doubt:");

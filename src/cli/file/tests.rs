@@ -36,7 +36,7 @@ fn understood(text: &str, more: &[&str]) -> Understood {
 #[test]
 fn a_preview_says_what_is_in_doubt_and_nothing_of_a_person() {
     let text = "Kundennr;E-Mail;Notiz;Anfrage;Eingang\n4711;ada@example.com;Erbin;Löschung;03/04/2026\n4712;bob;;Auskunft;03/04/2026\n";
-    let shown = preview::render("people.csv", &understood(text, &[]));
+    let shown = preview::render("people.csv", &understood(text, &[]), true);
     let expected = "\
 people.csv: UTF-8, separated by \";\"
   2 rows below the header in row 1
@@ -60,12 +60,48 @@ people.csv: UTF-8, separated by \";\"
     let settled = preview::render(
         "people.csv",
         &understood(text, &["--received", "2026-12-01", "--column", "E="]),
+        false,
     );
     assert!(
         settled.contains("to file         1 deletion\n"),
         "{settled}"
     );
     assert!(!settled.contains("In doubt"), "{settled}");
+    assert!(
+        !settled.contains("4711") && !settled.contains("ada@"),
+        "{settled}"
+    );
+}
+
+#[test]
+fn the_preview_shows_submitted_values_and_the_options_that_select_rows() {
+    let text = "Customer ID,Request,Received,Status\n815,SAR,2026-12-14,In progress\n816,SAR,2026-12-14,Rejected\n";
+    let render = |options: &[&str]| preview::render("people.csv", &understood(text, options), true);
+    let undecided = render(&[]);
+    for options in [
+        "--rows 'D:In progress=leave-out', --rows 'D:In progress=file'",
+        "--rows D:Rejected=leave-out, --rows D:Rejected=file",
+    ] {
+        assert!(undecided.contains(options), "{undecided}");
+    }
+    let decided = render(&[
+        "--rows=D:In progress=file",
+        "--rows=D:Rejected=leave-out",
+        "--digits=customerId=5",
+    ]);
+    let samples = "as they will be submitted:\n    row 2: access, customerId \"00815\", received 2026-12-14\n";
+    assert!(decided.ends_with(samples), "{decided}");
+}
+
+#[test]
+fn an_oversized_file_is_reported_with_its_size() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    file.as_file().set_len(69 << 20).unwrap();
+    let error = read(file.path()).unwrap_err().to_string();
+    assert!(
+        error.contains("(69 MiB) exceeds the limit of 64 MiB"),
+        "{error}"
+    );
 }
 
 #[test]

@@ -18,9 +18,13 @@ pub struct Sheet {
     pub merged: &'static str,
     /// More sheets with the same rows.
     pub others: usize,
+    /// XML that follows the rows.
+    pub trailer: &'static str,
+    /// The `si` elements of the shared strings.
+    pub strings: &'static str,
 }
 
-fn archive(parts: &[(&str, String)]) -> Vec<u8> {
+pub fn archive(parts: &[(&str, String)]) -> Vec<u8> {
     let mut archive = ZipWriter::new(Cursor::new(Vec::new()));
     for (name, text) in parts {
         archive
@@ -32,6 +36,13 @@ fn archive(parts: &[(&str, String)]) -> Vec<u8> {
 }
 
 pub fn xlsx(sheet: &Sheet) -> Vec<u8> {
+    relocated_xlsx(sheet, "xl/", "/")
+}
+
+/// An .xlsx with its parts in `folder`, and `separator` in the names of its entries.
+///
+/// Styles: 1 is `00000`, 2 a date, 3 `"C-"000000`, 4 `"C-"#,##0`, 5 struck through, 6 has strikethrough switched off.
+pub fn relocated_xlsx(sheet: &Sheet, folder: &str, separator: &str) -> Vec<u8> {
     let main = "http://schemas.openxmlformats.org/spreadsheetml/2006/main";
     let office = "http://schemas.openxmlformats.org/officeDocument/2006/relationships";
     let package = "http://schemas.openxmlformats.org/package/2006";
@@ -43,8 +54,13 @@ pub fn xlsx(sheet: &Sheet) -> Vec<u8> {
     let targets: String = all.clone()
         .map(|n| format!("<Relationship Id=\"r{n}\" Type=\"{office}/worksheet\" Target=\"worksheets/sheet{n}.xml\"/>"))
         .collect();
-    let formats = "<numFmts count=\"1\"><numFmt numFmtId=\"164\" formatCode=\"00000\"/></numFmts>";
-    let styles = "<cellXfs count=\"3\"><xf numFmtId=\"0\"/><xf numFmtId=\"164\"/><xf numFmtId=\"14\"/></cellXfs>";
+    let formats = r#"<numFmts><numFmt numFmtId="164" formatCode="00000"/><numFmt numFmtId="165" formatCode="&quot;C-&quot;000000"/>
+        <numFmt numFmtId="166" formatCode="&quot;C-&quot;#,##0"/></numFmts>"#;
+    let styles = r#"<fonts><font/><font><strike/></font><font><strike val="0"/></font></fonts>
+        <cellStyleXfs><xf fontId="1"/></cellStyleXfs>
+        <cellXfs><xf numFmtId="0"/><xf numFmtId="164"/><xf numFmtId="14"/><xf numFmtId="165"/><xf numFmtId="166"/>
+        <xf numFmtId="0" fontId="1"/><xf numFmtId="0" fontId="2"/></cellXfs>
+        <dxfs><dxf><font><b/></font></dxf><dxf><font><strike/></font></dxf></dxfs>"#;
     let mut parts = vec![
         (
             "[Content_Types].xml".to_owned(),
@@ -53,7 +69,7 @@ pub fn xlsx(sheet: &Sheet) -> Vec<u8> {
         (
             "_rels/.rels".to_owned(),
             format!(
-                "<Relationships xmlns=\"{package}/relationships\"><Relationship Id=\"r\" Type=\"{office}/officeDocument\" Target=\"xl/workbook.xml\"/></Relationships>"
+                "<Relationships xmlns=\"{package}/relationships\"><Relationship Id=\"r\" Type=\"{office}/officeDocument\" Target=\"{folder}workbook.xml\"/></Relationships>"
             ),
         ),
         (
@@ -70,6 +86,10 @@ pub fn xlsx(sheet: &Sheet) -> Vec<u8> {
             "xl/styles.xml".to_owned(),
             format!("<styleSheet xmlns=\"{main}\">{formats}{styles}</styleSheet>"),
         ),
+        (
+            "xl/sharedStrings.xml".to_owned(),
+            format!("<sst xmlns=\"{main}\">{}</sst>", sheet.strings),
+        ),
     ];
     let merged = match sheet.merged {
         "" => String::new(),
@@ -77,10 +97,13 @@ pub fn xlsx(sheet: &Sheet) -> Vec<u8> {
     };
     for n in all {
         let text = format!(
-            "<worksheet xmlns=\"{main}\"><sheetData>{}</sheetData>{merged}</worksheet>",
-            sheet.rows
+            "<worksheet xmlns=\"{main}\"><sheetData>{}</sheetData>{merged}{}</worksheet>",
+            sheet.rows, sheet.trailer
         );
         parts.push((format!("xl/worksheets/sheet{n}.xml"), text));
+    }
+    for (name, _) in &mut parts {
+        *name = name.replace("xl/", folder).replace('/', separator);
     }
     let parts: Vec<(&str, String)> = parts
         .iter()
@@ -90,7 +113,7 @@ pub fn xlsx(sheet: &Sheet) -> Vec<u8> {
 }
 
 /// A row of texts; what begins with `#` is a number, with its style behind a second one.
-fn row(number: u32, cells: &[&str]) -> String {
+pub fn row(number: u32, cells: &[&str]) -> String {
     let cells = cells
         .iter()
         .zip('A'..)
@@ -184,11 +207,15 @@ fn of_several_sheets_a_person_names_one() {
 }
 
 fn ods(rows: &str) -> Vec<u8> {
+    styled_ods("", rows)
+}
+
+pub fn styled_ods(styles: &str, rows: &str) -> Vec<u8> {
     let names = "xmlns:office=\"urn:oasis:names:tc:opendocument:xmlns:office:1.0\" xmlns:table=\"urn:oasis:names:tc:opendocument:xmlns:table:1.0\" \
         xmlns:text=\"urn:oasis:names:tc:opendocument:xmlns:text:1.0\"";
     let table = format!("<table:table table:name=\"People\">{rows}</table:table>");
     let content = format!(
-        "<office:document-content {names}><office:body><office:spreadsheet>{table}</office:spreadsheet></office:body></office:document-content>"
+        "<office:document-content {names}><office:automatic-styles>{styles}</office:automatic-styles><office:body><office:spreadsheet>{table}</office:spreadsheet></office:body></office:document-content>"
     );
     archive(&[
         (

@@ -1,6 +1,8 @@
 //! Whole tables, as people have them.
 
 mod books;
+mod formatting;
+mod trackers;
 
 use domicile_api::rights_workflow::Regime;
 use domicile_rules::deadlines::rules::Kind;
@@ -9,7 +11,7 @@ use jiff::civil::date;
 use crate::dates::Received;
 use crate::requests::Request;
 use crate::rows::Fate;
-use crate::settings::{DateOrder, Digits, Facts, HiddenRows, Settings};
+use crate::settings::{DateOrder, Digits, Facts, RowAction, Settings};
 use crate::{Understood, results, understand};
 
 fn facts() -> Facts {
@@ -34,7 +36,7 @@ fn read(bytes: impl AsRef<[u8]>) -> Understood {
 fn said(understood: &Understood) -> Vec<(u32, String)> {
     let short = |fate: &Fate| match fate {
         Fate::File(request) => request_said(request),
-        Fate::SameAs(row) => format!("same as {row}"),
+        Fate::SameAs(row, _) => format!("same as {row}"),
         Fate::Not(column, why) => format!("{column:?}: {why}"),
         Fate::Passed(why) => (*why).to_owned(),
     };
@@ -141,7 +143,7 @@ fn nothing_is_guessed() {
         ),
         (
             "customerId,request\n1,deletion\n".to_owned(),
-            "received 2026-12-24",
+            "received YYYY-MM-DD",
         ),
         (
             "email,request,received\na@b.example,deletion,2026-12-01\n".to_owned(),
@@ -330,7 +332,7 @@ fn hidden_rows_are_asked_about() {
         doubts(&read_with(&hidden, &settings)),
         ["hidden-rows file, hidden-rows leave-out"]
     );
-    settings.hidden = Some(HiddenRows::LeaveOut);
+    settings.hidden = Some(RowAction::LeaveOut);
     let understood = read_with(&hidden, &settings);
     assert_eq!(doubts(&understood), Vec::<String>::new());
     assert_eq!(said(&understood)[1], (3, "hidden".to_owned()));

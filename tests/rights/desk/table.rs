@@ -133,9 +133,43 @@ async fn a_table_is_filed_as_the_page_shows_it_and_nobody_twice() {
         let foreign = press(&bed, &shown, ADDRESS, &[("do", "file")]).await;
         assert_eq!(foreign.status, 422, "{foreign:?}");
 
-        for page in [asks, shown, filed, again] {
+        for page in [filed, again] {
             assert!(!page.text.contains(CANARY), "{}", page.text);
         }
+        assert!(!logged().contains(CANARY));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tracker_is_submitted_by_status_with_the_previewed_values() {
+    bounded(async {
+        let mut bed = Bed::new().await;
+        bed.visitor(lead("ada"));
+        let day = Timestamp::now().to_zoned(TimeZone::UTC).date().yesterday().unwrap();
+        let table = format!(
+            "Email,Request,Date Created,Status,Message\n\
+             Ada <{CANARY}@mail.example>,Access; Correction,{day},Open,Lind not Lund\nbob@mail.example,Delete,{day},Rejected,\n"
+        );
+        let questions = upload(&bed, &table).await;
+        assert!(!questions.text.contains("name=\"do\" value=\"file\""), "{}", questions.text);
+        assert!(questions.text.contains("name=\"say.received.1\""), "{}", questions.text);
+        let answers = [
+            ("say.column", "C=received"),
+            ("say.rows.2", "D:Open=file"),
+            ("say.rows.3", "D:Rejected=leave-out"),
+            ("do", "look"),
+        ];
+        let preview = press(&bed, &questions, ADDRESS, &answers).await;
+        let sample = format!("Row 2: correction, email &quot;{CANARY}@mail.example&quot;, received {day}, message &quot;Lind not Lund&quot;");
+        assert!(preview.text.contains(&sample) && !preview.text.contains("bob@"), "{}", preview.text);
+
+        let results = press(&bed, &preview, ADDRESS, &[("do", "file")]).await;
+        assert!(results.text.contains(">2 filed<") && results.text.contains("left out by status"), "{}", results.text);
+        let link = Regex::new("href=\"(/requests/[-0-9a-f]{36})\"").unwrap();
+        let address = &link.captures_iter(&results.text).nth(1).unwrap()[1];
+        let subject = bed.press(&bed.get(address).await, address, "").await;
+        assert!(subject.text.contains("a correction") && subject.text.contains("Lind not Lund"), "{}", subject.text);
         assert!(!logged().contains(CANARY));
     })
     .await;

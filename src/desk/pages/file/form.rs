@@ -145,13 +145,11 @@ impl Form {
             laws,
             identifiers: identifiers.into(),
             received,
+            message: (!self.message.trim().is_empty()).then(|| self.message.clone()),
         };
         let mut body = request.body(&self.channel, &workflow.regimes, now);
         if takes_another(kind, &request.laws) {
             body["needsApproval"] = true.into();
-        }
-        if !self.message.trim().is_empty() {
-            body["message"] = Value::from(&*self.message);
         }
         Ok(body)
     }
@@ -257,6 +255,10 @@ mod tests {
         assert_eq!(
             fields("kind=access&received=soon&who.customerId=1.23E%2B15"),
             ["received", "who.customerId"]
+        );
+        assert_eq!(
+            fields("kind=access&who.customerId=c-53%2C+c-54"),
+            ["who.customerId"]
         );
         for (pointer, field) in [
             ("/identifiers/email/1", "who.email"),

@@ -3,6 +3,7 @@
 //! Owns the names of the fields: `keep.SETTING` was settled on a page before, `column.N` is what a column says, and `say.SETTING.N`
 //! settles a doubt. Pure.
 
+use domicile_table::selection::describe_rows;
 use domicile_table::settings::Settings;
 use domicile_table::{Understood, grid::letters};
 use sha2::{Digest as _, Sha256};
@@ -93,6 +94,8 @@ pub(super) fn words(setting: &str, value: &str, table: Option<&Understood>) -> S
         ("dates", _) => "the month comes first, as in 12/31/2026".to_owned(),
         ("hidden-rows", "file") => "file hidden rows, too".to_owned(),
         ("hidden-rows", _) => "leave hidden rows out".to_owned(),
+        ("rows", _) if what == "file" => format!("submit {}", describe_rows(of)),
+        ("rows", _) => format!("leave out {}", describe_rows(of)),
         ("header", "0") => "there is no header: the first row is a person's".to_owned(),
         ("header", row) => format!("the names of the columns are in row {row}"),
         ("received", day) => format!("they came in on {day}"),
@@ -119,6 +122,8 @@ pub(super) fn says(word: &str) -> &str {
         "kind" => "what they ask for",
         "law" => "the law",
         "received" => "when it came in",
+        "message" => "the data subject's message",
+        "status" => "a status that selects rows",
         identifier => identifier,
     }
 }

@@ -4,7 +4,6 @@
 //! it ends when the browser goes away. A request is known again by what its row says: what broke off is sent again, and nobody is filed
 //! twice.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -13,6 +12,7 @@ use axum::body::{Body, Bytes};
 use axum::http::header;
 use axum::response::Response;
 use domicile_api::names::rights::FRONT_DESK;
+use domicile_ledger::model::Kind;
 use domicile_ledger::sealing::Keyring;
 use domicile_ledger::{Filed, LedgerError, MOST_FILINGS, SealedFiling};
 use domicile_rights::gateway::delivery::Delivery;
@@ -21,7 +21,7 @@ use domicile_rights::gateway::problem::Problem;
 use domicile_rights::gateway::validate::Sent as Way;
 use domicile_table::Understood;
 use domicile_table::requests::Request;
-use domicile_table::results::{self, Outcome};
+use domicile_table::results::{self, Outcome, Submissions};
 use domicile_table::rows::Fate;
 use futures::{FutureExt as _, stream};
 use jiff::Timestamp;
@@ -53,7 +53,7 @@ pub(super) struct Work {
     requests: Vec<usize>,
     /// How many of them were sent.
     sent: usize,
-    outcomes: BTreeMap<u32, Outcome>,
+    outcomes: Submissions,
     /// The ledger didn't answer.
     stopped: bool,
 }
@@ -108,7 +108,7 @@ impl Work {
             requests: requests.map(|(at, _)| at).collect(),
             table: Arc::new(table),
             sent: 0,
-            outcomes: BTreeMap::new(),
+            outcomes: Submissions::new(),
             stopped: false,
         }
     }
@@ -157,8 +157,13 @@ impl Work {
                 _ => None,
             });
             let each = requests.enumerate();
-            each.map(|(n, (row, request))| (row, prepared(&desk, &keyring, request, &channel, n)))
-                .collect::<Vec<_>>()
+            each.map(|(n, (row, request))| {
+                (
+                    (row, request.kind),
+                    prepared(&desk, &keyring, request, &channel, n),
+                )
+            })
+            .collect::<Vec<_>>()
         });
         match self.file(prepared.await.unwrap_or_default()).await {
             Ok(()) => self.sent += count,
@@ -171,18 +176,18 @@ impl Work {
 
     async fn file(
         &mut self,
-        prepared: Vec<(u32, Result<Prepared, Problem>)>,
+        prepared: Vec<((u32, Kind), Result<Prepared, Problem>)>,
     ) -> Result<(), LedgerError> {
         let ready = prepared.iter().filter_map(|(_, one)| one.as_ref().ok());
         let sealed: Vec<SealedFiling> = ready.map(|one| one.sealed.clone()).collect();
         let filed = file_all(&self.desk, &self.visitor, &sealed).await?;
         let mut filed = filed.into_iter();
-        for (row, one) in prepared {
+        for (key, one) in prepared {
             let outcome = match one {
                 Ok(one) => filed.next().map(|filed| outcome(filed, &one)),
                 Err(problem) => Some(not_filed(String::new(), problem.detail)),
             };
-            self.outcomes.extend(outcome.map(|outcome| (row, outcome)));
+            self.outcomes.extend(outcome.map(|outcome| (key, outcome)));
         }
         Ok(())
     }
@@ -215,7 +220,8 @@ impl Work {
             let carried = carried::seal(&keyring, Thing::Results, &user, &text)?;
             let again = again.as_ref();
             let again = again.map(|(fields, carried)| (fields.as_slice(), carried.as_str()));
-            anyhow::Ok(page(&table, &sent, &all, carried, again).render()?)
+            let requests = results::of_all_requests(&table, &sent, unsent);
+            anyhow::Ok(page(&table, &sent, &requests, carried, again).render()?)
         });
         match page.await {
             Ok(Ok(page)) => page,
@@ -269,7 +275,7 @@ fn outcome(filed: Filed, prepared: &Prepared) -> Outcome {
         Filed::Same(first) if first != id => (first, "filed before"),
         Filed::New | Filed::Same(_) => (id, "filed"),
         Filed::Conflict(first) => {
-            let why = "it was filed before, when the workflow had other laws, or as something that came in another way";
+            let why = "already submitted with a different message, channel or set of laws";
             return not_filed(first.to_string(), why.to_owned());
         }
     };
@@ -290,8 +296,8 @@ fn not_filed(reference: String, reason: String) -> Outcome {
 
 fn page<'a>(
     table: &Understood,
-    sent: &BTreeMap<u32, Outcome>,
-    all: &BTreeMap<u32, Outcome>,
+    sent: &Submissions,
+    all: &[(u32, Outcome)],
     carried: String,
     again: Option<(&'a [(String, String)], &'a str)>,
 ) -> Results<'a> {
@@ -313,7 +319,7 @@ fn page<'a>(
     }
 }
 
-fn line((row, outcome): (&u32, &Outcome)) -> Line {
+fn line((row, outcome): &(u32, Outcome)) -> Line {
     Line {
         row: *row,
         result: outcome.result.clone(),

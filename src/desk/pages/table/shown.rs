@@ -1,6 +1,6 @@
 //! A table as the page shows it: how it is understood, what is in doubt with what would settle it, and what isn't filed.
 //!
-//! Owns by which control somebody answers. Rows are said by their numbers. Pure.
+//! Owns by which control somebody answers. Only the samples contain identifiers. Pure.
 
 use domicile_api::rights_workflow::Regime;
 use domicile_ledger::model::Channel;
@@ -9,7 +9,8 @@ use domicile_table::Understood;
 use domicile_table::columns::{Column, Meaning};
 use domicile_table::grid::letters;
 use domicile_table::kinds::{known, unknown};
-use domicile_table::settings::{Doubt, Settings};
+use domicile_table::samples::Sample;
+use domicile_table::settings::{self, Doubt, Settings};
 use domicile_table::summary::Summary;
 
 use super::choices::{Choices, asked, says, words};
@@ -90,6 +91,7 @@ pub(super) struct Shown {
     pub(super) to_file: usize,
     pub(super) kinds: String,
     pub(super) days: Option<(String, String)>,
+    pub(super) samples: Vec<Sample>,
     pub(super) same: usize,
     pub(super) passed: usize,
     pub(super) not_filed: usize,
@@ -121,7 +123,7 @@ impl Shown {
         let first = words.len();
         Self {
             read_as: table.read_as.join(", "),
-            rows: table.rows.len(),
+            rows: table.row_count(),
             header: table.header,
             columns: columns
                 .take(COLUMNS)
@@ -136,10 +138,14 @@ impl Shown {
             known: taken
                 .iter()
                 .enumerate()
-                .map(|(n, (word, kind))| about_word(first + n, word, asked(&kind.to_string())))
+                .map(|(n, (word, kinds))| {
+                    let labels = kinds.iter().map(|kind| asked(&kind.to_string()).to_owned());
+                    about_word(first + n, word, &labels.collect::<Vec<_>>().join(" and "))
+                })
                 .collect(),
             to_file: summary.to_file(),
             kinds: kinds.join(", "),
+            samples: table.samples(),
             same: summary.same,
             passed: summary.passed,
             not_filed: summary.not_filed(),
@@ -153,20 +159,14 @@ impl Shown {
 fn line(column: &Column, choices: &Choices, identifiers: &[String]) -> Line {
     let place = letters(column.at);
     let chosen = choices.column(column.at);
-    let understood = match &column.meaning {
-        Meaning::Identifier(name) => name.as_str(),
-        Meaning::Kind => "kind",
-        Meaning::Law => "law",
-        Meaning::Received => "received",
-        Meaning::Unused => "",
-    };
+    let understood = column.meaning.keyword();
     // What nobody has chosen is understood anew each time.
     let mut all = match chosen {
         None => vec![Choice::new("", says(understood), true)],
         Some(_) => vec![Choice::new("", "as it is understood by its name", false)],
     };
     let words = identifiers.iter().map(String::as_str);
-    let words = words.chain(["kind", "received", "law", ""]);
+    let words = words.chain(["kind", "received", "law", "message", "status", ""]);
     let words = words.filter(|word| chosen.is_some() || *word != understood);
     all.extend(
         words.map(|word| Choice::new(format!("{place}={word}"), says(word), chosen == Some(word))),
@@ -219,37 +219,47 @@ fn reasons(summary: &Summary<'_>) -> Vec<Reason> {
 
 /// What is in doubt, each with a control by which it is settled.
 pub(super) fn questions(doubts: &[Doubt], table: Option<&Understood>) -> Vec<Question> {
-    let each = doubts.iter().enumerate();
-    each.map(|(n, doubt)| {
-        let setting = doubt.settled_by.first().map_or("", |choice| choice.setting);
-        let mut choices: Vec<Choice> = doubt
+    // A form field holds one setting, so each alternative setting gets a question of its own.
+    let alternatives = doubts.iter().flat_map(|doubt| {
+        let mut settings = doubt
             .settled_by
-            .iter()
-            .map(|c| Choice::new(&c.value, words(c.setting, &c.value, table), false))
-            .collect();
-        let control = match setting {
-            "received" => Control::Day,
-            "encoding" => {
-                let guessed = choices.first().map(|c| c.value.to_ascii_lowercase());
-                let others = ENCODINGS
-                    .iter()
-                    .filter(|name| Some(**name) != guessed.as_deref());
-                choices.extend(
-                    others.map(|name| Choice::new(*name, format!("no: read it as {name}"), false)),
-                );
-                choices.insert(0, Choice::new("", "", true));
-                Control::Select
+            .chunk_by(|one, other| one.setting == other.setting);
+        let first: &[settings::Choice] = settings.next().unwrap_or_default();
+        let others = settings.map(|options| ("Or, for all rows:", options));
+        std::iter::once((doubt.what.as_str(), first)).chain(others)
+    });
+    alternatives
+        .enumerate()
+        .map(|(n, (what, options))| {
+            let setting = options.first().map_or("", |choice| choice.setting);
+            let mut choices: Vec<Choice> = options
+                .iter()
+                .map(|c| Choice::new(&c.value, words(c.setting, &c.value, table), false))
+                .collect();
+            let control =
+                match setting {
+                    "received" => Control::Day,
+                    "encoding" => {
+                        let guessed = choices.first().map(|c| c.value.to_ascii_lowercase());
+                        let others = ENCODINGS
+                            .iter()
+                            .filter(|name| Some(**name) != guessed.as_deref());
+                        choices.extend(others.map(|name| {
+                            Choice::new(*name, format!("no: read it as {name}"), false)
+                        }));
+                        choices.insert(0, Choice::new("", "", true));
+                        Control::Select
+                    }
+                    _ => Control::Radio,
+                };
+            Question {
+                what: what.to_owned(),
+                field: format!("say.{setting}.{n}"),
+                control,
+                choices,
             }
-            _ => Control::Radio,
-        };
-        Question {
-            what: doubt.what.clone(),
-            field: format!("say.{setting}.{n}"),
-            control,
-            choices,
-        }
-    })
-    .collect()
+        })
+        .collect()
 }
 
 /// What was settled on pages before.

@@ -1,18 +1,24 @@
-//! What a sheet of an .xls says beside its values: how far it reaches, and which rows are hidden.
+//! Reads the extent and the formatting of an .xls sheet.
 //!
 //! Such a workbook is a stream of records: two bytes say which, two how long it is.
 
+use std::collections::BTreeMap;
 use std::io::{Cursor, Read as _};
 
+use super::number_format::NumberFormat;
+use super::{CellStyle, Cells, Formatting};
 use crate::NoTable;
 use crate::grid::{CELLS_MAX, letters};
-use crate::marks::Marks;
 use crate::open::SAVE_AS;
 
 const BEGIN: u16 = 0x0809;
 const END: u16 = 0x000a;
 const SHEET: u16 = 0x0085;
 const ROW: u16 = 0x0208;
+const FONT: u16 = 0x0031;
+const FORMAT: u16 = 0x041e;
+/// A cell style ("extended format").
+const XF: u16 = 0x00e0;
 /// Several numbers beside each other, whose last column is said at the end.
 const SEVERAL: u16 = 0x00bd;
 /// Cells that have something in them: each begins with its row and column.
@@ -21,6 +27,10 @@ const CELLS: [u16; 8] = [
 ];
 /// Of a row's flags: it is hidden.
 const HIDDEN: u16 = 0x20;
+/// The strikethrough bit in a font's flags.
+const STRIKETHROUGH: u16 = 0x08;
+/// The version in the first record of Excel 95 workbooks, which store strings with one byte per character.
+const BIFF5: u16 = 0x0500;
 
 fn stream(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut file = cfb::CompoundFile::open(Cursor::new(bytes)).ok()?;
@@ -104,19 +114,73 @@ pub fn check(bytes: &[u8]) -> Result<(), NoTable> {
     Ok(())
 }
 
-/// The marks of the sheet of this place.
-pub fn of(bytes: &[u8], sheet: usize) -> Marks {
-    let mut marks = Marks::default();
+/// Reads the formatting of the sheet at this index and applies its number formats to `cells`.
+pub fn read(bytes: &[u8], sheet: usize, cells: &mut Cells) -> Formatting {
+    let mut formatting = Formatting::default();
     let stream = stream(bytes).unwrap_or_default();
     let Some(begin) = sheets(&stream).get(sheet).copied() else {
-        return marks;
+        return formatting;
     };
-    for (_, record) in of_sheet(&stream, begin).filter(|(kind, _)| *kind == ROW) {
-        if let (Some(row), Some(flags)) = (word(record, 0), word(record, 12))
-            && flags & HIDDEN != 0
-        {
-            marks.hidden_rows.insert(row.into());
+    let styles = read_styles(&stream);
+    for (kind, record) in of_sheet(&stream, begin) {
+        let (Some(row), Some(first_column)) = (word(record, 0), word(record, 2)) else {
+            continue;
+        };
+        if kind == ROW {
+            if word(record, 12).is_some_and(|flags| flags & HIDDEN != 0) {
+                formatting.hidden_rows.insert(row.into());
+            }
+            continue;
+        }
+        // Each number of a multi-cell record takes six bytes and starts with its style index.
+        let count = if kind == SEVERAL {
+            record.len().saturating_sub(6) / 6
+        } else {
+            1
+        };
+        for (index, column) in (0..count).zip(u32::from(first_column)..) {
+            let style = word(record, 4 + 6 * index).and_then(|xf| styles.get(usize::from(xf)));
+            if let Some(style) = style {
+                formatting.apply_style(cells, (row.into(), column), style);
+            }
         }
     }
-    marks
+    formatting
+}
+
+/// The workbook's cell styles, in the order in which cells refer to them.
+fn read_styles(stream: &[u8]) -> Vec<CellStyle> {
+    let is_biff5 = word(stream, 4) == Some(BIFF5);
+    let (mut struck_fonts, mut formats, mut styles) = (Vec::new(), BTreeMap::new(), Vec::new());
+    for (kind, record) in records(stream, 0).take_while(|(kind, _)| *kind != END) {
+        match kind {
+            FONT => {
+                // The file format skips font index 4.
+                if struck_fonts.len() == 4 {
+                    struck_fonts.push(false);
+                }
+                struck_fonts.push(word(record, 2).is_some_and(|flags| flags & STRIKETHROUGH != 0));
+            }
+            FORMAT => {
+                let format = format_code(record, is_biff5).map(|code| NumberFormat::parse(&code));
+                formats.extend(word(record, 0).zip(format));
+            }
+            XF => styles.push(CellStyle {
+                number_format: word(record, 2).and_then(|id| formats.get(&id).cloned()),
+                struck: word(record, 0)
+                    .is_some_and(|font| struck_fonts.get(usize::from(font)) == Some(&true)),
+            }),
+            _ => {}
+        }
+    }
+    styles
+}
+
+fn format_code(record: &[u8], is_biff5: bool) -> Option<String> {
+    let text = record.get(if is_biff5 { 3 } else { 5 }..)?;
+    if !is_biff5 && record.get(4)? & 1 != 0 {
+        let (code, _) = encoding_rs::UTF_16LE.decode_without_bom_handling(text);
+        return Some(code.into_owned());
+    }
+    Some(text.iter().copied().map(char::from).collect())
 }

@@ -1,0 +1,59 @@
+//! Sheet formatting that changes the meaning of a row: number formats, strikethrough, and hidden rows and columns.
+//!
+//! calamine returns stored values only, so each workbook format has a reader here.
+
+pub mod ods;
+pub mod xls;
+pub mod xlsx;
+
+mod number_format;
+mod xml;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use self::number_format::NumberFormat;
+use crate::grid::Cell;
+
+/// Row and column, both zero-based.
+pub type Position = (u32, u32);
+/// The non-empty cells of a sheet.
+pub type Cells = BTreeMap<Position, Cell>;
+
+/// The formatting of a sheet, apart from number formats, which are applied to the cells.
+#[derive(Default)]
+pub struct Formatting {
+    /// Zero-based indexes of hidden rows.
+    pub hidden_rows: BTreeSet<u32>,
+    /// Zero-based indexes of hidden columns.
+    pub hidden_columns: BTreeSet<u32>,
+    /// Non-blank cells whose text is struck through, in whole or in part.
+    pub struck_cells: BTreeSet<Position>,
+    /// Whether a conditional formatting rule strikes cells through. Such rules are formulas and are not evaluated.
+    pub conditional_strikethrough: bool,
+}
+
+/// The relevant parts of an Excel cell style.
+#[derive(Clone, Default)]
+struct CellStyle {
+    number_format: Option<NumberFormat>,
+    struck: bool,
+}
+
+impl Formatting {
+    fn apply_style(&mut self, cells: &mut Cells, position: Position, style: &CellStyle) {
+        if style.struck {
+            self.strike(cells, position);
+        }
+        if let Some(format) = &style.number_format
+            && let Some(cell) = cells.get_mut(&position)
+        {
+            format.apply(cell);
+        }
+    }
+
+    fn strike(&mut self, cells: &Cells, position: Position) {
+        if cells.get(&position).is_some_and(|cell| !cell.is_blank()) {
+            self.struck_cells.insert(position);
+        }
+    }
+}

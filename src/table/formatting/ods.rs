@@ -1,0 +1,202 @@
+//! Reads the formatting of an .ods sheet.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use quick_xml::events::BytesStart;
+
+use super::number_format::apply_displayed_text;
+use super::xml::{Node, attribute, elements, number, walk};
+use super::{Cells, Formatting};
+use crate::NoTable;
+use crate::grid::{CELLS_MAX, COLUMNS_MAX, too_long};
+
+/// A cell element that has a value. It may be repeated over several columns.
+struct ValueCell {
+    columns: Range<u32>,
+    /// `None` if the cell has no style of its own and inherits that of its row or column.
+    struck: Option<bool>,
+    /// The text that the application displayed when it saved the file. Numbers only.
+    displayed: Option<String>,
+}
+
+/// The state of the pass over one sheet.
+#[derive(Default)]
+struct SheetReader {
+    formatting: Formatting,
+    struck_styles: BTreeSet<String>,
+    /// Whether the default cell style of each column is struck through.
+    struck_columns: Vec<bool>,
+    /// The same for the current row, if it has a default cell style.
+    struck_row: Option<bool>,
+    rows: Range<u32>,
+    next_column: u32,
+    cell: Option<ValueCell>,
+    in_paragraph: bool,
+    in_annotation: bool,
+}
+
+/// Reads the formatting of a sheet and replaces formatted numbers in `cells` with their displayed text.
+pub fn read(bytes: &[u8], sheet: &str, cells: &mut Cells) -> Formatting {
+    let mut reader = SheetReader::default();
+    reader.read_styles(bytes);
+    let mut in_sheet = false;
+    walk(bytes, "content.xml", |node| {
+        match node {
+            Node::Start(element) if element.local_name().as_ref() == "table" => {
+                in_sheet = attribute(element, "name").as_deref() == Some(sheet);
+            }
+            _ if !in_sheet => {}
+            Node::Start(element) => reader.start_element(element),
+            Node::Text(text) => reader.push_text(text),
+            Node::End("p") => reader.in_paragraph = false,
+            Node::End("annotation") => reader.in_annotation = false,
+            Node::End("table-cell" | "covered-table-cell") => reader.finish_cell(cells),
+            Node::End(_) => {}
+        }
+        true
+    });
+    reader.formatting
+}
+
+impl SheetReader {
+    /// Collects the styles that strike text through. Parent styles precede the styles that inherit from them.
+    fn read_styles(&mut self, bytes: &[u8]) {
+        let mut name = String::new();
+        for part in ["styles.xml", "content.xml"] {
+            elements(bytes, part, |element| {
+                let local_name = element.local_name();
+                let struck = match local_name.as_ref() {
+                    "style" => {
+                        name = attribute(element, "name").unwrap_or_default();
+                        self.is_struck(element, "parent-style-name")
+                    }
+                    "text-properties" => {
+                        attribute(element, "text-line-through-style").map(|line| line != "none")
+                    }
+                    "map" => {
+                        let struck = self.is_struck(element, "apply-style-name");
+                        self.formatting.conditional_strikethrough |= struck == Some(true);
+                        None
+                    }
+                    _ => None,
+                };
+                match struck {
+                    Some(true) => self.struck_styles.insert(name.clone()),
+                    Some(false) => self.struck_styles.remove(&name),
+                    None => false,
+                };
+                local_name.as_ref() != "body"
+            });
+        }
+    }
+
+    /// Whether the style that an attribute names is struck through; `None` without that attribute.
+    fn is_struck(&self, element: &BytesStart<'_>, style_attribute: &str) -> Option<bool> {
+        attribute(element, style_attribute).map(|name| self.struck_styles.contains(&name))
+    }
+
+    fn start_element(&mut self, element: &BytesStart<'_>) {
+        let repeat = |start: u32, name: &str| {
+            start..start.saturating_add(number(element, name).unwrap_or(1))
+        };
+        match element.local_name().as_ref() {
+            "table-column" => {
+                let struck = self.is_struck(element, "default-cell-style-name") == Some(true);
+                let count = repeat(0, "number-columns-repeated").len();
+                let width = (self.struck_columns.len() + count).min(COLUMNS_MAX);
+                self.struck_columns.resize(width, struck);
+            }
+            "table-row" => {
+                self.rows = repeat(self.rows.end, "number-rows-repeated");
+                self.next_column = 0;
+                self.struck_row = self.is_struck(element, "default-cell-style-name");
+                let visibility = attribute(element, "visibility");
+                if matches!(visibility.as_deref(), Some("collapse" | "filter")) {
+                    // The row after the last used one is repeated to the end of the sheet.
+                    let rows = self.rows.clone().take(1_000_000);
+                    self.formatting.hidden_rows.extend(rows);
+                }
+            }
+            "table-cell" | "covered-table-cell" => {
+                let columns = repeat(self.next_column, "number-columns-repeated");
+                self.next_column = columns.end;
+                self.cell = attribute(element, "value-type").map(|value_type| ValueCell {
+                    columns,
+                    struck: self.is_struck(element, "style-name"),
+                    displayed: ["float", "currency", "percentage"]
+                        .contains(&value_type.as_str())
+                        .then(String::new),
+                });
+            }
+            "annotation" => self.in_annotation = true,
+            "p" => self.in_paragraph = !self.in_annotation,
+            "s" => self.push_text(" "),
+            "span" if self.in_paragraph && self.is_struck(element, "style-name") == Some(true) => {
+                if let Some(cell) = &mut self.cell {
+                    cell.struck = Some(true);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn push_text(&mut self, text: &str) {
+        if self.in_paragraph
+            && let Some(displayed) = self.cell.as_mut().and_then(|cell| cell.displayed.as_mut())
+        {
+            displayed.push_str(text);
+        }
+    }
+
+    fn finish_cell(&mut self, cells: &mut Cells) {
+        let Some(value) = self.cell.take() else {
+            return;
+        };
+        // `check_ods` has bounded the number of repetitions.
+        for column in value.columns.take(COLUMNS_MAX) {
+            let inherited = || self.struck_columns.get(column as usize).copied();
+            let struck = value.struck.or(self.struck_row).or_else(inherited);
+            for row in self.rows.clone() {
+                if struck == Some(true) {
+                    self.formatting.strike(cells, (row, column));
+                }
+                if let Some(displayed) = &value.displayed
+                    && let Some(cell) = cells.get_mut(&(row, column))
+                {
+                    apply_displayed_text(cell, displayed);
+                }
+            }
+        }
+    }
+}
+
+/// Refuses an .ods that says "the same again" so often that no memory would hold it.
+pub fn check_ods(bytes: &[u8]) -> Result<(), NoTable> {
+    let (mut all, mut times, mut empty) = (0_usize, 1_usize, 0_usize);
+    let mut cells_of_row = 0_usize;
+    elements(bytes, "content.xml", |element| {
+        let repeated = |name: &str| number(element, name).unwrap_or(1_usize);
+        match element.local_name().as_ref() {
+            "table-row" => {
+                (times, empty, cells_of_row) = (repeated("number-rows-repeated"), 0, 0);
+            }
+            "table-cell" | "covered-table-cell" => {
+                let more = repeated("number-columns-repeated").min(16_384);
+                if attribute(element, "value-type").is_some() {
+                    let more = more + std::mem::take(&mut empty);
+                    cells_of_row += more;
+                    all = all.saturating_add(more.saturating_mul(times));
+                } else {
+                    empty += more;
+                }
+            }
+            _ => {}
+        }
+        all <= CELLS_MAX
+    });
+    if all > CELLS_MAX {
+        return Err(too_long());
+    }
+    Ok(())
+}

@@ -1,0 +1,82 @@
+//! Streams the XML parts of a zipped workbook.
+
+use std::io::{BufReader, Cursor};
+
+use quick_xml::Reader;
+use quick_xml::escape::unescape;
+use quick_xml::events::{BytesStart, Event};
+use zip::ZipArchive;
+
+/// An XML event. An empty element yields both `Start` and `End`.
+#[derive(Clone, Copy)]
+pub enum Node<'a> {
+    Start(&'a BytesStart<'a>),
+    /// The local name of the element.
+    End(&'a str),
+    Text(&'a str),
+}
+
+/// The archive's own spelling of a part name. Some writers use other casing or backslashes.
+pub fn find_part(archive: &ZipArchive<Cursor<&[u8]>>, part: &str) -> Option<String> {
+    let mut names = archive.file_names();
+    let name = names.find(|name| name.replace('\\', "/").eq_ignore_ascii_case(part))?;
+    Some(name.to_owned())
+}
+
+/// Passes each node of a part to `visit`, until it returns false. Returns `None` if the part is missing or malformed.
+pub fn walk(bytes: &[u8], part: &str, mut visit: impl FnMut(Node<'_>) -> bool) -> Option<()> {
+    let mut archive = ZipArchive::new(Cursor::new(bytes)).ok()?;
+    let name = find_part(&archive, part)?;
+    let mut reader = Reader::from_reader(BufReader::new(archive.by_name(&name).ok()?));
+    // As lenient as calamine: formatting must not get lost in a sheet whose values can be read.
+    let config = reader.config_mut();
+    config.expand_empty_elements = true;
+    config.check_end_names = false;
+    let mut buffer = Vec::new();
+    loop {
+        let proceed = match reader.read_event_into(&mut buffer).ok()? {
+            Event::Start(element) => visit(Node::Start(&element)),
+            Event::End(element) => visit(Node::End(element.local_name().as_ref())),
+            Event::Text(text) => visit(Node::Text(&text.xml10_content())),
+            Event::GeneralRef(name) => {
+                let reference = format!("&{};", name.xml10_content());
+                visit(Node::Text(&unescape(&reference).unwrap_or_default()))
+            }
+            Event::Eof => false,
+            _ => true,
+        };
+        if !proceed {
+            return Some(());
+        }
+        buffer.clear();
+    }
+}
+
+/// Like [`walk`], for start tags only.
+pub fn elements(
+    bytes: &[u8],
+    part: &str,
+    mut visit: impl FnMut(&BytesStart<'_>) -> bool,
+) -> Option<()> {
+    walk(bytes, part, |node| match node {
+        Node::Start(element) => visit(element),
+        Node::End(_) | Node::Text(_) => true,
+    })
+}
+
+/// An attribute, whatever namespace it is in.
+pub fn attribute(element: &BytesStart<'_>, name: &str) -> Option<String> {
+    let mut all = element.attributes();
+    let mut all = all.with_checks(false).flatten();
+    let found = all.find(|a| a.key.local_name().as_ref() == name)?;
+    let value = found.normalized_value(quick_xml::XmlVersion::Implicit1_0);
+    Some(value.ok()?.into_owned())
+}
+
+pub fn is_on(element: &BytesStart<'_>, name: &str) -> bool {
+    matches!(attribute(element, name).as_deref(), Some("1" | "true"))
+}
+
+pub fn number<N: std::str::FromStr>(element: &BytesStart<'_>, name: &str) -> Option<N> {
+    attribute(element, name)?.parse().ok()
+}

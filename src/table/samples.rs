@@ -1,0 +1,71 @@
+//! Sample requests for the preview, with their values exactly as they will be submitted.
+
+use std::collections::BTreeSet;
+
+use domicile_rules::deadlines::rules;
+
+use crate::Understood;
+use crate::requests::Request;
+
+const MAX_SAMPLES: usize = 5;
+/// Longer messages are abbreviated in the preview.
+const MAX_MESSAGE_PREVIEW_CHARS: usize = 60;
+
+/// One request in the preview. It holds personal data and must not be logged.
+pub struct Sample {
+    /// The row number in the spreadsheet.
+    pub row: u32,
+    /// The request type, identifiers, date of receipt, laws and message, on one line.
+    pub text: String,
+}
+
+impl Understood {
+    /// Up to five requests in row order. Requests that differ from all earlier ones in type or in the length of an identifier are
+    /// preferred, because a lost leading zero or prefix shows there.
+    #[must_use]
+    pub fn samples(&self) -> Vec<Sample> {
+        let mut shapes = BTreeSet::new();
+        let (distinct, similar): (Vec<_>, Vec<_>) = self
+            .requests()
+            .into_iter()
+            .partition(|(_, request)| shapes.insert((request.kind, value_lengths(request))));
+        let mut chosen: Vec<_> = distinct
+            .into_iter()
+            .chain(similar)
+            .take(MAX_SAMPLES)
+            .collect();
+        chosen.sort_by_key(|(row, _)| *row);
+        let samples = chosen.into_iter().map(|(row, request)| Sample {
+            row,
+            text: describe_request(request),
+        });
+        samples.collect()
+    }
+}
+
+/// The length of each identifier value. Email addresses all count as equally long.
+fn value_lengths(request: &Request) -> Vec<usize> {
+    let values = request.identifiers.iter().flat_map(|(_, values)| values);
+    values
+        .map(|value| if value.contains('@') { 0 } else { value.len() })
+        .collect()
+}
+
+fn describe_request(request: &Request) -> String {
+    let mut parts = vec![request.kind.to_string()];
+    for (name, values) in request.identifiers.iter() {
+        parts.extend(values.iter().map(|value| format!("{name} \"{value}\"")));
+    }
+    parts.push(format!("received {}", request.received));
+    parts.extend(request.laws.iter().map(|law| rules(*law).id.to_owned()));
+    if let Some(message) = &request.message {
+        let start: String = message.chars().take(MAX_MESSAGE_PREVIEW_CHARS).collect();
+        let ellipsis = if start.len() < message.len() {
+            "…"
+        } else {
+            ""
+        };
+        parts.push(format!("message \"{start}{ellipsis}\""));
+    }
+    parts.join(", ")
+}

@@ -1,0 +1,327 @@
+//! Finds rows that a spreadsheet may not mean to be submitted: by a status, by strikethrough, or by a heading above them.
+//!
+//! A deletion cannot be undone, so such rows are never submitted or left out without a decision. They form groups, and the setting
+//! `rows` decides each group by its key: `D:Rejected`, `struck` or `below:4`. The keys `D:*` and `below:*` cover the remaining groups.
+
+use std::collections::{BTreeMap, HashMap};
+
+use crate::columns::{Column, Meaning};
+use crate::dates::{self, Written};
+use crate::grid::{Cell, Form, Grid, Row, letters};
+use crate::kinds::parse_kinds;
+use crate::settings::{Doubt, RowAction, Settings};
+use crate::words::{Writing, is_email, plain};
+
+/// The number of groups that are listed at once. A further question covers the rest.
+const MAX_QUESTIONS: usize = 12;
+const STRUCK: &str = "struck";
+const BELOW: &str = "below";
+const EMPTY: &str = "(empty)";
+
+/// Phrases that mark a row as not to be submitted, in any column that holds neither an identifier nor the data subject's message.
+/// The last two are the reasons in a results file, which has lost the formatting of the original.
+const STOP_PHRASES: [&str; 27] = [
+    "do not delete",
+    "don't delete",
+    "do not erase",
+    "do not process",
+    "legal hold",
+    "on hold",
+    "rejected",
+    "denied",
+    "refused",
+    "declined",
+    "withdrawn",
+    "withdrew",
+    "cancelled",
+    "canceled",
+    "unverified",
+    "not verified",
+    "nicht löschen",
+    "abgelehnt",
+    "zurückgezogen",
+    "storniert",
+    "rejetée",
+    "refusée",
+    "annulée",
+    "rechazada",
+    "retirada",
+    "struck through",
+    "hidden",
+];
+/// Statuses that need no confirmation if every row has the same one.
+const OPEN_STATUSES: [&str; 8] = [
+    "open", "new", "received", "approved", "verified", "todo", "offen", "neu",
+];
+
+/// Rows that are submitted or left out together.
+struct RowGroup {
+    key: String,
+    rows: Vec<u32>,
+    /// The reason in the results if the rows are left out.
+    reason: &'static str,
+    needs_decision: bool,
+}
+
+/// Returns the rows that are left out, each with the reason, and adds a question for each undecided group.
+///
+/// `rows` are the rows below the header. `width` excludes the columns that a results file adds.
+pub(crate) fn exclude_rows(
+    grid: &Grid,
+    rows: &[&Row],
+    width: usize,
+    columns: &[Column],
+    settings: &Settings,
+    doubts: &mut Vec<Doubt>,
+) -> HashMap<u32, &'static str> {
+    let mut excluded = HashMap::new();
+    let headings = find_headings(rows, width, columns);
+    excluded.extend(headings.iter().map(|row| (*row, "section heading")));
+    let data_rows = rows
+        .iter()
+        .filter(|row| !excluded.contains_key(&row.number));
+    let data_rows: Vec<&Row> = data_rows.copied().collect();
+
+    let mut groups = section_groups(&data_rows, &headings);
+    groups.extend(struck_group(grid, &data_rows));
+    groups.extend(
+        columns
+            .iter()
+            .flat_map(|column| status_groups(&data_rows, column)),
+    );
+
+    let mut undecided = Vec::new();
+    for group in &groups {
+        match decision(settings, &group.key) {
+            Some(RowAction::LeaveOut) => {
+                excluded.extend(group.rows.iter().map(|row| (*row, group.reason)));
+            }
+            None if group.needs_decision => undecided.push(group),
+            Some(RowAction::File) | None => {}
+        }
+    }
+    // A group needs no decision if all of its rows are left out already.
+    undecided.retain(|group| group.rows.iter().any(|row| !excluded.contains_key(row)));
+    doubts.extend(
+        undecided
+            .iter()
+            .take(MAX_QUESTIONS)
+            .map(|group| group.question()),
+    );
+    if let Some(key) = undecided.get(MAX_QUESTIONS).and_then(|g| wildcard(&g.key)) {
+        let text = format!("{}: submit them, or leave them out?", describe_rows(&key));
+        doubts.push(question(text, &key));
+    }
+    if grid.conditional_strikethrough && decision(settings, STRUCK) != Some(RowAction::File) {
+        let text = "conditional formatting in this sheet strikes rows through, and its rules cannot be evaluated: delete those rows \
+                    and the rule, or confirm that struck-through rows are submitted too";
+        doubts.push(Doubt::new(text, "rows", [format!("{STRUCK}=file")]));
+    }
+    doubts.extend(check_keys(settings, &groups));
+    excluded
+}
+
+/// Describes the rows that a key of the setting `rows` selects.
+#[must_use]
+pub fn describe_rows(key: &str) -> String {
+    match key.split_once(':') {
+        None => "rows with struck-through text".to_owned(),
+        Some((BELOW, "*")) => "rows below any other heading".to_owned(),
+        Some((BELOW, row)) => format!("rows below the heading in row {row}"),
+        Some((column, "*")) => format!("rows with any other status in column {column}"),
+        Some((column, EMPTY)) => format!("rows with no status in column {column}"),
+        Some((column, status)) => format!("rows marked \"{status}\" in column {column}"),
+    }
+}
+
+impl RowGroup {
+    fn question(&self) -> Doubt {
+        let text = format!(
+            "{} ({}, from row {}): submit them, or leave them out?",
+            describe_rows(&self.key),
+            self.rows.len(),
+            self.rows.first().copied().unwrap_or_default()
+        );
+        question(text, &self.key)
+    }
+}
+
+fn question(text: String, key: &str) -> Doubt {
+    Doubt::new(
+        text,
+        "rows",
+        ["leave-out", "file"].map(|action| format!("{key}={action}")),
+    )
+}
+
+fn wildcard(key: &str) -> Option<String> {
+    key.split_once(':').map(|(scope, _)| format!("{scope}:*"))
+}
+
+fn same_key(one: &str, other: &str) -> bool {
+    one.to_lowercase() == other.to_lowercase()
+}
+
+fn decision(settings: &Settings, key: &str) -> Option<RowAction> {
+    let find = |key: &str| settings.rows.iter().rfind(|(k, _)| same_key(k, key));
+    let (_, action) = find(key).or_else(|| find(&wildcard(key)?))?;
+    Some(*action)
+}
+
+/// Reports a key that matches no rows next to a wildcard that submits them: a typo would submit the rows it was meant to leave out.
+fn check_keys(settings: &Settings, groups: &[RowGroup]) -> Option<Doubt> {
+    let (key, _) = settings.rows.iter().find(|(key, action)| {
+        *action == RowAction::LeaveOut
+            && wildcard(key).and_then(|key| decision(settings, &key)) == Some(RowAction::File)
+            && !groups.iter().any(|group| same_key(&group.key, key))
+    })?;
+    let text = format!(
+        "there are no {}: correct or remove that choice",
+        describe_rows(key)
+    );
+    Some(Doubt::new(text, "rows", Vec::<String>::new()))
+}
+
+fn struck_group(grid: &Grid, rows: &[&Row]) -> Option<RowGroup> {
+    let numbers = rows.iter().map(|row| row.number);
+    let rows: Vec<u32> = numbers
+        .filter(|row| grid.struck_rows.contains(row))
+        .collect();
+    (!rows.is_empty()).then(|| RowGroup {
+        key: STRUCK.to_owned(),
+        rows,
+        reason: "struck through",
+        needs_decision: true,
+    })
+}
+
+/// Groups rows by their value in a status column, or by the stop phrase in another column.
+fn status_groups(rows: &[&Row], column: &Column) -> Vec<RowGroup> {
+    let label = |row: &Row| match (&column.meaning, row.cell(column.at)) {
+        (Meaning::Status, None) => Some(EMPTY.to_owned()),
+        (Meaning::Status, Some(cell)) => {
+            Some(cell.text.split_whitespace().collect::<Vec<_>>().join(" "))
+        }
+        (Meaning::Identifier(_) | Meaning::Message, _) | (_, None) => None,
+        (_, Some(cell)) => stop_phrase(cell).map(str::to_owned),
+    };
+    let mut groups = BTreeMap::<String, RowGroup>::new();
+    for row in rows {
+        let Some(label) = label(row) else {
+            continue;
+        };
+        let group = groups
+            .entry(label.to_lowercase())
+            .or_insert_with(|| RowGroup {
+                key: format!("{}:{label}", letters(column.at)),
+                rows: Vec::new(),
+                reason: "left out by status",
+                needs_decision: true,
+            });
+        group.rows.push(row.number);
+    }
+    let is_uniform = groups.len() == 1;
+    for (label, group) in &mut groups {
+        let is_open = label == EMPTY || OPEN_STATUSES.contains(&label.replace(' ', "").as_str());
+        group.needs_decision = !(is_uniform && is_open);
+    }
+    let mut groups: Vec<RowGroup> = groups.into_values().collect();
+    groups.sort_by_key(|group| group.rows.first().copied());
+    groups
+}
+
+fn stop_phrase(cell: &Cell) -> Option<&'static str> {
+    if cell.form == Form::Number || cell.form == Form::Day {
+        return None;
+    }
+    let text = cell.text.to_lowercase().replace('\u{2019}', "'");
+    STOP_PHRASES.into_iter().find(|phrase| {
+        text.split_once(phrase).is_some_and(|(before, after)| {
+            !before.ends_with(char::is_alphanumeric) && !after.starts_with(char::is_alphanumeric)
+        })
+    })
+}
+
+/// Groups rows by the nearest heading above them.
+fn section_groups(rows: &[&Row], headings: &[u32]) -> Vec<RowGroup> {
+    let mut sections = BTreeMap::<u32, Vec<u32>>::new();
+    for row in rows {
+        let above = headings.partition_point(|heading| *heading < row.number);
+        if let Some(heading) = above.checked_sub(1).and_then(|index| headings.get(index)) {
+            sections.entry(*heading).or_default().push(row.number);
+        }
+    }
+    let groups = sections.into_iter().map(|(heading, rows)| RowGroup {
+        key: format!("{BELOW}:{heading}"),
+        rows,
+        reason: "left out by section",
+        needs_decision: true,
+    });
+    groups.collect()
+}
+
+/// The numbers of rows that hold a caption instead of a request, and have rows below them.
+fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<u32> {
+    if !columns
+        .iter()
+        .any(|c| matches!(c.meaning, Meaning::Identifier(_)))
+    {
+        return Vec::new();
+    }
+    // Any text is a valid customer number. It is a caption only in a column whose other values look different.
+    let is_code = |text: &str| text.contains(|c: char| c.is_ascii_digit()) && !has_words(text);
+    let holds_codes = |column: &Column| {
+        let cells = rows.iter().take(200).filter_map(|row| row.cell(column.at));
+        let (codes, others): (Vec<_>, Vec<_>) = cells.partition(|cell| is_code(&cell.text));
+        codes.len() > others.len()
+    };
+    let code_columns: Vec<bool> = columns.iter().map(holds_codes).collect();
+    let is_heading = |row: &Row, after_gap: bool| {
+        let filled = || {
+            columns
+                .iter()
+                .take(width)
+                .filter_map(|c| Some((c, row.cell(c.at)?)))
+        };
+        let is_request_data = |(column, cell): (&Column, &Cell)| match &column.meaning {
+            Meaning::Identifier(name) if is_email(name) => cell.text.contains('@'),
+            Meaning::Identifier(name) => {
+                let is_set_apart = has_words(&cell.text) || after_gap && !is_code(&cell.text);
+                let expects_code = Writing::of(name) == Writing::Telephone
+                    || code_columns.get(column.at) == Some(&true);
+                !(is_set_apart && expects_code || stop_phrase(cell).is_some())
+            }
+            Meaning::Received => dates::read(&cell.text) != Written::None,
+            Meaning::Kind => filled().count() > 1 && !parse_kinds(&cell.text, &[]).is_empty(),
+            _ => false,
+        };
+        if filled().any(is_request_data) {
+            return false;
+        }
+        let mut cells = filled().map(|(_, cell)| cell);
+        let is_caption = match (cells.next(), cells.next()) {
+            (Some(only), None) => {
+                plain(&only.text).contains(char::is_alphabetic)
+                    && (width > 1 || after_gap || has_words(&only.text))
+            }
+            _ => false,
+        };
+        is_caption || filled().any(|(_, cell)| stop_phrase(cell).is_some())
+    };
+    let mut headings = Vec::new();
+    let mut previous = None;
+    for row in rows.iter().take(rows.len().saturating_sub(1)) {
+        let after_gap = previous.is_some_and(|previous: u32| row.number > previous + 1);
+        previous = Some(row.number);
+        if is_heading(row, after_gap) {
+            headings.push(row.number);
+        }
+    }
+    headings
+}
+
+/// Whether a text has several words, one of which is not part of a code such as `DE 123 456`.
+fn has_words(text: &str) -> bool {
+    let is_word = |word: &str| word.chars().filter(|c| c.is_alphabetic()).count() > 3;
+    text.trim().contains(char::is_whitespace) && text.split_whitespace().any(is_word)
+}
