@@ -15,6 +15,34 @@ pub const ENGLISH: &str = "en";
 /// A ConfigMap has no more.
 const LONGEST: u64 = 1 << 20;
 
+/// Month names for `%B`, by language.
+const MONTH_NAMES: [(&str, &str); 6] = [
+    (
+        "de",
+        "Januar Februar März April Mai Juni Juli August September Oktober November Dezember",
+    ),
+    (
+        "es",
+        "enero febrero marzo abril mayo junio julio agosto septiembre octubre noviembre diciembre",
+    ),
+    (
+        "fr",
+        "janvier février mars avril mai juin juillet août septembre octobre novembre décembre",
+    ),
+    (
+        "it",
+        "gennaio febbraio marzo aprile maggio giugno luglio agosto settembre ottobre novembre dicembre",
+    ),
+    (
+        "nl",
+        "januari februari maart april mei juni juli augustus september oktober november december",
+    ),
+    (
+        "pt",
+        "janeiro fevereiro março abril maio junho julho agosto setembro outubro novembro dezembro",
+    ),
+];
+
 /// Something that a letter says of its request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fact {
@@ -210,7 +238,10 @@ fn fill_line(line: &str, language: &str, facts: &Facts) -> Result<Option<String>
                 } else {
                     "%Y-%m-%d"
                 };
-                let written = strtime::format(form.unwrap_or(usual), *day);
+                let form = localize_format(form.unwrap_or(usual), language, *day).ok_or_else(|| {
+                    format!("{{{place}}} would print an English name: use numbers, such as {{{name}:%d.%m.%Y}}")
+                })?;
+                let written = strtime::format(form, *day);
                 Some(written.map_err(|_| {
                     format!("{{{place}}} is no way to write a day: {{{name}:%d.%m.%Y}} is one")
                 })?)
@@ -223,6 +254,39 @@ fn fill_line(line: &str, language: &str, facts: &Facts) -> Result<Option<String>
         rest = after;
     }
     Ok(filled.map(|filled| filled + rest))
+}
+
+/// Replaces `%B` with the month's name in the letter's language, because strftime has English names only. Returns `None` if the
+/// format needs a name that is not available in that language.
+fn localize_format(format: &str, language: &str, day: Date) -> Option<String> {
+    let language = language.split('-').next().unwrap_or(language);
+    if language == ENGLISH {
+        return Some(format.to_owned());
+    }
+    let (mut localized, mut rest) = (String::new(), format);
+    while let Some(start) = rest.find('%') {
+        let (before, directive) = rest.split_at(start);
+        // Flags and a width may precede the conversion letter.
+        let letter = directive
+            .get(1..)?
+            .find(|c: char| c.is_ascii_alphabetic() || c == '%');
+        let (directive, after) = directive.split_at(letter.map_or(directive.len(), |at| at + 2));
+        localized.push_str(before);
+        if directive == "%B" {
+            let (_, months) = MONTH_NAMES.iter().find(|(code, _)| *code == language)?;
+            localized.push_str(
+                months
+                    .split(' ')
+                    .nth(usize::try_from(day.month() - 1).ok()?)?,
+            );
+        } else if directive.ends_with(['A', 'a', 'B', 'b', 'h']) {
+            return None;
+        } else {
+            localized.push_str(directive);
+        }
+        rest = after;
+    }
+    Some(localized + rest)
 }
 
 #[cfg(test)]
@@ -266,6 +330,24 @@ mod tests {
             [text("en"), text("pt-BR")],
             ["Until 31 December 2026.", "Até 2026-12-31."]
         );
+    }
+
+    #[test]
+    fn month_names_are_localized_or_reported() {
+        let date = |language, format| {
+            fill(
+                &format!("{{today:{format}}}"),
+                language,
+                &examples(Letter::Receipt),
+            )
+        };
+        assert_eq!(date("de", "%d. %B %Y").unwrap(), "31. Dezember 2026");
+        assert_eq!(date("pt-BR", "%-d de %B").unwrap(), "31 de dezembro");
+        assert_eq!(date("en-US", "%a, %B %-d").unwrap(), "Thu, December 31");
+        for (language, format) in [("pl", "%d %B"), ("de", "%A"), ("de", "%^b")] {
+            let error = date(language, format).unwrap_err();
+            assert!(error.contains("would print an English name"), "{error}");
+        }
     }
 
     #[test]

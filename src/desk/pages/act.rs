@@ -113,6 +113,10 @@ pub(super) async fn act(
         },
         _ => match said(&deed, &sent) {
             Ok(act) => act,
+            Err(why) if deed == "refuse" && sent.reason.as_deref() == Some("exempt") => {
+                let section = sent.section.unwrap_or_default();
+                return request::page_with_invalid_section(&desk, &visitor, id, section, why).await;
+            }
             Err(why) => return incomplete(id, why),
         },
     };

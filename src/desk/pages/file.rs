@@ -4,6 +4,7 @@
 //! key, so that it is one request however often it is sent. What may be filed, and by when it is due, gateways' rules say.
 //! Never: has anything of a person in an address.
 
+mod duplicates;
 mod form;
 
 use std::sync::Arc;
@@ -22,12 +23,14 @@ use domicile_rights::gateway::preparation::{Prepared, idempotency_key, prepare};
 use domicile_rights::gateway::validate::Sent;
 use domicile_rights::log_fields::Requests;
 use domicile_rules::deadlines::rules;
+use domicile_table::rows::MAX_MESSAGE_CHARS;
 use jiff::Timestamp;
 use serde::Deserialize;
 use tokio::time::sleep;
 use tracing::{info, warn};
 use uuid::Uuid;
 
+use self::duplicates::find_open_duplicate;
 use self::form::{Form, WHO, Wrong};
 use super::act::{LEDGER, word};
 use super::notice::Notice;
@@ -69,6 +72,7 @@ struct Body<'a> {
     channels: Vec<Choice>,
     who: Vec<Field>,
     message: &'a str,
+    max_message_chars: usize,
 }
 
 impl Body<'_> {
@@ -155,8 +159,14 @@ pub(super) async fn file(
         .await
         .as_deref()
     {
-        Ok([Filed::New]) => see(id),
-        Ok([Filed::Same(first)]) => see(*first),
+        Ok([Filed::New]) => see(
+            id,
+            find_open_duplicate(&desk, &visitor, &prepared.filing, id).await,
+        ),
+        Ok([Filed::Same(first)]) => see(
+            *first,
+            find_open_duplicate(&desk, &visitor, &prepared.filing, *first).await,
+        ),
         Ok([Filed::Conflict(first)]) => {
             let said = format!(
                 "You have filed this form before, as {}, and changed it since. If it is another request, file it now.",
@@ -220,8 +230,9 @@ pub(super) async fn file_all(
     Ok(filed)
 }
 
-fn see(id: Uuid) -> Response {
-    let place = format!("/filed/{id}");
+fn see(id: Uuid, duplicate: Option<Uuid>) -> Response {
+    let query = duplicate.map(|other| format!("?duplicate={other}"));
+    let place = format!("/filed/{id}{}", query.unwrap_or_default());
     (StatusCode::SEE_OTHER, [(header::LOCATION, place)]).into_response()
 }
 
@@ -283,6 +294,7 @@ fn show(
             .into(),
         who: who.collect(),
         message: &form.message,
+        max_message_chars: MAX_MESSAGE_CHARS,
     };
     let page = Page {
         title: "File a request",
@@ -304,12 +316,20 @@ struct Receipt {
     /// Somebody else must approve it.
     waits: bool,
     may_get: bool,
+    duplicate: Option<Uuid>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct ReceiptParams {
+    /// An open request of the same type for the same data subject.
+    duplicate: Option<Uuid>,
 }
 
 pub(super) async fn filed(
     State(desk): State<Arc<Desk>>,
     Extension(visitor): Guest,
     Path(id): Path<String>,
+    params: Result<Query<ReceiptParams>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
     let Ok(id) = id.parse::<Uuid>() else {
@@ -337,6 +357,7 @@ pub(super) async fn filed(
         acknowledge_by: view.acknowledge_by.map(Moment::from),
         waits: view.state == Stand::AwaitingApproval,
         may_get: visitor.may.get,
+        duplicate: params.ok().and_then(|Query(params)| params.duplicate),
     };
     let page = Page {
         title: &format!("Request {} is filed", short(id)),

@@ -144,6 +144,26 @@ pub(super) async fn search(
     }
 }
 
+/// The form that opens a request by its reference.
+#[derive(Deserialize)]
+pub(super) struct ReferenceForm {
+    reference: String,
+}
+
+/// Redirects to the request. The form is posted because a user may type an identifier into it by mistake.
+pub(super) async fn open_reference(form: Result<Form<ReferenceForm>, FormRejection>) -> Response {
+    let id = form.ok().and_then(|Form(form)| {
+        // A reference that is dictated or copied from a letter may have other spacing and punctuation.
+        let digits = form.reference.replace(|c: char| !c.is_alphanumeric(), "");
+        digits.parse::<Uuid>().ok()
+    });
+    // For an invalid ID, the request page reports that the reference may be incomplete.
+    see(&id.map_or_else(
+        || "/requests/unknown".to_owned(),
+        |id| format!("/requests/{id}"),
+    ))
+}
+
 /// All ways in which it may stand in a request; and that by which requests are found however it is written there.
 fn spellings(value: &str) -> Vec<String> {
     let trimmed = trim(value);

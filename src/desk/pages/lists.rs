@@ -9,7 +9,9 @@ use axum::Extension;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
+use domicile_ledger::Cursor;
 use domicile_ledger::desk::{Entry, OpenFilter};
+use domicile_ledger::instances::Answer;
 use domicile_ledger::model::{Kind, State as Stand};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
@@ -17,6 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::de::value::{Error, StrDeserializer};
 use uuid::Uuid;
 
+use super::refusals::{ClosedPage, list_by_outcome};
 use super::to_do::claim;
 use super::{
     Choice, Guest, PAGE, Page, Tab, Truth, away, forbidden, misread, place, place_of, short,
@@ -39,6 +42,9 @@ const ENDED: [Stand; 5] = [
     Stand::Unreadable,
     Stand::Expired,
 ];
+
+/// The filter value for refused requests, which have no state of their own.
+const REFUSED: &str = "refused";
 
 /// By when something is due, in days from now.
 const DUE: [(&str, &str, i64); 4] = [
@@ -63,7 +69,7 @@ struct Asked {
 
 impl Asked {
     /// The same, after this entry.
-    fn then(&self, path: &str, last: &Entry) -> String {
+    fn then(&self, path: &str, last: Cursor) -> String {
         let mut address = format!("{path}?");
         for (name, value) in [
             ("state", &self.state),
@@ -74,7 +80,7 @@ impl Asked {
                 address.push_str(&format!("{name}={value}&"));
             }
         }
-        address + "after=" + &place(last.cursor())
+        address + "after=" + &place(last)
     }
 }
 
@@ -198,7 +204,7 @@ pub(super) async fn open(
         states: choices(&OPEN, words::state, &asked.state),
         kinds: choices(&KINDS, words::kind, &asked.kind),
         dates: dates.collect(),
-        next: next(&read.what, |last| asked.then(path, last)),
+        next: next(&read.what).map(|last| asked.then(path, last)),
         lines: lines(&read.what, now),
         first: after.is_none(),
     };
@@ -212,7 +218,7 @@ pub(super) async fn open(
     page.answer(&desk, &headers, &body)
 }
 
-type Place = Option<domicile_ledger::Cursor>;
+type Place = Option<Cursor>;
 
 fn filter(uri: &Uri, now: Timestamp) -> Option<(Asked, OpenFilter, Place)> {
     let (asked, state, kind, after) = asked::<4>(uri, &OPEN)?;
@@ -240,7 +246,10 @@ fn asked<const N: usize>(
     states: &[Stand; N],
 ) -> Option<(Asked, Vec<Stand>, Option<Kind>, Place)> {
     let Query(asked) = Query::<Asked>::try_from_uri(uri).ok()?;
-    let state: Option<Stand> = one_of(&asked.state).ok()?;
+    let state: Option<Stand> = match &*asked.state {
+        REFUSED => Some(Stand::Withdrawn),
+        state => one_of(state).ok()?,
+    };
     if state.is_some_and(|state| !states.contains(&state)) {
         return None;
     }
@@ -267,18 +276,36 @@ pub(super) async fn ended(
     let Some((asked, states, kind, before)) = asked(&uri, &ENDED) else {
         return misread(path);
     };
-    let read = match desk.ledger.ended(&states, kind, before, PAGE + 1).await {
+    let read = match states.as_slice() {
+        [state @ (Stand::Closed | Stand::Withdrawn)] => {
+            let state = (asked.state != REFUSED).then_some(*state);
+            list_by_outcome(&desk.ledger, state, kind, before).await
+        }
+        states => {
+            let read = desk.ledger.ended(states, kind, before, PAGE + 1).await;
+            read.map(|Answer { what, as_of }| Answer {
+                what: ClosedPage {
+                    next: next(&what),
+                    entries: what,
+                },
+                as_of,
+            })
+        }
+    };
+    let read = match read {
         Ok(read) => read,
         Err(e) => return away(&e),
     };
+    let mut outcomes = choices(&ENDED, words::state, &asked.state);
+    outcomes.push(Choice::new(REFUSED, REFUSED, asked.state == REFUSED));
     let body = List {
         path,
         title: "Requests that have ended",
-        states: choices(&ENDED, words::state, &asked.state),
+        states: outcomes,
         kinds: choices(&KINDS, words::kind, &asked.kind),
         dates: Vec::new(),
-        next: next(&read.what, |last| asked.then(path, last)),
-        lines: lines(&read.what, now),
+        next: read.what.next.map(|last| asked.then(path, last)),
+        lines: lines(&read.what.entries, now),
         first: before.is_none(),
     };
     let page = Page {
@@ -297,10 +324,10 @@ fn lines(entries: &[Entry], now: Timestamp) -> Vec<Line> {
 }
 
 /// Where the list goes on, if it does: one more was read than is shown.
-fn next(entries: &[Entry], address: impl FnOnce(&Entry) -> String) -> Option<String> {
+fn next(entries: &[Entry]) -> Option<Cursor> {
     let shown = usize::from(PAGE);
     let last = entries.get(shown - 1).filter(|_| entries.len() > shown);
-    last.map(address)
+    last.map(Entry::cursor)
 }
 
 #[cfg(test)]
@@ -316,7 +343,14 @@ mod tests {
         let (_, some, _) = of("state=ready&kind=access&due=week").unwrap();
         assert_eq!(some.states, [Stand::Ready]);
         assert_eq!(some.due_before.unwrap().to_string(), "1970-01-08T00:00:00Z");
-        for wrong in ["state=closed", "state=x", "kind=x", "due=soon", "after=x"] {
+        for wrong in [
+            "state=closed",
+            "state=refused",
+            "state=x",
+            "kind=x",
+            "due=soon",
+            "after=x",
+        ] {
             assert!(of(wrong).is_none(), "{wrong}");
         }
     }

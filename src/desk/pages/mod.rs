@@ -1,7 +1,7 @@
 //! The pages.
 //!
 //! - `to_do`: what waits for a person
-//! - `lists`: open requests, and those that have ended
+//! - `lists`: open requests, and those that have ended; `refusals`: the filter for refused ones
 //! - `request`: one request; `steps`: the proof of each target there
 //! - `act`: what is done by the forms there
 //! - `several`: the same with several requests
@@ -29,6 +29,7 @@ mod lists;
 mod looks;
 mod person;
 mod record;
+mod refusals;
 mod register;
 mod request;
 mod several;
@@ -95,6 +96,7 @@ pub fn router(desk: Arc<Desk>) -> Router {
         .route("/", get(to_do::page))
         .route("/several", get(act::to_list).post(several::act))
         .route("/find", get(find::page).post(find::search))
+        .route("/find/reference", post(find::open_reference))
         .route("/file", get(file::page).post(file::file))
         .route("/filed/{id}", get(file::filed))
         .route("/file/table", get(table::page).post(table::look_or_file))

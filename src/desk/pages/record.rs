@@ -1,34 +1,160 @@
-//! The record of what people did, to be downloaded and checked elsewhere.
-//!
-//! Owns who may have it. Never: marks it up; that is what it was written as.
+//! The audit log: a page to read and filter its entries, and the download for offline verification. Both need the verb `audit`.
 
 use std::sync::Arc;
 
 use askama::Template;
 use axum::Extension;
-use axum::extract::State;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
 use axum::http::HeaderMap;
 use axum::response::Response;
-use domicile_ledger::patiently;
+use domicile_ledger::acts::Deed;
+use domicile_ledger::{LedgerError, patiently};
 use domicile_rights::gateway::record_file::send;
+use domicile_rules::record::file::Entry;
 use futures::FutureExt as _;
+use jiff::civil::Date;
+use serde::Deserialize;
+use uuid::Uuid;
 
 use super::act::LEDGER;
-use super::{Guest, Page, Tab, Truth, away, forbidden};
+use super::request::Moment;
+use super::{Guest, PAGE, Page, Tab, Truth, away, forbidden, misread, short};
+use crate::deeds;
 use crate::state::Desk;
+
+/// The ledger returns batches of 1,000 entries, oldest first, and cannot filter them. This bounds the work for one page.
+const MAX_BATCHES_PER_PAGE: usize = 20;
 
 #[derive(Template)]
 #[template(path = "record.html")]
-struct About;
+struct AuditLogPage {
+    filter: AuditFilter,
+    rows: Vec<AuditRow>,
+    /// The address of the next page.
+    next: Option<String>,
+}
+
+/// The query string. Empty values match all entries.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct AuditFilter {
+    /// Matched against the whole entry, ignoring case.
+    text: String,
+    /// An ISO 8601 date, in UTC.
+    since: String,
+    /// The number of the last entry that earlier pages covered.
+    after: u64,
+}
+
+struct AuditRow {
+    number: u64,
+    time: Moment,
+    user: String,
+    action: String,
+    details: String,
+    /// The request's ID and its short form.
+    request: Option<(Uuid, String)>,
+}
+
+/// The JSON text of an audit entry.
+#[derive(Deserialize)]
+struct EntryText {
+    #[serde(flatten)]
+    action: Deed,
+    request: Option<Uuid>,
+}
+
+impl AuditFilter {
+    /// The row for a matching entry. An entry past its retention has no text and never matches.
+    fn select(&self, entry: &Entry) -> Option<AuditRow> {
+        let text = entry.text.as_ref().filter(|_| entry.at >= self.since)?;
+        if !text
+            .to_lowercase()
+            .contains(&self.text.trim().to_lowercase())
+        {
+            return None;
+        }
+        let mut row = AuditRow {
+            number: entry.number,
+            time: Moment::from(entry.at.parse::<jiff::Timestamp>().unwrap_or_default()),
+            user: String::new(),
+            action: String::new(),
+            // An entry that cannot be parsed is shown verbatim, never hidden.
+            details: text.clone(),
+            request: None,
+        };
+        if let Ok(EntryText { action, request }) = serde_json::from_str(text) {
+            row.user = action
+                .by
+                .as_deref()
+                .map(deeds::name)
+                .unwrap_or_default()
+                .to_owned();
+            row.details = if action.details.is_null() {
+                String::new()
+            } else {
+                action.details.to_string()
+            };
+            row.action = action.act;
+            row.request = request.map(|id| (id, short(id)));
+        }
+        Some(row)
+    }
+}
+
+/// Reads one page of matching entries, and the number after which the next page starts, if there is one.
+async fn read_entries(
+    desk: &Desk,
+    filter: &AuditFilter,
+) -> Result<(Vec<AuditRow>, Option<u64>), LedgerError> {
+    let (mut rows, mut after) = (Vec::new(), filter.after);
+    for _ in 0..MAX_BATCHES_PER_PAGE {
+        let batch = patiently(LEDGER, || desk.writing.record_at_desk(after)).await?;
+        if batch.is_empty() {
+            return Ok((rows, None));
+        }
+        for entry in &batch {
+            let row = filter.select(entry);
+            if row.is_some() && rows.len() == usize::from(PAGE) {
+                return Ok((rows, Some(after)));
+            }
+            rows.extend(row);
+            after = entry.number;
+        }
+    }
+    Ok((rows, Some(after)))
+}
 
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
     Extension(visitor): Guest,
+    filter: Result<Query<AuditFilter>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
     if !visitor.may.audit {
         return forbidden(&desk, &visitor, "audit");
     }
+    let is_valid = |filter: &Query<AuditFilter>| {
+        filter.since.is_empty() || filter.since.parse::<Date>().is_ok()
+    };
+    let Some(Query(filter)) = filter.ok().filter(is_valid) else {
+        return misread("/record");
+    };
+    let (rows, after) = match read_entries(&desk, &filter).await {
+        Ok(page) => page,
+        Err(e) => return away(&e),
+    };
+    let next = after.map(|after| {
+        let query = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs([
+                ("text", &filter.text),
+                ("since", &filter.since),
+                ("after", &after.to_string()),
+            ])
+            .finish();
+        format!("/record?{query}")
+    });
     let page = Page {
         title: "Record",
         tab: Some(Tab::Record),
@@ -36,7 +162,7 @@ pub(super) async fn page(
         truth: Truth::now(),
         secret: false,
     };
-    page.answer(&desk, &headers, &About)
+    page.answer(&desk, &headers, &AuditLogPage { filter, rows, next })
 }
 
 /// The file.

@@ -8,7 +8,7 @@ use axum::Extension;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode};
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use domicile_ledger::acts::{Deed, Letter};
 use domicile_ledger::desk::{Case, Work};
 use domicile_ledger::model::State as Stand;
@@ -101,6 +101,13 @@ struct Body {
     seen: String,
     among: Option<String>,
     deeds: Vec<Done>,
+    invalid_section: Option<InvalidSection>,
+}
+
+/// The section of a law that the refusal form rejected.
+struct InvalidSection {
+    text: String,
+    error: &'static str,
 }
 
 #[derive(Deserialize)]
@@ -138,6 +145,39 @@ pub(super) async fn page_with_person(
         Ok(person) => answer(&desk, &visitor, &id, None, Some(person), &headers).await,
         Err(instead) => *instead,
     }
+}
+
+/// The page with the refusal form open, showing the user's input and the error.
+pub(super) async fn page_with_invalid_section(
+    desk: &Desk,
+    visitor: &Visitor,
+    id: Uuid,
+    text: String,
+    error: &'static str,
+) -> Response {
+    let now = Timestamp::now();
+    let (case, truth) = match read(desk, visitor, &id.to_string(), now).await {
+        Ok(read) => read,
+        Err(instead) => return *instead,
+    };
+    let page = Page {
+        title: &format!("Request {}", super::short(id)),
+        tab: None,
+        visitor,
+        truth,
+        // Rejected input is often a sentence about the data subject.
+        secret: true,
+    };
+    let mut body = body(case, None, visitor, now);
+    if !body.offers.refuse {
+        return act::see(&format!("/requests/{id}"));
+    }
+    body.invalid_section = Some(InvalidSection { text, error });
+    (
+        StatusCode::BAD_REQUEST,
+        page.answer(desk, &HeaderMap::new(), &body),
+    )
+        .into_response()
 }
 
 /// A request as it is now, and how old that is; or what is shown in its place.
@@ -286,7 +326,7 @@ fn body(case: Case, before: Option<Before>, visitor: &Visitor, now: Timestamp) -
         steps: view
             .steps
             .into_iter()
-            .map(|step| Step::of(step, now))
+            .map(|step| Step::of(step, ended, now))
             .collect(),
         before,
         who: if visitor.may.identify && !ended {
@@ -297,6 +337,7 @@ fn body(case: Case, before: Option<Before>, visitor: &Visitor, now: Timestamp) -
         offers,
         seen,
         among,
+        invalid_section: None,
         deeds: deeds
             .iter()
             .map(|deed| Done {

@@ -25,9 +25,10 @@ pub(super) struct Step {
 }
 
 impl Step {
-    pub(super) fn of(step: StepView, now: Timestamp) -> Self {
+    pub(super) fn of(step: StepView, request_ended: bool, now: Timestamp) -> Self {
         let seen = step.evidence.as_ref().map(Seen::of).unwrap_or_default();
         let (class, standing, until) = match &step.outcome {
+            None if request_ended && !step.settling => ("open", "not carried out".to_owned(), None),
             None => open(&step),
             Some(Outcome::Absent) => ("done", "gone".to_owned(), None),
             Some(Outcome::Bounded { until }) => (
@@ -44,7 +45,7 @@ impl Step {
             Some(Outcome::Exported) => ("done", "copied for the person".to_owned(), None),
         };
         let reason = match (&step.held_up, step.last_failure.as_deref()) {
-            _ if step.outcome.is_some() || step.settling => None,
+            _ if step.outcome.is_some() || step.settling || request_ended => None,
             _ if step.retired => Some("retired"),
             (Some(held_up), _) => Some(&*held_up.reason),
             (None, Some("identifier")) => Some("identifier"),

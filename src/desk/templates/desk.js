@@ -10,8 +10,13 @@ const every = 4000
 // ---- Times, as the reader's clock has them.
 
 const time = new Intl.DateTimeFormat(undefined, { timeStyle: 'medium' })
-const moment = new Intl.DateTimeFormat(undefined, { dateStyle: 'medium', timeStyle: 'short' })
-const minute = new Intl.DateTimeFormat(undefined, { weekday: 'short', hour: 'numeric', minute: '2-digit' })
+const minute = new Intl.DateTimeFormat('en-GB', { weekday: 'short', hour: '2-digit', minute: '2-digit' })
+
+// "15 Dec 2026, 23:59" in the user's time zone. The browser's locale would differ from the dates that the server renders.
+function formatMoment(at) {
+  const [, month, day, year] = at.toDateString().split(' ')
+  return `${Number(day)} ${month} ${year}, ${at.toTimeString().slice(0, 5)}`
+}
 
 function localise(root) {
   for (const it of root.querySelectorAll('[data-language]')) it.textContent = new Intl.DisplayNames([it.lang], { type: 'language' }).of(it.lang)
@@ -19,7 +24,7 @@ function localise(root) {
     const at = new Date(it.dateTime)
     if (isNaN(at)) continue
     if ('time' in it.dataset) it.textContent = time.format(at)
-    if ('moment' in it.dataset) it.textContent = moment.format(at)
+    if ('moment' in it.dataset) it.textContent = formatMoment(at)
     // A day that ends at the reader's own midnight needs no second time. Nor does one that is far, or over.
     const near = at > Date.now() && at - Date.now() < 3 * 86400e3
     if ('here' in it.dataset && near && at.getMinutes() + at.getHours() * 60 !== 1439) it.textContent = `${minute.format(at)} for you`

@@ -466,7 +466,8 @@ async fn a_team_writes_in_its_own_words_and_hears_of_its_mistakes() {
         bed.letters(folder.path());
         let letters = format!("/requests/{id}/letters");
         let page = bed.get(&letters).await;
-        let german = format!("lang=\"de\">Wir haben &lt;b&gt;Ihre&lt;/b&gt; Nummer {id}.");
+        let german =
+            format!("dir=\"auto\" lang=\"de\">Wir haben &lt;b&gt;Ihre&lt;/b&gt; Nummer {id}.");
         assert!(page.text.contains(&german), "{}", page.text);
         assert!(
             page.text.contains("<code>extension.de</code>"),

@@ -14,7 +14,8 @@ use crate::log::logged;
 fn filed(page: &Page) -> String {
     assert_eq!(page.status, 303, "{page:?}");
     let place = page.headers["location"].to_str().unwrap();
-    place.strip_prefix("/filed/").unwrap().to_owned()
+    let path = place.split('?').next().unwrap();
+    path.strip_prefix("/filed/").unwrap().to_owned()
 }
 
 fn fields(kind: &str) -> String {
@@ -200,6 +201,61 @@ async fn who_is_filed_again_keeps_the_day_on_which_they_asked() {
         }
         assert!(!again.text.contains(CANARY), "{}", again.text);
         assert_eq!(bed.get("/file?again=nothing").await.status, 200);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_open_request_of_the_same_type_is_pointed_out() {
+    bounded(async {
+        let mut bed = Bed::new().await;
+        bed.visitor(lead("ada"));
+        let submit = async |bed: &Bed, fields: &str| {
+            let response = bed.press(&bed.get("/file").await, "/file", fields).await;
+            let receipt = bed
+                .get(response.headers["location"].to_str().unwrap())
+                .await;
+            (filed(&response), receipt.text)
+        };
+        let (first, receipt) = submit(&bed, &fields("deletion")).await;
+        assert!(!receipt.contains("already has"), "{receipt}");
+        let (_, receipt) = submit(&bed, &fields("access")).await;
+        assert!(!receipt.contains("already has"), "{receipt}");
+        let (_, receipt) = submit(&bed, &fields("deletion").replace("zanzibar", "Zanzibar")).await;
+        let note = format!("already has <a href=\"/requests/{first}\">");
+        assert!(receipt.contains(&note), "{receipt}");
+
+        // The note would disclose whose request the other one is.
+        let mut clerk = lead("ben");
+        clerk.may.identify = false;
+        bed.visitor(clerk);
+        let (_, receipt) = submit(&bed, &fields("deletion")).await;
+        assert!(!receipt.contains("already has"), "{receipt}");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_over_the_limit_is_reported_and_not_truncated() {
+    bounded(async {
+        let mut bed = Bed::new().await;
+        bed.visitor(lead("ada"));
+        let form = bed.get("/file").await;
+        assert!(
+            form.text.contains("At most 4000 characters") && !form.text.contains("maxlength"),
+            "{}",
+            form.text
+        );
+        let with_message =
+            |length| format!("{}&message={}", fields("correction"), "x".repeat(length));
+        let rejected = bed.press(&form, "/file", &with_message(4001)).await;
+        assert_eq!(rejected.status, 422);
+        assert!(
+            rejected.text.contains(&"x".repeat(4001)),
+            "{}",
+            rejected.text
+        );
+        filed(&bed.press(&form, "/file", &with_message(4000)).await);
     })
     .await;
 }

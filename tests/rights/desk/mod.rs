@@ -7,6 +7,8 @@ mod door;
 mod figures;
 mod file;
 mod record;
+mod refusals;
+mod search;
 mod table;
 
 use std::time::Duration;

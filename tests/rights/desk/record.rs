@@ -5,7 +5,7 @@ use domicile::desk::visitor::{Permissions, Visitor};
 use domicile::ledger::Act;
 use domicile::ledger::model::{Filing, Kind};
 
-use super::bed::{Bed, CANARY, lead, visitor};
+use super::bed::{Bed, CANARY, auditor, lead, visitor};
 use super::canary;
 use crate::bounded;
 use crate::ledger::record::Operator;
@@ -68,6 +68,31 @@ async fn an_auditor_takes_the_record_away_and_checks_it() {
             refused.contains("does NOT hold: entry 2 of the file"),
             "{refused}"
         );
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_auditor_reads_and_filters_the_audit_log() {
+    bounded(async {
+        let mut bed = Bed::new().await;
+        // More than one batch of the ledger.
+        let entries = "SELECT ledger.write_down(gen_random_uuid(), CASE WHEN n > 1000 THEN 'user/ben' ELSE 'user/cy' END, '{\"act\": \"approve\"}') \
+             FROM generate_series(1, 1060) n";
+        bed.ledger.root.batch_execute(entries).await.unwrap();
+        bed.visitor(auditor());
+        let count = |text: &str, user: &str| text.matches(&format!("<td>{user}</td><td>approve")).count();
+        let all = bed.get("/record").await;
+        assert_eq!(count(&all.text, "cy"), 50, "{}", all.text);
+        let first = bed.get("/record?text=BEN&since=2020-01-01").await;
+        assert_eq!((count(&first.text, "ben"), count(&first.text, "cy")), (50, 0));
+        let next = "/record?text=BEN&since=2020-01-01&after=1050";
+        assert!(first.text.contains(&next.replace('&', "&amp;")), "{}", first.text);
+        let last = bed.get(next).await;
+        assert_eq!(count(&last.text, "ben"), 10);
+        assert!(!last.text.contains("rel=\"next\""));
+        assert!(bed.get("/record?since=9999-01-01").await.text.contains("No matching entries."));
+        assert_eq!(bed.get("/record?since=soon").await.status, 400);
     })
     .await;
 }

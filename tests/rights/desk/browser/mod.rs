@@ -224,6 +224,22 @@ async fn pages_need_no_script() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_script_formats_times_like_the_server() {
+    bounded(async {
+        let office = Office::open().await;
+        office.go("/open").await;
+        let script = "const time = document.createElement('time')
+            time.dateTime = new Date(2026, 8, 5, 23, 59).toISOString()
+            time.dataset.moment = ''
+            document.body.append(time)
+            localise(document)
+            return time.textContent";
+        assert_eq!(office.browser.run(script).await, "5 Sep 2026, 23:59");
+    })
+    .await;
+}
+
 /// Such as that somebody is signed out meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_filled_in_outlives_an_answer_without_the_form() {

@@ -1,0 +1,112 @@
+//! Separates refused requests from other closed ones.
+//!
+//! A refusal is not a state: the ledger stores a refused deletion or access request as withdrawn, and a refused correction or opt-out
+//! as closed. So the desk reads batches in those states and filters them by outcome.
+
+use domicile_ledger::desk::Entry;
+use domicile_ledger::instances::{Answer, Instances};
+use domicile_ledger::model::{Kind, State};
+use domicile_ledger::{Cursor, LedgerError};
+
+use super::PAGE;
+
+/// The number of requests that are read per state and type for one page.
+const BATCH_SIZE: u16 = 500;
+
+/// One page of closed requests, newest first.
+pub(super) struct ClosedPage {
+    pub(super) entries: Vec<Entry>,
+    /// Where the next page starts. A page may be short, or empty, and still have a successor.
+    pub(super) next: Option<Cursor>,
+}
+
+/// Lists the refused requests, or with `state` the requests in that state that were not refused.
+pub(super) async fn list_by_outcome(
+    ledger: &Instances,
+    state: Option<State>,
+    kind: Option<Kind>,
+    before: Option<Cursor>,
+) -> Result<Answer<ClosedPage>, LedgerError> {
+    let first = ledger
+        .ended(
+            &[state.unwrap_or(State::Withdrawn)],
+            kind,
+            before,
+            BATCH_SIZE,
+        )
+        .await?;
+    let (mut as_of, mut batches) = (first.as_of, vec![first.what]);
+    if state.is_none() {
+        // Each type has its own index range, so completed deletions need not be read.
+        for closed in [Kind::Access, Kind::Correction, Kind::OptOut] {
+            if kind.is_none_or(|kind| kind == closed) {
+                let batch = ledger
+                    .ended(&[State::Closed], Some(closed), before, BATCH_SIZE)
+                    .await?;
+                as_of = as_of.min(batch.as_of);
+                batches.push(batch.what);
+            }
+        }
+    }
+    let what = merge_batches(batches, state.is_none());
+    Ok(Answer { what, as_of })
+}
+
+fn merge_batches(batches: Vec<Vec<Entry>>, refused: bool) -> ClosedPage {
+    let order = |cursor: Cursor| (cursor.at, cursor.id);
+    // Beyond the end of a full batch, entries of that batch's state are missing.
+    let full = batches
+        .iter()
+        .filter_map(|batch| batch.get(usize::from(BATCH_SIZE) - 1));
+    let mut next = full.map(Entry::cursor).max_by_key(|cursor| order(*cursor));
+    let mut entries: Vec<Entry> = batches.into_iter().flatten().collect();
+    entries.retain(|entry| {
+        (entry.outcome.as_deref() == Some("refused")) == refused
+            && Some(order(entry.cursor())) >= next.map(order)
+    });
+    entries.sort_by_key(|entry| std::cmp::Reverse(order(entry.cursor())));
+    if entries.len() > usize::from(PAGE) {
+        entries.truncate(usize::from(PAGE));
+        next = entries.last().map(Entry::cursor);
+    }
+    ClosedPage { entries, next }
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+    use serde_json::json;
+    use uuid::Uuid;
+
+    use super::*;
+
+    fn closed_at(second: u16, refused: bool) -> Entry {
+        let at = Timestamp::from_second(second.into()).unwrap();
+        let entry = json!({
+            "id": Uuid::from_u128(second.into()), "kind": "deletion", "regimes": [], "channel": "api", "state": "withdrawn",
+            "received_at": at, "deadline": at, "extended": false, "closed_at": at, "outcome": refused.then_some("refused"),
+        });
+        serde_json::from_value(entry).unwrap()
+    }
+
+    #[test]
+    fn a_page_ends_where_a_full_batch_ends() {
+        let full: Vec<Entry> = (100..100 + BATCH_SIZE)
+            .rev()
+            .map(|s| closed_at(s, s == 200))
+            .collect();
+        let short = vec![closed_at(900, true), closed_at(50, true)];
+        let page = merge_batches(vec![full.clone(), short], true);
+        let seconds: Vec<i64> = page
+            .entries
+            .iter()
+            .map(|e| e.cursor().at.as_second())
+            .collect();
+        assert_eq!(seconds, [900, 200]);
+        assert_eq!(page.next, Some(closed_at(100, false).cursor()));
+
+        let others = merge_batches(vec![full], false);
+        assert_eq!(others.entries.len(), usize::from(PAGE));
+        assert_eq!(others.next, Some(closed_at(550, false).cursor()));
+    }
+}
