@@ -36,6 +36,9 @@ pub const BACKED_UP: &str = "BackedUp";
 /// The store has the databases, roles and extensions that its spec declares.
 pub const DECLARED: &str = "Declared";
 
+/// The poolers' connection pools, when full, leave part of `max_connections` for direct clients.
+pub const POOLS_FIT: &str = "PoolsFit";
+
 /// Of a policy: the API server refuses pods outside in namespaces that are labelled with it.
 pub const ENFORCED: &str = "Enforced";
 /// Of a policy: every copy of the stores under it is where it permits. Of a workflow: no changed rule forbids a pod where it is.
@@ -107,6 +110,8 @@ pub mod reasons {
     pub const PARAMETERS_REFUSED: &str = "ParametersRefused";
     /// A database, role or extension that is declared can't be made.
     pub const DECLARATION_REFUSED: &str = "DeclarationRefused";
+    /// The poolers can open as many connections as PostgreSQL has for applications, or more.
+    pub const POOLS_TOO_LARGE: &str = "PoolsTooLarge";
     /// An instance can't go on by itself.
     pub const INSTANCE_FAILED: &str = "InstanceFailed";
     /// An object of a needed name belongs to somebody else.

@@ -16,6 +16,24 @@ pub fn fingerprint(parameters: &BTreeMap<String, String>) -> String {
     digest.iter().take(8).map(|b| format!("{b:02x}")).collect()
 }
 
+/// `superuser_reserved_connections`: the connections that only the instance manager may use.
+pub const SUPERUSER_CONNECTIONS: u64 = 10;
+
+/// The value of `max_connections` that a store's parameters request. 0 if it is not a number.
+#[must_use]
+pub fn max_connections(parameters: &BTreeMap<String, String>) -> u64 {
+    let requested = parameters.get("max_connections");
+    requested.map_or(100, |value| value.trim().parse().unwrap_or(0))
+}
+
+/// `reserved_connections` (PostgreSQL 16 and later): the connections that only rights workflows and rewinding standbys may use, so that an
+/// application that leaks connections cannot block privacy requests. A fifth of the non-superuser connections, and at most 18: enough for
+/// two gateways, a worker that erases and exports at the same time, and the operator.
+#[must_use]
+pub fn reserved_connections(max_connections: u64) -> u64 {
+    (max_connections.saturating_sub(SUPERUSER_CONNECTIONS) / 5).min(18)
+}
+
 /// Parameters that are Domicile's own: addresses, files, TLS, replication and durability, what would keep clients or a new
 /// primary waiting, what keeps statements (and so personal data) out of logs, and what loads foreign code into the server.
 pub const RESERVED: &[&str] = &[

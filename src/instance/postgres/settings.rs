@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 use super::log_size::VolumeRoom;
 use super::statements;
 use domicile_api::names;
-use domicile_api::parameters::{LIBRARIES, LOGGING_LIBRARIES};
+use domicile_api::parameters::{self, LIBRARIES, LOGGING_LIBRARIES};
 
 pub use domicile_api::parameters::{RESERVED, is_reserved};
 
@@ -224,16 +224,10 @@ pub fn floors(
         .collect()
 }
 
-/// How many sessions only rights workflows and standbys that rewind their copies may have, from PostgreSQL 16 on: an application
-/// that abandons its own would keep people's requests out. A fifth of what the manager's ten leave, and eighteen at most: two
-/// gateways, a worker, which erases and exports at the same time, and the operator, which listens to the ledger and counts.
+/// `reserved_connections` for the effective `max_connections`, which is never below its floor.
 fn reserved_connections(user: &BTreeMap<String, String>, floors: &BTreeMap<String, u64>) -> u64 {
-    let asked = user
-        .get("max_connections")
-        .map_or(Some(100), |v| v.trim().parse().ok());
     let floor = floors.get("max_connections").copied().unwrap_or(0);
-    let connections: u64 = asked.unwrap_or(0).max(floor);
-    (connections.saturating_sub(10) / 5).min(18)
+    parameters::reserved_connections(parameters::max_connections(user).max(floor))
 }
 
 /// What PostgreSQL loads at its start. Those that the application needs come after the store's own, so that theirs is the last word.
@@ -269,6 +263,7 @@ fn fixed(input: &ConfigurationInput<'_>) -> Vec<(&'static str, String)> {
         .copied()
         .unwrap_or(0)
         .max(20);
+    let superuser_connections = parameters::SUPERUSER_CONNECTIONS.to_string();
     let mut all: Vec<(&'static str, String)> = [
         ("listen_addresses", input.listen),
         ("unix_socket_permissions", "0700"),
@@ -291,7 +286,10 @@ fn fixed(input: &ConfigurationInput<'_>) -> Vec<(&'static str, String)> {
         // A crash ends the postmaster, so that the manager sees and counts it.
         ("restart_after_crash", "off"),
         // For the manager: clients must not be able to lock it out.
-        ("superuser_reserved_connections", "10"),
+        (
+            "superuser_reserved_connections",
+            superuser_connections.as_str(),
+        ),
         ("logging_collector", "off"),
         ("log_destination", "stderr"),
         ("lc_messages", "C"),

@@ -63,7 +63,7 @@ fn refused(observed: &Observed) -> Option<RefusedImage> {
 }
 
 /// The major version of PostgreSQL in an instance's image.
-fn major(instance: &InstanceStatus) -> Option<u32> {
+pub(super) fn major(instance: &InstanceStatus) -> Option<u32> {
     leading_number(instance.postgres_version.as_deref()?)
 }
 

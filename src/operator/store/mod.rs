@@ -28,6 +28,7 @@ pub mod observe;
 pub mod other_ways;
 pub mod outside_copies;
 pub mod plan;
+pub mod pool_capacity;
 pub mod pooler;
 pub mod predecessor;
 pub mod primary;

@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::assess::Draft;
 use super::declared;
+use super::pool_capacity;
 use crate::common::context::{Context, bounded, words};
 use crate::common::events::readiness_changed;
 use domicile_api::privacy_data_store::{InstanceStatus, PrivacyDataStoreStatus};
@@ -25,6 +26,9 @@ pub fn status(store: &PrivacyDataStore, draft: &Draft, now: Timestamp) -> Privac
     }
     if !declared::concerns(store) {
         old.conditions.retain(|c| c.type_ != conditions::DECLARED);
+    }
+    if store.spec.pooler.is_none() {
+        old.conditions.retain(|c| c.type_ != conditions::POOLS_FIT);
     }
     PrivacyDataStoreStatus {
         conditions: conditions::merge(
@@ -126,7 +130,11 @@ pub async fn report(
         }
         Err(error) => return Err(error),
     }
-    if let Some(event) = readiness_changed(&old.conditions, &new.conditions) {
+    let events = [
+        readiness_changed(&old.conditions, &new.conditions),
+        pool_capacity::warning(&old.conditions, &new.conditions),
+    ];
+    for event in events.into_iter().flatten() {
         // An event that can't be written must not fail the pass.
         let written = bounded(
             "write an event",

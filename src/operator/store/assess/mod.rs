@@ -21,6 +21,7 @@ use super::kept_volumes::kept_volumes;
 use super::lifecycle::entry;
 use super::observe::Observed;
 use super::outside_copies::Outside;
+use super::pool_capacity;
 use super::primary::Leader;
 use super::retirement::Departures;
 use super::storage;
@@ -129,6 +130,7 @@ pub fn assess(of: &Situation<'_>) -> Draft {
         durable(observed, primary),
     ]);
     verdicts.extend(declared::verdict(observed, leader, of.leader_changes()));
+    verdicts.extend(pool_capacity::condition(&observed.store));
     Draft {
         verdicts,
         summary: Some(of.summary()),

@@ -1,0 +1,144 @@
+//! The `PoolsFit` condition: compares the poolers' connection pools with `max_connections`.
+//!
+//! Pure. The condition does not affect `Ready`: oversized pools do no harm until they are all busy at the same time.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::runtime::events::{Event, EventType};
+
+use super::image;
+use crate::common::owned_objects::{ACTION, short};
+use domicile_api::conditions::{ConditionDraft, POOLS_FIT, reasons};
+use domicile_api::privacy_data_store::PrivacyDataStoreSpec;
+use domicile_api::{PrivacyDataStore, parameters};
+
+/// Returns the condition, or `None` for a store without poolers.
+#[must_use]
+pub fn condition(store: &PrivacyDataStore) -> Option<ConditionDraft> {
+    let spec = &store.spec;
+    let pooler = spec.pooler.as_ref()?;
+    let unsigned = |number: i32| u64::try_from(number).unwrap_or(0);
+    let per_database = unsigned(pooler.instances) * unsigned(pooler.connections);
+    let declared = spec.roles.iter();
+    let pooled: u64 = declared
+        .map(|role| (role.name.as_str(), role.connection_limit))
+        .chain([(spec.database.owner.as_str(), None)])
+        .map(|(role, limit)| {
+            (count_databases(spec, role) * per_database).min(limit.map_or(u64::MAX, unsigned))
+        })
+        .sum();
+    let max = parameters::max_connections(&spec.postgres.parameters);
+    let available = max.saturating_sub(count_reserved(store, max));
+    let summary = format!(
+        "the poolers can open {pooled} connections, and PostgreSQL has {available} for applications (max_connections is {max})"
+    );
+    Some(if pooled < available {
+        ConditionDraft::new(POOLS_FIT, true, reasons::AS_SPECIFIED, summary)
+    } else {
+        let message = format!(
+            "{summary}, so busy pools can lock out direct clients: lower spec.pooler.connections, set connectionLimit on roles, or raise max_connections"
+        );
+        ConditionDraft::new(POOLS_FIT, false, reasons::POOLS_TOO_LARGE, message)
+    })
+}
+
+/// Counts the databases that the spec lets `role` connect to: the application's, and those that it owns directly or through `memberOf`.
+fn count_databases(spec: &PrivacyDataStoreSpec, role: &str) -> u64 {
+    let (mut groups, mut pending) = (BTreeSet::new(), vec![role]);
+    while let Some(name) = pending.pop() {
+        if groups.insert(name) {
+            let declared = spec.roles.iter().filter(|role| role.name == name);
+            pending.extend(
+                declared
+                    .flat_map(|role| &role.member_of)
+                    .map(String::as_str),
+            );
+        }
+    }
+    let owners = spec.databases.iter();
+    let owners = owners.map(|database| database.owner.as_deref().unwrap_or(&spec.database.owner));
+    1 + owners
+        .map(|owner| u64::from(groups.contains(owner)))
+        .sum::<u64>()
+}
+
+/// Counts the connections that applications cannot use. Until an instance reports its version, assumes one with `reserved_connections`.
+fn count_reserved(store: &PrivacyDataStore, max_connections: u64) -> u64 {
+    let instances = store.status.iter().flat_map(|status| &status.instances);
+    let reserved = match instances.filter_map(image::major).min() {
+        Some(..16) => 0,
+        _ => parameters::reserved_connections(max_connections),
+    };
+    parameters::SUPERUSER_CONNECTIONS + reserved
+}
+
+/// Returns a warning event when `PoolsFit` has become False.
+#[must_use]
+pub fn warning(old: &[Condition], new: &[Condition]) -> Option<Event> {
+    let too_large = |c: &&Condition| c.type_ == POOLS_FIT && c.status == "False";
+    let condition = new.iter().find(too_large)?;
+    (!old.iter().any(|c| too_large(&c))).then(|| Event {
+        type_: EventType::Warning,
+        reason: condition.reason.clone(),
+        note: Some(short(&condition.message)),
+        action: ACTION.to_owned(),
+        secondary: None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    fn assess(version: &str, extra: &Value) -> ConditionDraft {
+        let mut store = json!({
+            "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "metadata": { "name": "s" },
+            "spec": {
+                "residencyPolicyRef": { "name": "p" }, "storage": { "size": "1Gi" },
+                "placement": [{ "region": "a", "instances": 2 }], "pooler": { "image": "pgbouncer:1" },
+            },
+            "status": { "instances": [{ "name": "s-1", "postgresVersion": version }] },
+        });
+        for (field, value) in extra.as_object().unwrap() {
+            store["spec"][field] = value.clone();
+        }
+        condition(&serde_json::from_value(store).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn pools_of_all_roles_and_databases_are_compared_with_the_unreserved_connections() {
+        let second_role = json!({ "roles": [{ "name": "billing" }] });
+        let limited =
+            |limit: i32| json!({ "roles": [{ "name": "billing", "connectionLimit": limit }] });
+        let inherited = json!({
+            "databases": [{ "name": "invoices", "owner": "a" }],
+            "roles": [{ "name": "a" }, { "name": "b", "memberOf": ["a", "c"] }, { "name": "c", "memberOf": ["b"] }],
+            "postgres": { "parameters": { "max_connections": "400" } },
+        });
+        for (version, spec, pooled, available, fits) in [
+            ("17.6", json!({}), 40, 72, true),
+            ("17.6", second_role.clone(), 80, 72, false),
+            ("15.14", second_role, 80, 90, true),
+            (
+                "17.6",
+                json!({ "databases": [{ "name": "other" }] }),
+                80,
+                72,
+                false,
+            ),
+            ("17.6", limited(31), 71, 72, true),
+            ("17.6", limited(32), 72, 72, false),
+            ("17.6", inherited, 280, 372, true),
+        ] {
+            let condition = assess(version, &spec);
+            let numbers = format!("open {pooled} connections, and PostgreSQL has {available} for");
+            assert!(
+                condition.message.contains(&numbers),
+                "{spec}: {condition:?}"
+            );
+            assert_eq!(condition.status, Some(fits), "{spec}");
+        }
+    }
+}
