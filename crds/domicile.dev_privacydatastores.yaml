@@ -443,14 +443,30 @@ spec:
                   connections:
                     default: 20
                     description: >-
-                      The connections to PostgreSQL that each pooler has at most, for each role and
-                      database. Together they have to fit into PostgreSQL's max_connections.
+                      Maximum number of connections from each pooler to PostgreSQL, per role and
+                      database. The condition PoolsFit reports whether all pools together fit into
+                      max_connections.
                     format: int32
                     maximum: 1000
                     minimum: 1
                     type: integer
+                  ignoreStartupParameters:
+                    description: >-
+                      Startup parameters that the pooler accepts from clients and discards, in
+                      addition to extra_float_digits. By default it rejects a client that sends a parameter
+                      such as search_path or statement_timeout.
+                    items:
+                      maxLength: 63
+                      minLength: 1
+                      pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
+                      type: string
+                    maxItems: 32
+                    type: array
+                    x-kubernetes-list-type: atomic
                   image:
-                    description: "A container image with PgBouncer 1.18 or newer. Any will do: Domicile brings along what leads it to the primary."
+                    description: >-
+                      A container image with PgBouncer. Use 1.25.2 or newer. Versions from 1.18 are
+                      supported, with the limits that docs/pooler.md lists.
                     maxLength: 512
                     minLength: 1
                     type: string
@@ -514,6 +530,20 @@ spec:
                                 0 || quantity(string(self)).compareTo(quantity('1Mi')) >= 0)
                         type: object
                     type: object
+                  trackExtraParameters:
+                    description: >-
+                      Startup parameters that the pooler applies to each transaction of the client
+                      that sent them. Requires PgBouncer 1.20. Effective only for parameters that
+                      PostgreSQL reports to clients, such as default_transaction_read_only, or search_path
+                      from PostgreSQL 18. Others are discarded.
+                    items:
+                      maxLength: 63
+                      minLength: 1
+                      pattern: ^[A-Za-z_][A-Za-z0-9_.]*$
+                      type: string
+                    maxItems: 32
+                    type: array
+                    x-kubernetes-list-type: atomic
                 required:
                 - image
                 type: object

@@ -105,6 +105,12 @@ pub fn pooler(store: &str) -> String {
     format!("{store}-pooler")
 }
 
+/// Headless Service through which poolers discover each other.
+#[must_use]
+pub fn pooler_peers(store: &str) -> String {
+    format!("{store}-pooler-peers")
+}
+
 /// What the names end with of Services by which instances are reached from outside the cluster, and of the Secret for who does so.
 pub const EXTERNAL: &str = "-external";
 

@@ -2,8 +2,9 @@
 //!
 //! Owns both files' content, and what differs between versions. Pure. Never: lets anybody in without TLS.
 
-use std::fmt::Write as _;
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
+use std::fmt::{self, Write as _};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use domicile_api::names::POSTGRES_PORT;
@@ -11,19 +12,81 @@ use domicile_api::names::POSTGRES_PORT;
 /// Clients at a time. Whoever comes beyond is told so.
 const CLIENTS: u32 = 2000;
 
-/// A version of PgBouncer: `1.24`.
+/// `server_lifetime`, in seconds, outside a switchover.
+pub const SERVER_LIFETIME: u32 = 3600;
+/// Ends the query that resets a session, so that the primary proxy can recognize that query.
+pub const RESET_MARKER: &str = "/* pooler reset */";
+
+/// A version of PgBouncer: major, minor and patch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Version(pub u32, pub u32);
+pub struct Version(pub u32, pub u32, pub u32);
 
 impl Version {
+    /// The first version that forwards cancel requests to peers.
+    pub const PEERING: Self = Self(1, 19, 0);
+    /// The first version with `track_extra_parameters`.
+    pub const TRACKED_PARAMETERS: Self = Self(1, 20, 0);
+    /// The first version that supports protocol-level prepared statements.
+    const PREPARED_STATEMENTS: Self = Self(1, 21, 0);
+    /// The first version that prepares statements again after `DISCARD ALL`.
+    const DISCARD_TRACKING: Self = Self(1, 22, 0);
+    /// The first version that an unauthenticated client cannot crash through CVE-2026-6664.
+    const RECOMMENDED: Self = Self(1, 25, 2);
+
     /// Reads what `pgbouncer --version` says.
     #[must_use]
     pub fn of(said: &str) -> Option<Self> {
-        let number = said.split_whitespace().nth(1)?;
-        let mut parts = number.split('.');
-        let (major, minor) = (parts.next()?, parts.next()?);
-        let digits = minor.split(|c: char| !c.is_ascii_digit()).next()?;
-        Some(Self(major.parse().ok()?, digits.parse().ok()?))
+        let parts = said.split_whitespace().nth(1)?.split('.');
+        let mut numbers = parts.map(|part| {
+            part.split(|c: char| !c.is_ascii_digit())
+                .next()?
+                .parse()
+                .ok()
+        });
+        let (major, minor) = (numbers.next()??, numbers.next()??);
+        Some(Self(major, minor, numbers.next().flatten().unwrap_or(0)))
+    }
+
+    /// Lists the known defects of this version, for the log.
+    #[must_use]
+    pub fn defects(self) -> Vec<&'static str> {
+        let all = [
+            (
+                self < Self::RECOMMENDED,
+                "an unauthenticated client can crash it (CVE-2026-6664), unless the image has a backported fix",
+            ),
+            (
+                self < Self::PEERING,
+                "it drops cancel requests that are meant for another pooler",
+            ),
+            (
+                self.keeps_prepared_statements(),
+                "prepared statements survive the session reset, and can fail after a migration",
+            ),
+        ];
+        all.into_iter()
+            .filter_map(|(applies, defect)| applies.then_some(defect))
+            .collect()
+    }
+
+    /// Whether PgBouncer relies on prepared statements that `DISCARD ALL` would deallocate without its knowledge.
+    fn keeps_prepared_statements(self) -> bool {
+        (Self::PREPARED_STATEMENTS..Self::DISCARD_TRACKING).contains(&self)
+    }
+
+    fn reset_query(self) -> &'static str {
+        if self.keeps_prepared_statements() {
+            "CLOSE ALL; SET SESSION AUTHORIZATION DEFAULT; RESET ALL; UNLISTEN *; SELECT pg_catalog.pg_advisory_unlock_all(); \
+             DISCARD TEMP; DISCARD SEQUENCES"
+        } else {
+            "DISCARD ALL"
+        }
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}.{}", self.0, self.1, self.2)
     }
 }
 
@@ -42,12 +105,18 @@ pub struct PoolSettings<'a> {
     pub run: &'a Path,
     /// Directory with ca.crt, tls.crt and tls.key.
     pub tls: &'a Path,
+    /// This pooler's `peer_id`. `None` disables peering.
+    pub peer_id: Option<u16>,
+    /// Startup parameters to accept and discard.
+    pub ignored_parameters: &'a [String],
+    /// Startup parameters to apply to each transaction.
+    pub tracked_parameters: &'a [String],
 }
 
 impl PoolSettings<'_> {
-    /// `pgbouncer.ini`.
+    /// Renders `pgbouncer.ini`, with the poolers' addresses by peer ID.
     #[must_use]
-    pub fn text(&self) -> String {
+    pub fn text(&self, peers: &BTreeMap<u16, IpAddr>) -> String {
         let Self {
             listen,
             connections,
@@ -66,6 +135,10 @@ impl PoolSettings<'_> {
              auth_type = scram-sha-256\n\
              auth_file = {run}/users.txt\n\
              pool_mode = transaction\n\
+             ; Without this, one client's session state reaches the next client of the same connection.\n\
+             server_reset_query_always = 1\n\
+             server_reset_query = {reset_query} {RESET_MARKER}\n\
+             server_lifetime = {SERVER_LIFETIME}\n\
              max_client_conn = {CLIENTS}\n\
              default_pool_size = {connections}\n\
              client_tls_sslmode = require\n\
@@ -81,18 +154,36 @@ impl PoolSettings<'_> {
              server_idle_timeout = 30\n\
              ; As long as a transaction waits for a primary, so may a first connection.\n\
              client_login_timeout = 120\n\
-             ignore_startup_parameters = extra_float_digits\n\
+             ignore_startup_parameters = extra_float_digits{ignored}\n\
              log_connections = 0\n\
              log_disconnections = 0\n\
              log_stats = 0\n",
             address = listen.ip(),
             listen_port = listen.port(),
+            reset_query = self.version.reset_query(),
+            ignored = list_suffix(self.ignored_parameters),
         );
-        if self.version >= Version(1, 21) {
+        if self.version >= Version::PREPARED_STATEMENTS {
             text.push_str("max_prepared_statements = 200\n");
+        }
+        // Writing to a `String` cannot fail.
+        if !self.tracked_parameters.is_empty() {
+            // IntervalStyle is PgBouncer's default for this setting.
+            let tracked = list_suffix(self.tracked_parameters);
+            let _ = writeln!(text, "track_extra_parameters = IntervalStyle{tracked}");
+        }
+        if let Some(id) = self.peer_id {
+            let _ = writeln!(text, "peer_id = {id}\n[peers]");
+            for (id, address) in peers {
+                let _ = writeln!(text, "{id} = host={address} port={}", listen.port());
+            }
         }
         text
     }
+}
+
+fn list_suffix(names: &[String]) -> String {
+    names.iter().flat_map(|name| [",", name.as_str()]).collect()
 }
 
 /// Who may connect: names with passwords, by which PgBouncer also logs in at the store.
@@ -115,27 +206,46 @@ mod tests {
     fn versions_are_told_apart() {
         assert_eq!(
             Version::of("PgBouncer 1.18.0\nlibevent 2.1.12\n"),
-            Some(Version(1, 18))
+            Some(Version(1, 18, 0))
         );
-        assert_eq!(Version::of("PgBouncer 1.25rc1"), Some(Version(1, 25)));
+        assert_eq!(Version::of("PgBouncer 1.25rc1"), Some(Version(1, 25, 0)));
         assert_eq!(Version::of("pgbouncer"), None);
+    }
+
+    #[test]
+    fn versions_before_1_25_2_have_known_defects() {
+        let count = |version: &str| {
+            Version::of(&format!("PgBouncer {version}"))
+                .unwrap()
+                .defects()
+                .len()
+        };
+        let versions = [
+            "1.18.0", "1.19.1", "1.21.0", "1.22.0", "1.25.1", "1.25.2", "1.26.0",
+        ];
+        assert_eq!(versions.map(count), [2, 1, 2, 1, 1, 0, 0]);
     }
 
     #[test]
     fn old_versions_get_nothing_that_they_refuse() {
         let text = |minor| {
             PoolSettings {
-                version: Version(1, minor),
+                version: Version(1, minor, 0),
                 door: Path::new("/run/domicile/door"),
                 listen: ([0, 0, 0, 0], 5432).into(),
                 connections: 20,
                 run: Path::new("/run/domicile"),
                 tls: Path::new("/etc/domicile/tls"),
+                peer_id: None,
+                ignored_parameters: &[],
+                tracked_parameters: &[],
             }
-            .text()
+            .text(&BTreeMap::new())
         };
         assert!(!text(18).contains("max_prepared_statements"));
         assert!(text(21).contains("max_prepared_statements"));
+        let discards = [20, 21, 22].map(|minor| text(minor).contains("DISCARD ALL"));
+        assert_eq!(discards, [true, false, true]);
         assert!(text(18).contains("* = host=/run/domicile/door port=5432\n"));
         assert!(text(18).contains("client_tls_sslmode = require\n"));
     }

@@ -12,6 +12,7 @@ use tokio_postgres::config::SslMode;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 use tracing::{info, warn};
 
+use crate::configuration::SERVER_LIFETIME;
 use crate::instances::Asker;
 use crate::way::Way;
 
@@ -21,6 +22,7 @@ const NAME: &str = "pgbouncer";
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Before another try.
 const PAUSE: Duration = Duration::from_millis(100);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Where it is.
 #[derive(Clone, Debug)]
@@ -40,6 +42,8 @@ pub struct Pools {
     pub waiting: i64,
     /// Connections to PostgreSQL.
     pub connections: i64,
+    /// How many of these connections are still logging in.
+    pub logins: i64,
 }
 
 impl Console {
@@ -89,6 +93,7 @@ impl Console {
                 // Its own `cl_active` also counts those who are connected and do nothing.
                 sum.active += number("sv_active");
                 sum.waiting += number("cl_waiting");
+                sum.logins += number("sv_login");
                 sum.connections += ["sv_active", "sv_idle", "sv_used", "sv_tested", "sv_login"]
                     .map(number)
                     .iter()
@@ -98,42 +103,50 @@ impl Console {
         Ok(sum)
     }
 
-    /// Lets nobody begin a transaction while the primary hands over, for ever.
-    pub async fn pause_for_hand_overs(self, me: Asker, mut way: watch::Receiver<Way>) {
+    /// Drains the pools during each switchover, and reports to the primary when they are empty.
+    pub async fn drain_for_switchovers(self, me: Asker, mut way: watch::Receiver<Way>) {
         while way.wait_for(|way| way.leaves).await.is_ok() {
-            info!("the primary hands over: clients wait");
+            info!("switchover pending: draining connections");
             let (console, paused) = (self.clone(), me.clone());
-            // It answers once every transaction has ended: at the latest with the old primary.
-            let pause = tokio::spawn(async move {
-                match console.pause().await {
+            let drain = tokio::spawn(async move {
+                match console.drain().await {
                     Ok(()) => paused.note_paused(true),
-                    Err(e) => warn!("PgBouncer can't be paused: {e:#}"),
+                    Err(e) => warn!("failed to drain PgBouncer's connections: {e:#}"),
                 }
             });
-            if way.wait_for(|way| way.open).await.is_err() {
+            let reopened = way.wait_for(|way| way.open).await.is_ok();
+            drain.abort();
+            if !reopened {
                 return;
             }
-            self.go_on().await;
-            pause.abort();
             me.note_paused(false);
-        }
-    }
-
-    async fn pause(&self) -> anyhow::Result<()> {
-        self.connect().await?.simple_query("PAUSE").await?;
-        Ok(())
-    }
-
-    async fn go_on(&self) {
-        while let Err(e) = self.order("RESUME").await {
-            let refused = e.downcast_ref::<tokio_postgres::Error>();
-            if refused.is_some_and(|e| e.as_db_error().is_some()) {
-                // It wasn't paused.
-                return;
+            while let Err(e) = self.set_server_lifetime(SERVER_LIFETIME).await {
+                warn!("failed to restore PgBouncer's server_lifetime: {e:#}");
+                sleep(PAUSE).await;
             }
-            warn!("PgBouncer can't go on: {e:#}");
-            sleep(PAUSE).await;
+            info!("switchover over: pooling resumed");
         }
-        info!("clients go on");
+    }
+
+    /// Makes PgBouncer close each connection when its transaction ends, and waits until none is left. The primary proxy holds new logins
+    /// meanwhile, so clients queue.
+    ///
+    /// `PAUSE` and `RECONNECT` are unsuitable: they abort pending logins, and PgBouncer then rejects clients until a login succeeds.
+    async fn drain(&self) -> anyhow::Result<()> {
+        loop {
+            // Repeated because a concurrent RELOAD restores the configured value.
+            self.set_server_lifetime(0).await?;
+            let pools = self.pools().await?;
+            if pools.connections == pools.logins {
+                return Ok(());
+            }
+            sleep(DRAIN_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn set_server_lifetime(&self, seconds: u32) -> anyhow::Result<()> {
+        self.order(&format!("SET server_lifetime = {seconds}"))
+            .await?;
+        Ok(())
     }
 }

@@ -1,7 +1,8 @@
 //! The way from PgBouncer to the primary.
 //!
 //! Owns who waits, and when a connection ends. A new connection is held until there is a primary that lets it in. Those to an old primary
-//! end at once when another serves, also if it is frozen. Never: reads more of what passes after the login than where a message ends.
+//! end at once when another serves, also if it is frozen. After the login it inspects only message boundaries, errors and
+//! PgBouncer's reset query.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,6 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
+use crate::configuration::RESET_MARKER;
 use crate::farewell::Said;
 use crate::login::{Credentials, Failed, Greeting, Session, greeting};
 use crate::way::Way;
@@ -33,6 +35,13 @@ const SLOW_PAUSE: Duration = Duration::from_secs(1);
 const NEW_PASSWORD: Duration = Duration::from_secs(120);
 /// Who has waited for so long may be waiting for a person.
 const WORTH_A_WORD: Duration = Duration::from_secs(10);
+
+/// Flags for requests that PgBouncer has sent since the last response.
+#[derive(Debug, Default)]
+struct PendingRequests {
+    any: AtomicBool,
+    reset: AtomicBool,
+}
 
 /// Takes connections for ever.
 pub async fn serve(listener: UnixListener, credentials: Credentials, way: watch::Receiver<Way>) {
@@ -54,7 +63,10 @@ async fn carry(mut client: UnixStream, credentials: Credentials, mut way: watch:
     let (packet, role) = match greeting(&mut client).await {
         Ok(Greeting::Session { packet, role }) => (packet, role),
         Ok(Greeting::Cancel(packet)) => {
-            if let Some((server, _)) = reach(&mut way).await
+            // Sent even while logins are held: the statement runs on the current primary, not on the next one.
+            let primary = way.borrow().to;
+            if let Some(primary) = primary
+                && let Some(server) = connect(primary).await
                 && let Err(e) = credentials.cancel(server, &packet).await
             {
                 debug!("a statement can't be ended: {e:#}");
@@ -82,7 +94,7 @@ async fn carry(mut client: UnixStream, credentials: Credentials, mut way: watch:
     }
     let (mut asks, mut hears) = client.split();
     let (mut answers, mut takes) = split(stream);
-    let asked = AtomicBool::new(false);
+    let asked = PendingRequests::default();
     tokio::select! {
         _ = pass_on(&mut asks, &mut takes, &asked) => {}
         () = repeat(&mut answers, &mut hears, &asked) => {}
@@ -104,6 +116,8 @@ async fn enter(
             return Ok(None);
         };
         let (why, pause) = match credentials.log_in(server, packet, role).await {
+            // The pools may already have been reported as drained.
+            Ok(_) if way.borrow().leaves => (anyhow!("a switchover began during the login"), PAUSE),
             Ok(session) => return Ok(Some((session, to))),
             Err(Failed::Password(words)) if begun.elapsed() >= NEW_PASSWORD => return Err(words),
             Err(Failed::Password(_)) => (anyhow!("it has another password"), SLOW_PAUSE),
@@ -125,7 +139,7 @@ async fn enter(
 async fn pass_on(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
-    asked: &AtomicBool,
+    asked: &PendingRequests,
 ) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER];
     loop {
@@ -133,9 +147,14 @@ async fn pass_on(
         if length == 0 {
             return Ok(());
         }
-        asked.store(true, Ordering::Relaxed);
-        to.write_all(buffer.get(..length).unwrap_or_default())
-            .await?;
+        let request = buffer.get(..length).unwrap_or_default();
+        asked.any.store(true, Ordering::Relaxed);
+        // PgBouncer writes the reset query in one piece, and sends nothing more until it has the response.
+        let query = request.strip_suffix(b"\0").unwrap_or_default();
+        if query.ends_with(RESET_MARKER.as_bytes()) {
+            asked.reset.store(true, Ordering::Relaxed);
+        }
+        to.write_all(request).await?;
         to.flush().await?;
     }
 }
@@ -145,13 +164,16 @@ async fn pass_on(
 async fn repeat(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
-    asked: &AtomicBool,
+    asked: &PendingRequests,
 ) {
     let (mut buffer, mut all) = (vec![0; BUFFER], Said::default());
     let mut last = Instant::now();
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
-        if asked.swap(false, Ordering::Relaxed) {
+        if asked.any.swap(false, Ordering::Relaxed) {
             all.note_statement();
+        }
+        if asked.reset.swap(false, Ordering::Relaxed) {
+            all.note_reset();
         }
         let repeated = all.repeated(buffer.get(..length).unwrap_or_default());
         let said = buffer.get(..repeated).unwrap_or_default();
@@ -175,13 +197,18 @@ async fn repeat(
 async fn reach(way: &mut watch::Receiver<Way>) -> Option<(TcpStream, SocketAddr)> {
     loop {
         let to = way.wait_for(|way| way.open).await.ok()?.to?;
-        if let Ok(Ok(stream)) = timeout(CONNECT, TcpStream::connect(to)).await {
-            // Small messages that wait for an answer.
-            let _ = stream.set_nodelay(true);
+        if let Some(stream) = connect(to).await {
             return Some((stream, to));
         }
         sleep(PAUSE).await;
     }
+}
+
+async fn connect(to: SocketAddr) -> Option<TcpStream> {
+    let stream = timeout(CONNECT, TcpStream::connect(to)).await.ok()?.ok()?;
+    // Small messages that wait for an answer.
+    let _ = stream.set_nodelay(true);
+    Some(stream)
 }
 
 #[cfg(test)]
@@ -220,7 +247,7 @@ mod tests {
     #[tokio::test]
     async fn the_end_of_an_idle_session_is_told_without_a_pause() {
         let (postgres, mut answers) = tokio::io::duplex(64);
-        let (mut hears, asked) = (tokio::io::sink(), AtomicBool::new(false));
+        let (mut hears, asked) = (tokio::io::sink(), PendingRequests::default());
         let mut repeats = std::pin::pin!(repeat(&mut answers, &mut hears, &asked));
         assert!(timeout(MOMENT * 2, &mut repeats).await.is_err());
         drop(postgres);

@@ -21,6 +21,8 @@ pub struct Said {
     header: Vec<u8>,
     /// The last message said that the session waits.
     waits: bool,
+    /// PgBouncer's reset query is running.
+    resetting: bool,
 }
 
 impl Said {
@@ -29,7 +31,13 @@ impl Said {
         self.waits = false;
     }
 
-    /// How much of this is to be repeated: all of it, or what comes before a farewell.
+    /// Records that PgBouncer has sent its reset query.
+    pub fn note_reset(&mut self) {
+        self.resetting = true;
+    }
+
+    /// Returns how many bytes to forward. Fewer than all means that the connection must be closed: PostgreSQL is terminating the idle
+    /// session, or the reset query failed.
     pub fn repeated(&mut self, said: &[u8]) -> usize {
         let mut rest = said;
         while !rest.is_empty() {
@@ -49,7 +57,12 @@ impl Said {
             if let [kind, length @ ..] = self.header.as_slice()
                 && let Ok(length) = <[u8; 4]>::try_from(length)
             {
+                // A client's statement_timeout can abort the reset. PgBouncer ignores that error, and would reuse the session as it is.
+                if self.resetting && *kind == ERROR {
+                    return 0;
+                }
                 self.waits = *kind == READY;
+                self.resetting &= !self.waits;
                 self.left = body(length);
                 self.header.clear();
             }

@@ -3,7 +3,8 @@
 //! - [`process`], [`configuration`]: PgBouncer, of whatever image, and its files
 //! - [`instances`]: asks who is primary; [`way`] decides where connections go
 //! - [`door`]: takes them there
-//! - [`console`]: has PgBouncer wait while the primary hands over
+//! - [`console`]: drains the pools during a switchover
+//! - [`peers`]: discovers the other poolers, for cancel requests
 //! - [`ports`]: probes and metrics
 //!
 //! Clients stay connected to PgBouncer whatever happens behind it: who begins a transaction while there is no primary waits.
@@ -15,11 +16,12 @@ pub mod door;
 pub mod farewell;
 pub mod instances;
 pub mod login;
+pub mod peers;
 pub mod ports;
 pub mod process;
 pub mod way;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
@@ -31,9 +33,9 @@ use tokio::time::{interval, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use configuration::PoolSettings;
+use configuration::{PoolSettings, Version};
 use console::Console;
-use domicile_api::names::{HTTP_PORT, POSTGRES_PORT, paths};
+use domicile_api::names::{HTTP_PORT, POSTGRES_PORT, env, paths};
 use domicile_shared::http::serve_routes;
 use domicile_shared::tls::Certificate;
 use instances::{Asker, InstanceList};
@@ -74,6 +76,21 @@ pub struct Args {
     /// The port at which instances answer over HTTP.
     #[arg(long, default_value_t = HTTP_PORT)]
     pub instances_http: u16,
+    /// Host names that resolve to all poolers of the store, including this one. Cancel requests are forwarded between them.
+    #[arg(long, value_delimiter = ',', requires = "address")]
+    pub peers: Vec<String>,
+    /// This pooler's address, as the names in --peers resolve to it.
+    #[arg(long, env = env::ADDRESS)]
+    pub address: Option<IpAddr>,
+    /// Startup parameters to accept and discard.
+    #[arg(long, value_delimiter = ',')]
+    pub ignore_startup_parameters: Vec<String>,
+    /// Startup parameters to apply to each transaction.
+    #[arg(long, value_delimiter = ',')]
+    pub track_extra_parameters: Vec<String>,
+    /// Path of PgBouncer. By default it is searched for in PATH and in the usual directories.
+    #[arg(long)]
+    pub pgbouncer: Option<PathBuf>,
 }
 
 /// Runs a pooler until it is told to stop.
@@ -86,17 +103,26 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     let place = args.run_dir.join("door");
     let door = open_door(&place)?;
     process::allow_open_files();
-    let program = Program::find().await?;
-    info!(version = ?program.version, "found PgBouncer");
+    let program = Program::find(args.pgbouncer.clone()).await?;
+    let version = program.version;
+    info!(%version, "found PgBouncer");
+    for defect in version.defects() {
+        warn!(%version, "PgBouncer is outdated: {defect}; use a newer spec.pooler.image");
+    }
     process::write_users(&args.app, &args.roles, &args.run_dir)?;
-    let mut child = program.start(&PoolSettings {
-        version: program.version,
+    let peering = version >= Version::PEERING && !args.peers.is_empty();
+    let settings = PoolSettings {
+        version,
         door: &place,
         listen: args.listen,
         connections: args.connections,
         run: &args.run_dir,
         tls: &args.tls,
-    })?;
+        peer_id: args.address.filter(|_| peering).map(peers::derive_id),
+        ignored_parameters: &args.ignore_startup_parameters,
+        tracked_parameters: &args.track_extra_parameters,
+    };
+    let mut child = program.start(&settings)?;
     let console = Console {
         run: args.run_dir.clone(),
         port: args.listen.port(),
@@ -113,17 +139,19 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         roles: args.roles.clone(),
     };
     let me = Asker::default();
+    let (set_discovered, discovered) = watch::channel(false);
     let others = async {
         tokio::join!(
             door::serve(door, credentials, way.clone()),
             console
                 .clone()
-                .pause_for_hand_overs(me.clone(), way.clone()),
+                .drain_for_switchovers(me.clone(), way.clone()),
             serve_routes(
                 http,
-                ports::router(console.clone(), way.clone(), stop.clone())
+                ports::router(console.clone(), way.clone(), discovered, stop.clone())
             ),
             follow_secrets(&args, &console),
+            peers::follow(&args.peers, &settings, &console, set_discovered),
         )
     };
     let told = async {

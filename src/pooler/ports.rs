@@ -17,7 +17,12 @@ use crate::way::Way;
 use domicile_shared::telemetry;
 
 /// The paths.
-pub fn router(console: Console, way: watch::Receiver<Way>, stop: CancellationToken) -> Router {
+pub fn router(
+    console: Console,
+    way: watch::Receiver<Way>,
+    discovered: watch::Receiver<bool>,
+    stop: CancellationToken,
+) -> Router {
     let ready = console.clone();
     Router::new()
         .route("/livez", get(async || "alive\n"))
@@ -26,6 +31,9 @@ pub fn router(console: Console, way: watch::Receiver<Way>, stop: CancellationTok
             get(async move || {
                 if stop.is_cancelled() {
                     return unfit("is stopping");
+                }
+                if !*discovered.borrow() {
+                    return unfit("waiting for DNS to list this pooler");
                 }
                 match ready.order("SHOW VERSION").await {
                     Ok(_) => "ready\n".into_response(),

@@ -4,11 +4,12 @@
 //! known.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -58,15 +59,15 @@ pub fn allow_open_files() {
 }
 
 impl Program {
-    /// Finds it in this image.
+    /// Uses the PgBouncer at `explicit`, or searches this image for one.
     ///
     /// # Errors
     /// If there is none, or it doesn't say its version.
-    pub async fn find() -> anyhow::Result<Self> {
+    pub async fn find(explicit: Option<PathBuf>) -> anyhow::Result<Self> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let folders = std::env::split_paths(&path).chain(PLACES.map(PathBuf::from));
         let mut all = folders.map(|folder| folder.join("pgbouncer"));
-        let Some(path) = all.find(|path| path.is_file()) else {
+        let Some(path) = explicit.or_else(|| all.find(|path| path.is_file())) else {
             bail!("the image has no pgbouncer: name one that has it in spec.pooler.image");
         };
         let said = Command::new(&path).arg("--version").output().await;
@@ -80,11 +81,15 @@ impl Program {
     /// Starts it with these settings.
     ///
     /// # Errors
-    /// If its file can't be written, or it can't be run.
+    /// If this version does not support the settings, or PgBouncer cannot be configured or started.
     pub fn start(&self, settings: &PoolSettings<'_>) -> anyhow::Result<Child> {
-        let file = settings.run.join("pgbouncer.ini");
-        files::replace(&file, settings.text().as_bytes(), 0o600)
-            .with_context(|| format!("can't write {}", file.display()))?;
+        ensure!(
+            settings.tracked_parameters.is_empty() || self.version >= Version::TRACKED_PARAMETERS,
+            "spec.pooler.trackExtraParameters requires PgBouncer {}, but the image has {}: use a newer spec.pooler.image",
+            Version::TRACKED_PARAMETERS,
+            self.version
+        );
+        let file = write_configuration(settings, &BTreeMap::new())?;
         let mut child = Command::new(&self.path)
             .arg(&file)
             .stdin(Stdio::null())
@@ -98,6 +103,20 @@ impl Program {
         }
         Ok(child)
     }
+}
+
+/// Writes `pgbouncer.ini` and returns its path.
+///
+/// # Errors
+/// If the file cannot be written.
+pub fn write_configuration(
+    settings: &PoolSettings<'_>,
+    peers: &BTreeMap<u16, IpAddr>,
+) -> anyhow::Result<PathBuf> {
+    let file = settings.run.join("pgbouncer.ini");
+    files::replace(&file, settings.text(peers).as_bytes(), 0o600)
+        .with_context(|| format!("failed to write {}", file.display()))?;
+    Ok(file)
 }
 
 /// Puts its lines into our log, without their time, number of the process and level.
@@ -153,5 +172,34 @@ pub async fn end(mut child: Child) {
     }
     if timeout(LAST_TRANSACTIONS, child.wait()).await.is_err() {
         let _ = child.kill().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tracked_parameters_on_an_old_version_name_the_field_and_the_remedy() {
+        let (version, nowhere) = (Version(1, 19, 1), Path::new("/nonexistent"));
+        let program = Program {
+            path: nowhere.into(),
+            version,
+        };
+        let started = program.start(&PoolSettings {
+            version,
+            door: nowhere,
+            listen: ([127, 0, 0, 1], 5432).into(),
+            connections: 1,
+            run: nowhere,
+            tls: nowhere,
+            peer_id: None,
+            ignored_parameters: &[],
+            tracked_parameters: &["search_path".to_owned()],
+        });
+        assert_eq!(
+            started.unwrap_err().to_string(),
+            "spec.pooler.trackExtraParameters requires PgBouncer 1.20.0, but the image has 1.19.1: use a newer spec.pooler.image"
+        );
     }
 }

@@ -42,6 +42,7 @@ mod libraries;
 mod log_size;
 mod measures;
 mod pooler;
+mod pooler_sessions;
 mod postgres;
 mod replication;
 mod report;

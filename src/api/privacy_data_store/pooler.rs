@@ -9,7 +9,7 @@ use super::Resources;
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Pooler {
-    /// A container image with PgBouncer 1.18 or newer. Any will do: Domicile brings along what leads it to the primary.
+    /// A container image with PgBouncer. Use 1.25.2 or newer. Versions from 1.18 are supported, with the limits that docs/pooler.md lists.
     #[schemars(length(min = 1, max = 512))]
     pub image: String,
 
@@ -18,11 +18,38 @@ pub struct Pooler {
     #[schemars(range(min = 1, max = 20))]
     pub instances: i32,
 
-    /// The connections to PostgreSQL that each pooler has at most, for each role and database. Together they have to fit into
-    /// PostgreSQL's max_connections.
+    /// Maximum number of connections from each pooler to PostgreSQL, per role and database. The condition PoolsFit reports whether all
+    /// pools together fit into max_connections.
     #[serde(default = "default_connections")]
     #[schemars(range(min = 1, max = 1000))]
     pub connections: i32,
+
+    /// Startup parameters that the pooler accepts from clients and discards, in addition to extra_float_digits. By default it rejects a
+    /// client that sends a parameter such as search_path or statement_timeout.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 32),
+        inner(
+            length(min = 1, max = 63),
+            regex(pattern = r"^[A-Za-z_][A-Za-z0-9_.]*$")
+        )
+    )]
+    #[x_kube(merge_strategy = ListMerge::Atomic)]
+    pub ignore_startup_parameters: Vec<String>,
+
+    /// Startup parameters that the pooler applies to each transaction of the client that sent them. Requires PgBouncer 1.20. Effective only
+    /// for parameters that PostgreSQL reports to clients, such as default_transaction_read_only, or search_path from PostgreSQL 18.
+    /// Others are discarded.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 32),
+        inner(
+            length(min = 1, max = 63),
+            regex(pattern = r"^[A-Za-z_][A-Za-z0-9_.]*$")
+        )
+    )]
+    #[x_kube(merge_strategy = ListMerge::Atomic)]
+    pub track_extra_parameters: Vec<String>,
 
     /// What each pooler may use.
     #[serde(default, skip_serializing_if = "Option::is_none")]

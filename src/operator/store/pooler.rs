@@ -51,6 +51,14 @@ pub fn objects(
             } }),
         ),
         (
+            ChildKind::Service,
+            // Includes unready pods: a pooler becomes ready only after it is listed here, and a terminating one still has clients.
+            json!({ "metadata": metadata(store, &names::pooler_peers(&of), &[]), "spec": {
+                "type": "ClusterIP", "clusterIP": "None", "publishNotReadyAddresses": true, "selector": pods,
+                "ports": [port("postgres", names::POSTGRES_PORT)],
+            } }),
+        ),
+        (
             ChildKind::PodDisruptionBudget,
             json!({ "metadata": own, "spec": { "maxUnavailable": 1, "selector": { "matchLabels": pods } } }),
         ),
@@ -139,7 +147,19 @@ fn container(store: &PrivacyDataStore, pooler: &Pooler, settings: &Settings) -> 
         "pooler".to_owned(),
         format!("--server={}", server(store)),
         format!("--connections={}", pooler.connections),
+        format!("--peers={}", names::pooler_peers(&store.name_any())),
     ];
+    for (flag, parameters) in [
+        (
+            "ignore-startup-parameters",
+            &pooler.ignore_startup_parameters,
+        ),
+        ("track-extra-parameters", &pooler.track_extra_parameters),
+    ] {
+        if !parameters.is_empty() {
+            command.push(format!("--{flag}={}", parameters.join(",")));
+        }
+    }
     if settings.ipv6 {
         command.push(format!("--listen=[::]:{}", names::POSTGRES_PORT));
         command.push(format!("--http=[::]:{}", names::HTTP_PORT));
@@ -156,6 +176,7 @@ fn container(store: &PrivacyDataStore, pooler: &Pooler, settings: &Settings) -> 
         "env": [
             { "name": env::STORE, "value": store.name_any() },
             { "name": env::NAMESPACE, "valueFrom": { "fieldRef": { "fieldPath": "metadata.namespace" } } },
+            { "name": env::ADDRESS, "valueFrom": { "fieldRef": { "fieldPath": "status.podIP" } } },
         ],
         "ports": [
             { "name": "postgres", "containerPort": names::POSTGRES_PORT, "protocol": "TCP" },
@@ -178,9 +199,10 @@ pub fn remove(observed: &Observed, steps: &mut Vec<Step>) {
         return;
     }
     let name = names::pooler(&observed.store.name_any());
+    let peers = names::pooler_peers(&observed.store.name_any());
     let left = observed.children.iter();
     let left = left.filter(|((_, named), found)| {
-        *named == name && found.metadata.deletion_timestamp.is_none()
+        (*named == name || *named == peers) && found.metadata.deletion_timestamp.is_none()
     });
     steps.extend(left.map(|((kind, _), found)| Step::delete_child(*kind, found)));
     let certificate = names::tls_secret(&name);

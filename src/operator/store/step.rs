@@ -209,7 +209,9 @@ impl Step {
         let pooler = names::pooler(store);
         let way = |object: Object, name: &str| {
             let external = object == Object::Child(ChildKind::Service);
-            name == pooler || external && name.ends_with(names::EXTERNAL)
+            name == pooler
+                || name == names::pooler_peers(store)
+                || external && name.ends_with(names::EXTERNAL)
         };
         match self {
             Self::WriteRoleSecret(_) | Self::HandOverPasswords | Self::WriteWaySecret(_) => true,

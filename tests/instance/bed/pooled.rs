@@ -29,11 +29,16 @@ pub struct Pooler {
 impl Pooler {
     /// Starts one with so many connections to PostgreSQL.
     pub fn start(bed: &Bed, instances: u8, connections: u32) -> Self {
+        Self::start_with(bed, instances, HOST, |args| args.connections = connections)
+    }
+
+    /// Starts one at the address `host`, with arguments that `adjust` may change.
+    pub fn start_with(bed: &Bed, instances: u8, host: u8, adjust: impl FnOnce(&mut Args)) -> Self {
         let program = std::process::Command::new("pgbouncer")
             .arg("--version")
             .output();
         program.expect("pgbouncer: install the package pgbouncer");
-        let place = bed.dir.path().join("pooler");
+        let place = bed.dir.path().join(format!("pooler-{host}"));
         let [app, tls, run_dir] = ["app", "tls", "run"].map(|name| place.join(name));
         for folder in [&app, &run_dir] {
             std::fs::create_dir_all(folder).unwrap();
@@ -49,10 +54,10 @@ impl Pooler {
             std::fs::write(app.join(name), text).unwrap();
         }
         bed.authority.issue_for(&tls, &["s-pooler"]);
-        let at = |port| SocketAddr::new(bed.address(HOST), port);
-        let args = Args {
+        let at = |port| SocketAddr::new(bed.address(host), port);
+        let mut args = Args {
             server: "s-rw".into(),
-            connections,
+            connections: 1,
             app,
             roles: place.join("roles"),
             tls,
@@ -60,7 +65,13 @@ impl Pooler {
             listen: at(PORT),
             http: at(18008),
             instances_http: 18008,
+            peers: Vec::new(),
+            address: Some(bed.address(host)),
+            ignore_startup_parameters: Vec::new(),
+            track_extra_parameters: Vec::new(),
+            pgbouncer: None,
         };
+        adjust(&mut args);
         let stop = CancellationToken::new();
         let pooler = run(args, stop.clone());
         // On one thread of its own, as in its pod.
@@ -83,7 +94,7 @@ impl Pooler {
 /// PgBouncer alone, configured as the pooler's, with nothing between it and the primary.
 pub fn bare(bed: &Bed, primary: &Node) -> tokio::process::Child {
     let (from, place) = (
-        bed.dir.path().join("pooler/run"),
+        bed.dir.path().join(format!("pooler-{HOST}/run")),
         bed.dir.path().join("bare"),
     );
     std::fs::create_dir_all(&place).unwrap();

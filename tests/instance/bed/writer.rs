@@ -91,8 +91,8 @@ async fn write(
     (acknowledged, gap)
 }
 
-/// A session with a primary at this address, over TLS.
-pub async fn connect(name: &str, address: IpAddr, ca: &[u8]) -> Option<tokio_postgres::Client> {
+/// A TLS connector that trusts `ca`.
+pub fn tls_connector(ca: &[u8]) -> tokio_postgres_rustls::MakeRustlsConnect {
     use rustls::pki_types::pem::PemObject as _;
     let mut roots = rustls::RootCertStore::empty();
     roots
@@ -101,6 +101,11 @@ pub async fn connect(name: &str, address: IpAddr, ca: &[u8]) -> Option<tokio_pos
     let tls = rustls::ClientConfig::builder()
         .with_root_certificates(roots)
         .with_no_client_auth();
+    tokio_postgres_rustls::MakeRustlsConnect::new(tls)
+}
+
+/// A session with a primary at this address, over TLS.
+pub async fn connect(name: &str, address: IpAddr, ca: &[u8]) -> Option<tokio_postgres::Client> {
     let mut config = tokio_postgres::Config::new();
     config
         .host(name)
@@ -112,7 +117,7 @@ pub async fn connect(name: &str, address: IpAddr, ca: &[u8]) -> Option<tokio_pos
         .ssl_mode(tokio_postgres::config::SslMode::Require)
         .target_session_attrs(tokio_postgres::config::TargetSessionAttrs::ReadWrite)
         .connect_timeout(Duration::from_millis(500));
-    let connecting = config.connect(tokio_postgres_rustls::MakeRustlsConnect::new(tls));
+    let connecting = config.connect(tls_connector(ca));
     let (client, connection) = tokio::time::timeout(Duration::from_secs(1), connecting)
         .await
         .ok()?

@@ -3,8 +3,9 @@
 use serde_json::json;
 
 use super::super::child_kinds::ChildKind;
+use super::super::pool_capacity;
 use super::world::{World, sample};
-use domicile_api::conditions::READY;
+use domicile_api::conditions::{POOLS_FIT, READY};
 use domicile_api::labels;
 
 /// As the Deployment's controller says it.
@@ -72,4 +73,60 @@ fn poolers_are_where_copies_may_be_and_go_with_all_that_is_theirs() {
     world.settle();
     assert_eq!(world.digest(), before);
     assert_eq!(world.condition(READY).0, "True");
+}
+
+#[test]
+fn oversized_pools_are_reported_once_and_leave_the_store_ready() {
+    let mut world = sample();
+    let mut resize = |connections: Option<i32>| {
+        let pooler = json!({ "image": "pgbouncer:1", "connections": connections });
+        world.store(|s| {
+            s.spec.pooler = connections.map(|_| serde_json::from_value(pooler.clone()).unwrap())
+        });
+        world.settle();
+        if connections.is_some() {
+            serve(&mut world, 2);
+            world.settle();
+        }
+        assert_eq!(world.condition(READY).0, "True");
+        world.seen.store.status.clone().unwrap().conditions
+    };
+    let [fitting, oversized, removed] = [Some(20), Some(50), None].map(&mut resize);
+    assert!(pool_capacity::warning(&[], &fitting).is_none());
+    let event = pool_capacity::warning(&fitting, &oversized).unwrap();
+    assert_eq!(event.reason, "PoolsTooLarge");
+    assert!(pool_capacity::warning(&oversized, &oversized).is_none());
+    assert!(removed.iter().all(|c| c.type_ != POOLS_FIT));
+}
+
+#[test]
+fn poolers_get_their_peers_and_startup_parameters() {
+    let mut world = sample();
+    let pooler = json!({
+        "image": "pgbouncer:1", "ignoreStartupParameters": ["jit", "geqo"], "trackExtraParameters": ["search_path"],
+    });
+    world.store(|s| s.spec.pooler = serde_json::from_value(pooler.clone()).ok());
+    world.settle();
+    let spec = |kind, name: &str| &world.seen.children[&(kind, name.to_owned())].data["spec"];
+    let template = &spec(ChildKind::Deployment, "consumers-pooler")["template"];
+    let service = spec(ChildKind::Service, "consumers-pooler-peers");
+    assert_eq!(service["clusterIP"], "None");
+    assert_eq!(service["publishNotReadyAddresses"], true);
+    assert_eq!(service["selector"], template["metadata"]["labels"]);
+    let container = &template["spec"]["containers"][0];
+    for flag in [
+        "--peers=consumers-pooler-peers",
+        "--ignore-startup-parameters=jit,geqo",
+        "--track-extra-parameters=search_path",
+    ] {
+        assert!(
+            container["command"]
+                .as_array()
+                .unwrap()
+                .contains(&json!(flag)),
+            "{flag}"
+        );
+    }
+    let address = json!({ "name": "DOMICILE_ADDRESS", "valueFrom": { "fieldRef": { "fieldPath": "status.podIP" } } });
+    assert!(container["env"].as_array().unwrap().contains(&address));
 }

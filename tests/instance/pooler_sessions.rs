@@ -1,0 +1,348 @@
+//! Session state, prepared statements, cancel requests and startup parameters through real poolers, in front of one instance.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::Path;
+
+use axum::extract::Query;
+use axum::routing::get;
+use axum::{Json, Router};
+use domicile::api::pooling::{PRIMARY, PrimaryWord};
+use domicile::pooler::Args;
+use futures::future::join_all;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio_postgres::error::SqlState;
+use tokio_postgres::tls::MakeTlsConnect;
+use tokio_postgres::{Client, SimpleQueryMessage};
+
+use crate::bed::pooled::Pooler;
+use crate::bed::writer::{connect, tls_connector};
+use crate::bed::*;
+use crate::bounded;
+
+/// The distribution's PgBouncer: 1.18, the oldest supported version, on Debian 12.
+const SYSTEM: &str = "/usr/sbin/pgbouncer";
+/// A PgBouncer with peering and prepared statements.
+const RECENT: &str = "/usr/local/lib/domicile-pgbouncer/pgbouncer";
+/// The port of [`SwitchoverControl`].
+const STATUS_PORT: u16 = 18108;
+
+/// One instance and its poolers.
+struct Fixture {
+    bed: Bed,
+    node: Node,
+    ca: Vec<u8>,
+    poolers: Vec<Pooler>,
+}
+
+impl Fixture {
+    async fn start() -> Self {
+        let bed = Bed::new(1, "Preferred");
+        let node = bed.start(1);
+        bed.until_ready(1).await;
+        let ca = std::fs::read(bed.path(1, "tls/ca.crt")).unwrap();
+        Self {
+            bed,
+            node,
+            ca,
+            poolers: Vec::new(),
+        }
+    }
+
+    /// Starts a pooler whose pools have one connection, unless `adjust` changes that. Returns its address.
+    fn add_pooler(&mut self, host: u8, program: &str, adjust: impl FnOnce(&mut Args)) -> IpAddr {
+        assert!(
+            Path::new(program).exists(),
+            "{program} is missing: run scripts/setup"
+        );
+        self.poolers
+            .push(Pooler::start_with(&self.bed, 1, host, |args| {
+                args.pgbouncer = Some(program.into());
+                adjust(args);
+            }));
+        self.bed.address(host)
+    }
+
+    async fn connect(&self, pooler: IpAddr) -> Client {
+        let mut client = None;
+        until("the pooler accepts a client", async || {
+            client = connect("s-pooler", pooler, &self.ca).await;
+            client.is_some()
+        })
+        .await;
+        client.unwrap()
+    }
+
+    async fn wait_for_backends(&self, filter: &str, count: u32) {
+        let sql =
+            format!("SELECT count(*) FROM pg_stat_activity WHERE usename = 'app' AND {filter}");
+        until(&format!("{count} backends match {filter}"), async || {
+            self.node.sql(&sql).await == Ok(count.to_string())
+        })
+        .await;
+    }
+
+    /// Runs a long statement, awaits `before`, sends the cancel request to `pooler`, and asserts that the statement is canceled.
+    async fn assert_cancels(
+        &self,
+        client: &Client,
+        pooler: IpAddr,
+        before: impl Future<Output = ()>,
+    ) {
+        let cancel = async {
+            self.wait_for_backends("wait_event = 'PgSleep'", 1).await;
+            before.await;
+            let stream = TcpStream::connect((pooler, PORT)).await.unwrap();
+            let tls = MakeTlsConnect::<TcpStream>::make_tls_connect(
+                &mut tls_connector(&self.ca),
+                "s-pooler",
+            )
+            .unwrap();
+            client
+                .cancel_token()
+                .cancel_query_raw(stream, tls)
+                .await
+                .unwrap();
+        };
+        let (result, ()) = tokio::join!(client.simple_query("SELECT pg_sleep(120)"), cancel);
+        let error = result.expect_err("the cancel request was lost");
+        assert_eq!(error.code(), Some(&SqlState::QUERY_CANCELED), "{error:?}");
+    }
+
+    async fn stop(self) {
+        join_all(self.poolers.into_iter().map(Pooler::end)).await;
+        self.node.stop().await;
+    }
+}
+
+/// Returns the first value of the first row.
+async fn select(client: &Client, sql: &str) -> String {
+    let messages = client.simple_query(sql).await.unwrap();
+    let value = messages.iter().find_map(|message| match message {
+        SimpleQueryMessage::Row(row) => row.get(0),
+        _ => None,
+    });
+    value.unwrap().to_owned()
+}
+
+/// Returns the body of a successful response from the pooler's HTTP port.
+async fn fetch(pooler: IpAddr, path: &str) -> Option<String> {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    let mut stream = TcpStream::connect((pooler, 18008)).await.ok()?;
+    stream
+        .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
+        .await
+        .ok()?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.ok()?;
+    let (head, body) = response.split_once("\r\n\r\n")?;
+    head.contains(" 200 ").then(|| body.to_owned())
+}
+
+async fn gauge_equals(pooler: IpAddr, name: &str, value: usize) -> bool {
+    let line = format!("domicile_pooler_{name} {value}\n");
+    fetch(pooler, "/metrics")
+        .await
+        .is_some_and(|metrics| metrics.contains(&line))
+}
+
+const BACKEND: &str = "SELECT pg_backend_pid()";
+const SESSION_STATE: &str = "SELECT concat_ws('|', coalesce(current_setting('app.tenant', true), ''), current_setting('search_path'), \
+    (SELECT count(*) FROM pg_class WHERE relnamespace = pg_my_temp_schema()), (SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'), \
+    (SELECT count(*) FROM pg_cursors), (SELECT count(*) FROM pg_prepared_statements), (SELECT count(*) FROM pg_listening_channels()))";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn session_state_does_not_reach_the_next_client_even_if_the_reset_fails() {
+    bounded(async {
+        let mut fixture = Fixture::start().await;
+        fixture.node.app_sql("ALTER ROLE app SET search_path = shop").await.unwrap();
+        for (host, program) in [(20, SYSTEM), (21, RECENT)] {
+            let pooler = fixture.add_pooler(host, program, |_| {});
+            let (first, second) = (fixture.connect(pooler).await, fixture.connect(pooler).await);
+            let backend = select(&first, BACKEND).await;
+            let dirty = format!(
+                "SET app.tenant = 42; SET search_path = other; CREATE TEMP TABLE scratch (); PREPARE q AS SELECT 1; \
+                 DECLARE c CURSOR WITH HOLD FOR SELECT 1; DO $$ BEGIN PERFORM pg_advisory_lock(1); END $$; LISTEN news; {SESSION_STATE}"
+            );
+            assert_eq!(select(&first, &dirty).await, "42|other|1|1|1|1|0");
+            assert_eq!(select(&second, SESSION_STATE).await, "|shop|0|0|0|0|0", "{program}");
+            assert_eq!(select(&second, BACKEND).await, backend, "the connection is reused");
+
+            // Dropping these tables takes longer than the timeout, which aborts the reset.
+            let abort_reset = "SET app.tenant = 43; DO $$ BEGIN FOR i IN 1..200 LOOP \
+                EXECUTE format('CREATE TEMP TABLE t%s (v text)', i); END LOOP; END $$; SET statement_timeout = 1";
+            first.simple_query(abort_reset).await.unwrap();
+            assert_ne!(select(&second, BACKEND).await, backend, "{program}");
+            assert_eq!(select(&second, SESSION_STATE).await, "|shop|0|0|0|0|0", "{program}");
+        }
+        fixture.stop().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn prepared_statements_work_after_a_migration() {
+    bounded(async {
+        let mut fixture = Fixture::start().await;
+        let pooler = fixture.add_pooler(20, RECENT, |_| {});
+        for (migration, types) in [
+            ("CREATE TABLE plan AS SELECT 1 AS id", vec!["int4"]),
+            ("ALTER TABLE plan ADD note text", vec!["int4", "text"]),
+            (
+                "ALTER TABLE plan ALTER id TYPE bigint",
+                vec!["int8", "text"],
+            ),
+        ] {
+            fixture.node.app_sql(migration).await.unwrap();
+            let client = fixture.connect(pooler).await;
+            let statement = client.prepare("SELECT * FROM plan").await.unwrap();
+            // Each execution follows a session reset.
+            for _ in 0..2 {
+                let row = client.query_one(&statement, &[]).await.unwrap();
+                let found: Vec<_> = row.columns().iter().map(|c| c.type_().name()).collect();
+                assert_eq!(found, types);
+            }
+        }
+        fixture.stop().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancel_request_works_through_any_pooler() {
+    bounded(async {
+        let mut fixture = Fixture::start().await;
+        let hosts = [20, 21, 22];
+        let peers = hosts.map(|host| fixture.bed.address(host).to_string());
+        let poolers =
+            hosts.map(|host| fixture.add_pooler(host, RECENT, |args| args.peers = peers.to_vec()));
+        for pooler in poolers {
+            until("the pooler is ready", async || {
+                fetch(pooler, "/readyz").await.is_some()
+            })
+            .await;
+        }
+        for connected in poolers {
+            let client = fixture.connect(connected).await;
+            for receiver in poolers {
+                fixture.assert_cancels(&client, receiver, async {}).await;
+            }
+        }
+        fixture.stop().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn startup_parameters_are_applied_ignored_or_rejected_as_configured() {
+    bounded(async {
+        let mut fixture = Fixture::start().await;
+        let pooler = fixture.add_pooler(20, RECENT, |args| {
+            args.ignore_startup_parameters = vec!["statement_timeout".into()];
+            args.track_extra_parameters = vec!["default_transaction_read_only".into()];
+        });
+        fixture.connect(pooler).await;
+        let show = async |name: &str, value: &str| {
+            let conninfo = format!("host={pooler} port={PORT} user=app dbname=app sslmode=require options='-c {name}={value}'");
+            psql_with(&conninfo, &format!("SHOW {name}"), PASSWORD).await
+        };
+        assert_eq!(show("statement_timeout", "5000").await, Ok("0".into()));
+        assert_eq!(show("default_transaction_read_only", "on").await, Ok("on".into()));
+        let other = fixture.connect(pooler).await;
+        assert_eq!(select(&other, "SHOW default_transaction_read_only").await, "off");
+        let rejected = show("search_path", "shop").await.unwrap_err();
+        assert!(rejected.contains("unsupported startup parameter"), "{rejected}");
+        fixture.stop().await;
+    })
+    .await;
+}
+
+/// Serves the instance's status to one pooler, so that a test can hold a switchover at each stage. A real one moves on after a second.
+struct SwitchoverControl {
+    pending: watch::Sender<bool>,
+    drained: watch::Receiver<bool>,
+}
+
+impl SwitchoverControl {
+    async fn serve(address: IpAddr, port: u16) -> Self {
+        let ((pending, leaves), (report, drained)) = (watch::channel(false), watch::channel(false));
+        let status = async move |Query(query): Query<BTreeMap<String, String>>| {
+            report.send_replace(query["paused"] == "true");
+            let leaves = *leaves.borrow();
+            Json(PrimaryWord {
+                serves: true,
+                term: 1,
+                leaves,
+            })
+        };
+        let listener = TcpListener::bind((address, port)).await.unwrap();
+        tokio::spawn(
+            axum::serve(listener, Router::new().route(PRIMARY, get(status))).into_future(),
+        );
+        Self { pending, drained }
+    }
+
+    async fn wait_for_drained(&mut self, expected: bool) {
+        self.drained
+            .wait_for(|drained| *drained == expected)
+            .await
+            .unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_switchover_rejects_no_client_while_a_login_is_pending_and_delays_no_cancel_request() {
+    bounded(async {
+        let mut fixture = Fixture::start().await;
+        for (host, program) in [(20, SYSTEM), (21, RECENT)] {
+            let port = STATUS_PORT + u16::from(host);
+            let mut switchover = SwitchoverControl::serve(fixture.bed.address(1), port).await;
+            let pooler = fixture.add_pooler(host, program, |args| {
+                (args.connections, args.instances_http) = (2, port)
+            });
+            let limit_connections = async |limit: i32| {
+                let sql = format!("ALTER ROLE app CONNECTION LIMIT {limit}");
+                fixture.node.sql(&sql).await.unwrap();
+            };
+            let busy = fixture.connect(pooler).await;
+            let (early, late) = (fixture.connect(pooler).await, fixture.connect(pooler).await);
+
+            let announce = async {
+                switchover.pending.send_replace(true);
+                until("logins are held", async || {
+                    gauge_equals(pooler, "primary_reached", 0).await
+                })
+                .await;
+            };
+            fixture.assert_cancels(&busy, pooler, announce).await;
+            switchover.wait_for_drained(true).await;
+            assert!(gauge_equals(pooler, "connections", 0).await);
+
+            // This client's login stays pending until the limit is lifted, through a whole second switchover.
+            limit_connections(0).await;
+            let early = tokio::spawn(async move { select(&early, "SELECT 1").await });
+            until("a client waits", async || {
+                gauge_equals(pooler, "clients_waiting", 1).await
+            })
+            .await;
+            for pending in [false, true, false] {
+                switchover.pending.send_replace(pending);
+                switchover.wait_for_drained(pending).await;
+            }
+            let late = tokio::spawn(async move { select(&late, "SELECT 2").await });
+            until("both clients wait", async || {
+                late.is_finished() || gauge_equals(pooler, "clients_waiting", 2).await
+            })
+            .await;
+            limit_connections(-1).await;
+            assert_eq!([early.await.unwrap(), late.await.unwrap()], ["1", "2"]);
+            until("connections are reused again", async || {
+                select(&busy, BACKEND).await == select(&busy, BACKEND).await
+            })
+            .await;
+        }
+        fixture.stop().await;
+    })
+    .await;
+}
