@@ -22,12 +22,13 @@ pub fn name(by: &str) -> &str {
     by.strip_prefix("desk:").unwrap_or(by)
 }
 
-/// Whether this user has filed the request at a desk.
+/// Whether this user submitted the request and therefore cannot approve it.
 #[must_use]
 pub fn filed_by(user: &str, deeds: &[Deed]) -> bool {
     let own = recorded(user);
     let is_it = |deed: &Deed| deed.act == "file" && deed.by.as_ref() == Some(&own);
-    deeds.iter().any(is_it)
+    let self_approval = |deed: &Deed| deed.details["selfApproval"] == true;
+    deeds.iter().any(|deed| is_it(deed) && !self_approval(deed))
 }
 
 /// Who it was: `You`, for who reads it.

@@ -16,7 +16,6 @@ use domicile_ledger::model::Kind;
 use domicile_ledger::workflow_file::Workflow;
 use domicile_ledger::{Ledger, Waker};
 use domicile_rights::gateway::api::archive::AT_A_TIME;
-use domicile_rules::deadlines::needs_approval_allowed;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -44,8 +43,6 @@ pub struct Desk {
     pub(crate) rules: Workflow,
     /// Nothing new is filed, since the workflow is being deleted.
     pub(crate) closing: bool,
-    /// What somebody else must approve than who files it here.
-    second_person: Vec<Kind>,
     /// To read from whichever instance answers.
     pub(crate) ledger: Instances,
     /// To act, on the primary.
@@ -85,7 +82,6 @@ impl Desk {
             identifiers: workflow.identifiers.clone(),
             rules: workflow.clone(),
             closing: false,
-            second_person: Vec::new(),
             ledger,
             waker: writing.waker(),
             writing,
@@ -107,27 +103,15 @@ impl Desk {
 
     /// The same, where whoever files one of these kinds can't approve it.
     #[must_use]
-    pub fn second_person(self, kinds: &[RequestKind]) -> Self {
-        let kind = |kind: &RequestKind| match kind {
-            RequestKind::Deletion => Kind::Deletion,
-            RequestKind::Access => Kind::Access,
-            RequestKind::Correction => Kind::Correction,
-            RequestKind::OptOut => Kind::OptOut,
-        };
-        Self {
-            second_person: kinds.iter().map(kind).collect(),
-            ..self
-        }
+    pub fn second_person(mut self, kinds: &[RequestKind]) -> Self {
+        // The desk's own spec stays current while an invalid workflow keeps its previous `workflow.json`.
+        self.rules.second_person = kinds.to_vec();
+        self
     }
 
     /// Whether somebody else must approve such a request than who files it here. `laws`: none for all of the workflow's.
     pub(crate) fn takes_another(&self, kind: Kind, laws: &[Regime]) -> bool {
-        let laws = if laws.is_empty() {
-            &self.rules.regimes
-        } else {
-            laws
-        };
-        self.second_person.contains(&kind) && needs_approval_allowed(laws, kind)
+        self.rules.requires_second_person(kind, laws)
     }
 
     /// With letters that the team has written, in this directory if it is there.

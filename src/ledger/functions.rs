@@ -73,7 +73,7 @@ mod tests {
     use crate::migrate::KNOWN;
 
     /// The version that ledgers have these functions with, and a digest of them.
-    const PRESENT: (i32, &str) = (23, "00fc048250b5d5b0");
+    const PRESENT: (i32, &str) = (24, "2f5e36e328523337");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(OF_TABLES).chain(OTHERS);

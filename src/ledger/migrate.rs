@@ -165,10 +165,16 @@ const MIGRATIONS: &[Migration] = &[
         compatible_since: 4,
         sql: include_str!("migrations/0023_deferred_findings.sql"),
     },
+    Migration {
+        version: 24,
+        name: "staff",
+        compatible_since: 4,
+        sql: "",
+    },
 ];
 
 /// The version that this program knows, and the least that it needs.
-pub const KNOWN: i32 = 23;
+pub const KNOWN: i32 = 24;
 
 /// Any number; all that migrate a ledger use this one.
 const LOCK: i64 = 0x0064_6f6d_6963_696c;

@@ -24,7 +24,7 @@ const LIMIT: Duration = Duration::from_secs(5);
 
 /// Types of the columns of [`Columns`], of targets and regions, and what else a function takes.
 macro_rules! types {
-    ($($more:ident)?) => {
+    ($($more:ident),*) => {
         &[
             Type::UUID_ARRAY,
             Type::TEXT_ARRAY,
@@ -46,7 +46,7 @@ macro_rules! types {
             Type::BYTEA_ARRAY,
             Type::TEXT_ARRAY,
             Type::TEXT_ARRAY,
-            $(Type::$more)?
+            $(Type::$more),*
         ]
     };
 }
@@ -55,6 +55,12 @@ const AT_GATEWAY: Call = Call {
     sql: "SELECT number, how, request FROM gateway.take_in($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, \
           $15, $16, $17, $18, $19, $20)",
     types: types!(),
+    limit: LIMIT,
+};
+const AT_GATEWAY_AUDITED: Call = Call {
+    sql: "SELECT number, how, request FROM gateway.take_in_audited($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, \
+          $15, $16, $17, $18, $19, $20, $21, $22)",
+    types: types!(TEXT, UUID_ARRAY),
     limit: LIMIT,
 };
 const AT_DESK: Call = Call {
@@ -76,7 +82,28 @@ impl Ledger {
         filings: &[SealedFiling],
         targets: &[Target],
     ) -> Result<Vec<Filed>, LedgerError> {
-        self.take_in(&AT_GATEWAY, filings, targets, None).await
+        self.take_in(&AT_GATEWAY, filings, targets, &[]).await
+    }
+
+    /// Like [`Self::file`], with an audit entry in the name of `who` for each new request. `who` can later approve only the requests
+    /// in `self_approvable`.
+    ///
+    /// # Errors
+    /// As [`Self::file`].
+    pub async fn file_audited(
+        &self,
+        filings: &[SealedFiling],
+        targets: &[Target],
+        who: &str,
+        self_approvable: &[Uuid],
+    ) -> Result<Vec<Filed>, LedgerError> {
+        self.take_in(
+            &AT_GATEWAY_AUDITED,
+            filings,
+            targets,
+            &[&who, &self_approvable],
+        )
+        .await
     }
 
     /// The same at a desk, for `who`: that they filed it is on record.
@@ -89,7 +116,7 @@ impl Ledger {
         targets: &[Target],
         who: &str,
     ) -> Result<Vec<Filed>, LedgerError> {
-        self.take_in(&AT_DESK, filings, targets, Some(who)).await
+        self.take_in(&AT_DESK, filings, targets, &[&who]).await
     }
 
     async fn take_in(
@@ -97,7 +124,7 @@ impl Ledger {
         call: &Call,
         filings: &[SealedFiling],
         targets: &[Target],
-        who: Option<&str>,
+        extra_params: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<Filed>, LedgerError> {
         if filings.is_empty() {
             return Ok(Vec::new());
@@ -129,9 +156,7 @@ impl Ledger {
             &names,
             &regions,
         ];
-        if let Some(who) = &who {
-            of.push(who);
-        }
+        of.extend(extra_params);
         let rows = self.pool.rows(call, &of).await?;
         answers(filings.len(), &rows)
     }

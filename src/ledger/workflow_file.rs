@@ -13,8 +13,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
+use crate::model::Kind;
+use domicile_api::rights_desk::RequestKind;
 use domicile_api::rights_targets;
 use domicile_api::rights_workflow::{AcceptedOmission, NobodyFound, Regime};
+use domicile_rules::deadlines::needs_approval_allowed;
 use domicile_shared::postgres::Database;
 
 pub use domicile_api::rights_targets::{KafkaCluster, ObjectStore, Service};
@@ -53,6 +56,9 @@ pub struct Workflow {
     /// The same where the keys of some days only were lost: when that was decided, for each.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lost_days: BTreeMap<Date, Timestamp>,
+    /// Request kinds that need two-person approval when staff submit them (`spec.desk.secondPerson`).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub second_person: Vec<RequestKind>,
     /// Where the ledger is.
     pub ledger: Database,
     /// Every target.
@@ -69,6 +75,23 @@ pub struct LostKeys {
 }
 
 impl Workflow {
+    /// Whether another user must approve such a request when a staff member submits it. Empty `regimes` means all of the workflow's.
+    #[must_use]
+    pub fn requires_second_person(&self, kind: Kind, regimes: &[Regime]) -> bool {
+        let listed = self.second_person.contains(&match kind {
+            Kind::Deletion => RequestKind::Deletion,
+            Kind::Access => RequestKind::Access,
+            Kind::Correction => RequestKind::Correction,
+            Kind::OptOut => RequestKind::OptOut,
+        });
+        let regimes = if regimes.is_empty() {
+            &self.regimes
+        } else {
+            regimes
+        };
+        listed && needs_approval_allowed(regimes, kind)
+    }
+
     /// Keys without which requests may be open that nobody can read.
     pub fn lost_keys(&self) -> impl Iterator<Item = LostKeys> {
         let all = self.keys_lost_at.map(|at| (None, at));

@@ -25,6 +25,9 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// From this age on, the way to a gateway is opened anew, since its token ends.
 const RENEWED: Duration = Duration::from_secs(TOKEN_SECONDS.unsigned_abs() / 2);
 
+/// The reason in the results of a submitted row that another user must approve.
+pub const AWAITING_APPROVAL: &str = "awaiting approval";
+
 /// An answer of a gateway.
 #[derive(Debug)]
 pub struct Answer {
@@ -155,7 +158,7 @@ fn outcome(result: &Value) -> Outcome {
         Some(201) => Outcome {
             reference,
             result: "filed".to_owned(),
-            reason: String::new(),
+            reason: if result["awaitingApproval"] == true { AWAITING_APPROVAL.to_owned() } else { String::new() },
         },
         Some(200) => Outcome {
             reference,

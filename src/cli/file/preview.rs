@@ -153,6 +153,14 @@ pub fn ended(understood: &Understood, filed: &Filed, place: &Path) -> (String, b
         .filter(|(_, fate)| matches!(fate, Fate::File(_) | Fate::Not(..)));
     let left = meant.count() - new - before;
     let mut text = format!("\n{new} filed");
+    let awaiting = filed
+        .outcomes
+        .values()
+        .filter(|o| o.reason == super::filing::AWAITING_APPROVAL)
+        .count();
+    if awaiting > 0 {
+        text += &format!(" ({awaiting} awaiting approval by another user)");
+    }
     if before > 0 {
         text += &format!(", {before} were filed before");
     }

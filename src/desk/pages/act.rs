@@ -106,6 +106,10 @@ pub(super) async fn act(
     let Some(seen) = seen(&sent.seen) else {
         return incomplete(id, "It doesn't say how the request was when you saw it.");
     };
+    // Closing a ready request deletes its export, whichever route is used.
+    if deed == "close" && seen.state == domicile_ledger::model::State::Ready && !visitor.may.fetch {
+        return forbidden(&desk, &visitor, "fetch");
+    }
     let act = match &*deed {
         "extend" => match extension(&desk, id, &sent).await {
             Ok(act) => act,

@@ -31,12 +31,13 @@ BEGIN
 END
 $$;
 
--- Whether somebody else must approve a request, since `who` has filed it at a desk. What waits there for an approval does so for that.
+-- Whether another user must approve a request, because `who` submitted it under the two-person rule.
 CREATE OR REPLACE FUNCTION ledger.takes_another(wanted uuid, who text) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (SELECT FROM ledger.request WHERE id = wanted AND state = 'awaiting-approval')
         AND EXISTS (SELECT FROM ledger.record r
-                    WHERE r.request = wanted AND r.entry::jsonb @> jsonb_build_object('act', 'file', 'by', who))
+                    WHERE r.request = wanted AND r.entry::jsonb @> jsonb_build_object('act', 'file', 'by', who)
+                        AND NOT r.entry::jsonb @> '{"details": {"selfApproval": true}}')
 $$;
 
 -- Another entry in the record. Programs of earlier releases don't say who it was.

@@ -1,11 +1,12 @@
--- Requests that come by letter, by telephone or at the counter, and that somebody files at a desk.
+-- Requests that staff submit, at the desk or through the gateway.
 
--- As gateway.take_in. That `who` has filed it stands in the record of each that is new.
-CREATE OR REPLACE FUNCTION desk.take_in(
+-- Like gateway.take_in, and writes an audit entry in the name of `who` for each new request. `who` may approve only the requests in
+-- `self_approvable`: those await approval at the submitter's choice, not under the two-person rule.
+CREATE OR REPLACE FUNCTION gateway.take_in_audited(
     ids uuid[], kinds text[], regimes text[], channels text[], approvals boolean[], received timestamptz[],
     acknowledge timestamptz[], answer timestamptz[], subjects bytea[], idempotencies bytea[], contents bytea[],
     epochs date[], wrapped_keys bytea[], sealeds bytea[], names text[], hashes bytea[], reviews boolean[],
-    messages bytea[], targets text[], target_regions text[], who text)
+    messages bytea[], targets text[], target_regions text[], who text, self_approvable uuid[])
 RETURNS TABLE (number integer, how text, request uuid)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -15,9 +16,23 @@ BEGIN
             wrapped_keys, sealeds, names, hashes, reviews, messages, targets, target_regions) t
     LOOP
         IF how = 'new' THEN
-            PERFORM ledger.write_down(request, who, '{"act": "file"}');
+            PERFORM ledger.write_down(request, who, CASE WHEN request = ANY (self_approvable)
+                THEN '{"act": "file", "details": {"selfApproval": true}}' ELSE '{"act": "file"}' END::jsonb);
         END IF;
         RETURN NEXT;
     END LOOP;
 END
+$$;
+
+-- The same for the desk, where a request awaits approval only under the two-person rule.
+CREATE OR REPLACE FUNCTION desk.take_in(
+    ids uuid[], kinds text[], regimes text[], channels text[], approvals boolean[], received timestamptz[],
+    acknowledge timestamptz[], answer timestamptz[], subjects bytea[], idempotencies bytea[], contents bytea[],
+    epochs date[], wrapped_keys bytea[], sealeds bytea[], names text[], hashes bytea[], reviews boolean[],
+    messages bytea[], targets text[], target_regions text[], who text)
+RETURNS TABLE (number integer, how text, request uuid)
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT t.number, t.how, t.request FROM gateway.take_in_audited(
+        ids, kinds, regimes, channels, approvals, received, acknowledge, answer, subjects, idempotencies, contents, epochs,
+        wrapped_keys, sealeds, names, hashes, reviews, messages, targets, target_regions, who, '{}') t
 $$;

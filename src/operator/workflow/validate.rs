@@ -174,6 +174,11 @@ fn resolve(
                 .iter()
                 .flat_map(|k| k.lost_days.clone())
                 .collect(),
+            second_person: spec
+                .desk
+                .iter()
+                .flat_map(|desk| desk.second_person.clone())
+                .collect(),
             ledger,
             targets,
         }),

@@ -436,6 +436,13 @@ pub struct ItemResult {
     #[serde(rename = "answerBy", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime, required = false)]
     pub answer_by: Option<Timestamp>,
+    /// Present, and true, if the request is new and awaits approval.
+    #[serde(
+        rename = "awaitingApproval",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    #[schema(required = false)]
+    pub awaiting_approval: bool,
     /// Why it was refused.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]

@@ -132,7 +132,7 @@ where
 
 /// Does something with a request, for who asks.
 async fn act(gateway: &Gateway, id: Uuid, caller: &Caller, act: &Act) -> Result<Changed, Problem> {
-    let who: &str = &caller.0;
+    let who: &str = &caller.name;
     patiently(&gateway.settings, |ledger| async move {
         ledger.act(id, who, act).await
     })

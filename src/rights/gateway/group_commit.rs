@@ -228,7 +228,7 @@ async fn persist(
 }
 
 /// Says which requests are new: a line for many, since there may be thousands a second.
-fn log_new(sealed: &[SealedFiling], filed: &[Filed]) {
+pub(super) fn log_new(sealed: &[SealedFiling], filed: &[Filed]) {
     for (sealed, filed) in sealed.chunks(BATCH).zip(filed.chunks(BATCH)) {
         let all = sealed.iter().map(|sealed| sealed.id).zip(filed);
         let new =

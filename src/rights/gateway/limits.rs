@@ -47,7 +47,7 @@ pub struct Bounds {
 pub struct Limits {
     in_flight: Arc<Semaphore>,
     pieces: Arc<Semaphore>,
-    rates: DefaultKeyedRateLimiter<Caller>,
+    rates: DefaultKeyedRateLimiter<Arc<str>>,
     clock: DefaultClock,
 }
 
@@ -95,7 +95,7 @@ impl Limits {
     /// # Errors
     /// 429 if it is over its rate; 422 if so many can never be at once.
     pub fn count(&self, caller: &Caller, requests: NonZeroU32) -> Result<(), Problem> {
-        match self.rates.check_key_n(caller, requests) {
+        match self.rates.check_key_n(&caller.name, requests) {
             Ok(Ok(())) => Ok(()),
             Ok(Err(until)) => Err(Problem::passing(
                 ProblemKind::RateLimited,
@@ -305,7 +305,7 @@ mod tests {
     #[test]
     fn one_client_does_not_take_anothers_share() {
         let limits = limits();
-        let (a, b) = (Caller("a".into()), Caller("b".into()));
+        let (a, b) = (Caller::service("a"), Caller::service("b"));
         let three = NonZeroU32::new(3).unwrap();
         assert!(limits.count(&a, three).is_ok());
         let problem = limits.count(&a, NonZeroU32::MIN).unwrap_err();

@@ -330,6 +330,17 @@ async fn a_copy_is_looked_through_before_it_is_handed_over() {
             "{}",
             fetched.text
         );
+        // The route `close` would deliver it too, so it needs the same verb.
+        let mut clerk = lead("ben");
+        clerk.may.fetch = false;
+        bed.visitor(clerk);
+        let altered = super::bed::Page {
+            text: fetched.text.replace("/hand-over", "/close"),
+            ..fetched
+        };
+        let closed = bed.press(&altered, &format!("{address}/close"), "").await;
+        assert_eq!(closed.status, 403, "{closed:?}");
+        bed.visitor(lead("ada"));
         let handed = bed.press(&page, &format!("{address}/hand-over"), "").await;
         assert_eq!(handed.status, 303, "{handed:?}");
         assert_eq!(bed.ledger.state(id).await, State::Closed);

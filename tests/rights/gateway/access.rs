@@ -143,7 +143,7 @@ async fn nobody_unknown_and_nobody_without_the_right_gets_in() {
             assert_eq!(client.file(None, &file).await.status, 201);
         }
         let asked = bed.kube.asked() - before;
-        assert!(asked <= 4, "{asked} questions for 20 requests");
+        assert!(asked <= 6, "{asked} questions for 20 requests");
         bed.kube.answers(Answers::Refusing);
         let path = format!("/v1/requests/{}/withdraw", accepted.id());
         let answer = gateway

@@ -20,7 +20,7 @@ fn asks(kind: &str) -> Value {
 }
 
 /// A worker that exports the next person from each target: `photo` as a file, and a row that has markup in it.
-async fn export(bed: &Bed, worker: &Ledger, photo: &[u8]) {
+pub(super) async fn export(bed: &Bed, worker: &Ledger, photo: &[u8]) {
     let keyring = Keyring::read(&bed.keys()).unwrap();
     for target in targets() {
         let lease = Duration::from_secs(60);

@@ -84,6 +84,22 @@ impl Fake {
         self.state.lock().unwrap().answers = answers;
     }
 
+    /// Grants verbs on the workflow's requests to a user whose token is `USER-token`.
+    pub fn grant(&self, user: &str, verbs: &[&str]) {
+        let mut state = self.state.lock().unwrap();
+        state.tokens.insert(
+            format!("{user}-token"),
+            (user.to_owned(), "domicile".to_owned()),
+        );
+        for verb in verbs {
+            state.roles.insert(
+                [user, "records", super::bed::WORKFLOW, verb]
+                    .map(str::to_owned)
+                    .into(),
+            );
+        }
+    }
+
     /// How often it was asked.
     pub fn asked(&self) -> usize {
         self.state.lock().unwrap().asked

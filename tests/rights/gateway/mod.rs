@@ -10,6 +10,7 @@ mod kube;
 mod load;
 mod newer;
 mod people;
+mod staff;
 mod table;
 
 use std::collections::BTreeSet;

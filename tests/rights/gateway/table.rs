@@ -12,13 +12,13 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 
 /// Files a table as the program does, but for the way to the gateway.
-async fn file(
+pub(super) async fn file(
     table: &Understood,
-    gateway: &bed::Gateway,
+    client: client::Client,
     facts: &Facts,
     answers_get_lost: bool,
 ) -> filing::Filed {
-    let client = Mutex::new(gateway.client("forms-token"));
+    let client = Mutex::new(client);
     let lost = AtomicBool::new(!answers_get_lost);
     let send = async |body: &Value| {
         let answer = client.lock().await.post("/v1/requests/bulk", body).await;
@@ -59,7 +59,7 @@ async fn a_table_is_filed_once_however_often_it_is_sent() {
         let table = read(&text);
         assert!(table.doubts.is_empty(), "{:?}", table.doubts);
 
-        let first = file(&table, &gateway, &facts, true).await;
+        let first = file(&table, gateway.client("forms-token"), &facts, true).await;
         assert_eq!(first.stopped, None);
         assert_eq!(count(&bed).await, 1200);
         let outcomes = results::of_all_rows(&table, &first.outcomes, "");
@@ -70,7 +70,7 @@ async fn a_table_is_filed_once_however_often_it_is_sent() {
         // The same people in another order, and one more.
         let more = format!("E-Mail;Kundennummer;Art;Eingang\nx@{CANARY}.example;{CANARY}-x;Löschung;{today}\n5@{CANARY}.example;{CANARY}-5;Löschung;{today}\n");
         let table = read(&more);
-        let again = file(&table, &gateway, &facts, false).await;
+        let again = file(&table, gateway.client("forms-token"), &facts, false).await;
         let results: Vec<&str> = again.outcomes.values().map(|o| o.result.as_str()).collect();
         assert_eq!(results, ["filed", "filed before"]);
         assert_eq!(again.outcomes[&(3, Kind::Deletion)].reference, outcomes[&9].reference);

@@ -101,6 +101,20 @@ fn pods_are_replaced_if_the_desk_is_told_something_else_and_not_for_their_number
 }
 
 #[test]
+fn gateways_receive_the_two_person_rule() {
+    let mut spec = spec();
+    spec["secondPerson"] = json!(["deletion"]);
+    let config = child(
+        &with_desk(&spec),
+        ChildKind::ConfigMap,
+        names::config("consumers"),
+    );
+    let config: Value =
+        serde_json::from_str(config["data"]["workflow.json"].as_str().unwrap()).unwrap();
+    assert_eq!(config["secondPerson"], json!(["deletion"]));
+}
+
+#[test]
 fn a_secret_that_a_desk_lacks_is_said() {
     let mut world = with_desk(&spec());
     world.seen.named_secrets.insert("login".into(), None);

@@ -72,7 +72,7 @@ pub async fn withdraw(
 /// Approve a request.
 ///
 /// For one that was filed with `needsApproval`: the person is who they say they are. It is carried out now. A
-/// repetition changes nothing.
+/// repetition changes nothing. Staff need the verb `approve`, and cannot approve a request that they submitted under the two-person rule.
 #[utoipa::path(
     post, path = "/v1/requests/{id}/approve", tag = "requests", operation_id = "approveRequest",
     params(("id" = Uuid, Path, description = "The request's id")),
@@ -93,6 +93,7 @@ pub async fn approve(
     request: HttpRequest,
 ) -> Answer {
     let (caller, id) = admitted(&gateway, &id, request).await?;
+    caller.authorize_decision()?;
     let changed = act(&gateway, id, &caller, &Act::Approve).await?;
     if changed == Changed::Yes {
         gateway.settings.wake();
@@ -183,6 +184,12 @@ pub async fn close(
         let (body, _room) = gateway.limits.json(request, SINGLE).await?;
         Some(conclusion(body)?)
     };
+    if outcome == Some("refused") {
+        caller.authorize_decision()?;
+    }
+    if view.state == Stand::Ready {
+        caller.authorize_delivery()?;
+    }
     let outcome = outcome.map(str::to_owned);
     let changed = act(&gateway, id, &caller, &Act::Close { outcome }).await?;
     let left_out = answers::left_out(&view).filter(|_| view.state == Stand::InReview);
@@ -333,7 +340,7 @@ pub(super) async fn done(gateway: &Shared, id: Uuid, changed: Changed, too_late:
         Changed::Unknown => Err(unknown()),
         Changed::Own => Err(Problem::new(
             ProblemKind::WrongState,
-            "nothing was changed: you have filed it at the desk, and somebody else must approve it",
+            "nothing was changed: you submitted this request, so another user must approve it",
         )),
         Changed::TooLate => Err(Problem::new(
             ProblemKind::WrongState,

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::{LEDGER, Shared, only, patiently};
 use crate::gateway::answers::{self, BULK_ITEM_FIELDS, BulkResult, ItemResult};
 use crate::gateway::auth::Caller;
+use crate::gateway::group_commit::log_new;
 use crate::gateway::limits::{BULK, SINGLE};
 use crate::gateway::metrics::{FilingOutcome, Labels};
 use crate::gateway::preparation::{self, Prepared, idempotency_key};
@@ -18,9 +19,9 @@ use crate::gateway::problem::{Fault, Problem, ProblemKind};
 use crate::gateway::strict_json::Fields;
 use crate::gateway::validate::{self, Sent};
 use crate::log_fields::call_is_about;
-use domicile_ledger::Filed;
 use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::Workflow;
+use domicile_ledger::{Filed, SealedFiling};
 
 /// The most requests of a bulk.
 pub const BULK_MAX: usize = 1000;
@@ -29,6 +30,8 @@ pub const BULK_MAX: usize = 1000;
 struct Counted {
     it: Prepared,
     labels: Labels,
+    /// The request awaits approval at the caller's choice and not under the two-person rule, so the caller may approve it.
+    self_approvable: bool,
 }
 
 /// From a body to what the ledger takes.
@@ -40,10 +43,45 @@ fn prepare(
     workflow: &Workflow,
     keyring: &Keyring,
 ) -> Result<Counted, Problem> {
-    let key = key.map(|key| idempotency_key(&caller.0, key));
-    let it = preparation::prepare(body, sent, key, workflow, keyring)?;
+    let key = key.map(|key| idempotency_key(&caller.name, key));
+    let mut it = preparation::prepare(body, sent, key, workflow, keyring)?;
+    let second_person = caller.staff.is_some()
+        && workflow.requires_second_person(it.filing.kind, &it.filing.regimes);
+    let self_approvable = it.filing.needs_approval && !second_person;
+    // Set after the content hash is computed: a retry must still match if the rule or the caller's role changed in between.
+    it.filing.needs_approval |= second_person;
+    it.sealed.needs_approval |= second_person;
     let labels = Labels::of(&it.filing, it.clocks.governing);
-    Ok(Counted { it, labels })
+    Ok(Counted {
+        it,
+        labels,
+        self_approvable,
+    })
+}
+
+/// Submits requests in one transaction. Those of staff get an audit entry each.
+async fn submit(
+    gateway: &Shared,
+    caller: &Caller,
+    requests: &[&Counted],
+) -> Result<Vec<Filed>, Problem> {
+    let sealed: Vec<SealedFiling> = requests.iter().map(|r| r.it.sealed.clone()).collect();
+    if caller.staff.is_none() {
+        let until = Instant::now() + LEDGER;
+        return Ok(gateway.group_commit.file_together(sealed, until).await?);
+    }
+    let self_approvable = requests.iter().filter(|r| r.self_approvable);
+    let self_approvable: Vec<_> = self_approvable.map(|r| r.it.filing.id).collect();
+    let workflow = gateway.settings.workflow();
+    let (sealed, targets, self_approvable) = (&sealed, &workflow.targets, &self_approvable);
+    let filed = patiently(&gateway.settings, |ledger| async move {
+        ledger
+            .file_audited(sealed, targets, &caller.name, self_approvable)
+            .await
+    })
+    .await?;
+    log_new(sealed, &filed);
+    Ok(filed)
 }
 
 fn key_reused() -> Problem {
@@ -95,17 +133,19 @@ pub async fn one(State(gateway): State<Shared>, request: HttpRequest) -> Result<
         &gateway.settings.keyring(),
     )?;
     drop(room);
-    let Prepared {
-        filing,
-        clocks,
-        sealed,
-    } = prepared.it;
+    // A group commit mixes callers, so it cannot name the submitter in the audit log.
+    let filed = if caller.staff.is_some() {
+        let filed = submit(&gateway, &caller, &[&prepared]).await;
+        filed.and_then(|mut filed| filed.pop().ok_or_else(super::broken))
+    } else {
+        let filed = gateway
+            .group_commit
+            .file(prepared.it.sealed, Instant::now() + LEDGER);
+        filed.await.map_err(Problem::from)
+    };
+    let Prepared { filing, clocks, .. } = prepared.it;
     let (metrics, labels, id) = (&gateway.metrics, &prepared.labels, filing.id);
-    let filed = gateway
-        .group_commit
-        .file(sealed, Instant::now() + LEDGER)
-        .await
-        .inspect_err(|_| metrics.filed(labels, FilingOutcome::Unavailable))?;
+    let filed = filed.inspect_err(|_| metrics.filed(labels, FilingOutcome::Unavailable))?;
     match filed {
         Filed::Conflict(_) => {
             metrics.filed(labels, FilingOutcome::Conflict);
@@ -176,6 +216,7 @@ pub async fn bulk(
         gateway.limits.count(&caller, more)?;
     }
     let (workflow, keyring) = (gateway.settings.workflow(), gateway.settings.keyring());
+    let submitter = caller.clone();
     let prepare_all = move || -> Vec<Result<Counted, Problem>> {
         items
             .into_iter()
@@ -197,22 +238,17 @@ pub async fn bulk(
             )
         })?;
     drop(room);
-    let sealed: Vec<_> = prepared
-        .iter()
-        .flatten()
-        .map(|p| p.it.sealed.clone())
-        .collect();
-    let filed = if sealed.is_empty() {
+    let valid: Vec<&Counted> = prepared.iter().flatten().collect();
+    let filed = if valid.is_empty() {
         Vec::new()
     } else {
-        let together = gateway
-            .group_commit
-            .file_together(sealed, Instant::now() + LEDGER);
-        together.await.inspect_err(|_| {
-            for p in prepared.iter().flatten() {
-                gateway.metrics.filed(&p.labels, FilingOutcome::Unavailable);
-            }
-        })?
+        submit(&gateway, &submitter, &valid)
+            .await
+            .inspect_err(|_| {
+                for p in &valid {
+                    gateway.metrics.filed(&p.labels, FilingOutcome::Unavailable);
+                }
+            })?
     };
     let result = result(prepared, filed, &gateway, began);
     if result.accepted > 0 {
@@ -297,6 +333,7 @@ fn result(
             status: problem.kind.status(),
             id: None,
             answer_by: None,
+            awaiting_approval: false,
             problem: Some(problem.document()),
         }
     };
@@ -314,6 +351,7 @@ fn result(
                         status: 200,
                         id: Some(first),
                         answer_by: None,
+                        awaiting_approval: false,
                         problem: None,
                     }
                 }
@@ -325,6 +363,7 @@ fn result(
                         status: 201,
                         id: Some(p.it.filing.id),
                         answer_by: Some(p.it.clocks.answer_by),
+                        awaiting_approval: p.it.filing.needs_approval,
                         problem: None,
                     }
                 }

@@ -18,7 +18,7 @@ use domicile_ledger::acts::{Refusal, RefusalReason, is_section};
 /// Refuse a request.
 ///
 /// Nobody can make sure that the person is who they say they are, say. It ends, and its identifiers' key is destroyed: tell the person
-/// why. Possible for as long as it can be withdrawn. A repetition changes nothing.
+/// why. Possible for as long as it can be withdrawn. A repetition changes nothing. Staff need the verb `approve`.
 #[utoipa::path(
     post, path = "/v1/requests/{id}/refuse", tag = "requests", operation_id = "refuseRequest",
     params(("id" = Uuid, Path, description = "The request's id")),
@@ -46,6 +46,7 @@ pub async fn refuse(
     let caller = gateway
         .admit(request.headers(), request.extensions().get(), Verb::Update)
         .await?;
+    caller.authorize_decision()?;
     let id = id_of(&id)?;
     let (body, _room) = gateway.limits.json(request, SINGLE).await?;
     let refusal = refusal(body)?;

@@ -71,7 +71,7 @@ pub async fn retire(
             "the workflow has this target, and what waits for it is carried out: take it out of spec.targets first",
         ));
     }
-    let (name, who): (&str, &str) = (&name, &caller.0);
+    let (name, who): (&str, &str) = (&name, &caller.name);
     let (began, mut requests) = (Instant::now(), 0);
     loop {
         let ended = patiently(&gateway.settings, |ledger| async move {

@@ -244,11 +244,11 @@ mod tests {
     use proptest::prelude::*;
 
     fn may() -> Access {
-        Access::May(Caller("somebody".into()))
+        Access::May(Caller::service("somebody"))
     }
 
     fn may_not() -> Access {
-        Access::MayNot(Caller("somebody".into()))
+        Access::MayNot(Caller::service("somebody"))
     }
 
     fn used(next: Next) -> Option<Access> {

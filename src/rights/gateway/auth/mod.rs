@@ -34,6 +34,10 @@ pub enum Verb {
     Fetch,
     /// See what people did.
     Audit,
+    /// See a data subject's identifiers at the desk. A caller with this verb is staff.
+    Identify,
+    /// Approve and refuse. Only staff need it.
+    Approve,
 }
 
 impl Verb {
@@ -47,13 +51,77 @@ impl Verb {
             Verb::Update => "update",
             Verb::Fetch => "fetch",
             Verb::Audit => "audit",
+            Verb::Identify => "identify",
+            Verb::Approve => "approve",
         }
     }
 }
 
 /// Who asks: a user's name at the API server, or a certificate's.
-#[derive(Clone, PartialEq, Eq, Hash)]
-pub struct Caller(pub Arc<str>);
+#[derive(Clone, PartialEq, Eq)]
+pub struct Caller {
+    /// The name in the audit log.
+    pub name: Arc<str>,
+    /// Set if the caller has the verb `identify`. Determined only for `create` and `update`, where the desk's controls apply.
+    pub staff: Option<StaffPermissions>,
+}
+
+/// The verbs that staff need for some actions, as at the desk. For a service integration, `update` covers these actions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StaffPermissions {
+    approve: bool,
+    fetch: bool,
+}
+
+impl Caller {
+    /// A service integration.
+    #[must_use]
+    pub fn service(name: impl Into<Arc<str>>) -> Self {
+        Self {
+            name: name.into(),
+            staff: None,
+        }
+    }
+
+    /// Checks that the caller may approve and refuse requests.
+    ///
+    /// # Errors
+    /// 403 for staff without the verb `approve`.
+    pub fn authorize_decision(&self) -> Result<(), Problem> {
+        match self.staff {
+            Some(staff) if !staff.approve => Err(missing_staff_verb(
+                Verb::Approve,
+                "approve or refuse a request",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that the caller may record an export as delivered, which deletes it.
+    ///
+    /// # Errors
+    /// 403 for staff without the verb `fetch`.
+    pub fn authorize_delivery(&self) -> Result<(), Problem> {
+        match self.staff {
+            Some(staff) if !staff.fetch => Err(missing_staff_verb(
+                Verb::Fetch,
+                "close a request whose export is ready",
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn missing_staff_verb(verb: Verb, action: &str) -> Problem {
+    let verb = verb.name();
+    Problem::new(
+        ProblemKind::Forbidden,
+        format!(
+            "nothing was changed: staff (users with the verb identify) need the verb {verb} on rightsworkflows/requests to {action}. \
+             The ClusterRole domicile-desk-lead grants it"
+        ),
+    )
+}
 
 impl fmt::Debug for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -132,7 +200,7 @@ impl Authentication {
         match &peer.certificate {
             PeerCertificate::Named(name) if self.allowed.contains(&**name) => {
                 // Users of the API server begin with "user/": nobody is somebody else's namesake.
-                Ok(Caller(format!("certificate/{name}").into()))
+                Ok(Caller::service(format!("certificate/{name}")))
             }
             PeerCertificate::None => Err(Problem::new(
                 ProblemKind::Unauthenticated,

@@ -16,12 +16,12 @@ use tracing::warn;
 
 use super::memory::{Access, Memory, Terms, recall};
 use super::questions::{Questions, Subject};
-use super::{Caller, Verb};
+use super::{Caller, StaffPermissions, Verb};
 use crate::gateway::metrics::Metrics;
 use crate::gateway::problem::{Problem, ProblemKind};
 use domicile_api::GROUP;
 
-/// Both calls together.
+/// The timeout for all calls about one token and verb.
 const CALL: Duration = Duration::from_secs(3);
 /// Questions at a time, of those who wait for the answer, and again of those by which a yes is renewed: strangers can't
 /// keep these from being asked. More wait, within [`CALL`].
@@ -164,12 +164,17 @@ impl Server {
         let Some((name, user)) = self.questions.whose(token).await? else {
             return Ok(Access::Unknown);
         };
-        let caller = Caller(format!("user/{name}").into());
-        Ok(if self.questions.may(user, verb.name()).await? {
-            Access::May(caller)
-        } else {
-            Access::MayNot(caller)
-        })
+        let may = |verb: Verb| self.questions.may(user.clone(), verb.name());
+        let mut caller = Caller::service(format!("user/{name}"));
+        if !may(verb).await? {
+            return Ok(Access::MayNot(caller));
+        }
+        // Cached together with the verb, so that an API server outage cannot make staff pass for a service integration.
+        if matches!(verb, Verb::Create | Verb::Update) && may(Verb::Identify).await? {
+            let (approve, fetch) = tokio::try_join!(may(Verb::Approve), may(Verb::Fetch))?;
+            caller.staff = Some(StaffPermissions { approve, fetch });
+        }
+        Ok(Access::May(caller))
     }
 }
 
