@@ -35,8 +35,9 @@ pub struct DeskSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sign_in: Option<DeskSignIn>,
 
-    /// Kinds of requests that take two people: whoever files one at the desk can't approve it, and it waits until somebody else does. Not
-    /// where a law forbids to ask people for proof, such as opt-outs in California.
+    /// Request kinds that need two-person approval: a request that a staff member submits waits until another user approves it. Applies at
+    /// the desk, and at the gateway to callers with the verb identify. Does not apply where a law forbids identity verification, such as
+    /// opt-outs in California.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 4))]
     #[x_kube(merge_strategy = ListMerge::Set)]
@@ -177,8 +178,24 @@ pub struct DeskSignIn {
     #[x_kube(merge_strategy = ListMerge::Set)]
     pub groups: Vec<String>,
 
-    /// The claim with a person's name. It must be one that people can't change by themselves. Of email, an address that the provider
-    /// hasn't verified is refused.
+    /// The OAuth scopes to request in addition to openid. Add offline_access if the provider issues refresh tokens only with that scope.
+    /// Defaults to email, profile and, if groups is set, groups, as far as the provider advertises them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 16),
+        inner(length(min = 1, max = 256), regex(pattern = r"^[!#-\[\]-~]+$"))
+    )]
+    #[x_kube(merge_strategy = ListMerge::Set)]
+    pub scopes: Vec<String>,
+
+    /// Whether the provider must confirm the address, with the claim email_verified or xms_edov, if userClaim is email. Defaults to
+    /// Required. Optional also accepts tokens that have neither claim: use it only if users cannot change their address at the provider.
+    /// An address that the provider reports as unverified is always rejected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub email_verification: Option<EmailVerification>,
+
+    /// The claim that identifies a user in RoleBindings and in the audit log. Users must not be able to change its value. For Microsoft
+    /// Entra ID, use oid.
     #[serde(default = "default_user_claim")]
     #[schemars(length(min = 1, max = 256))]
     pub user_claim: String,
@@ -194,6 +211,15 @@ pub struct DeskSignIn {
     #[schemars(length(min = 1, max = 128))]
     #[x_kube(validation = Rule::new("!self.startsWith('system:') && !'system:'.startsWith(self)").message("names that begin with system: are Kubernetes' own, and the provider could make anybody an administrator: choose another prefix, such as desk:"))]
     pub prefix: String,
+}
+
+/// Whether an identity provider must confirm that it verified an email address.
+#[derive(JsonSchema, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EmailVerification {
+    /// The provider must report the address as verified.
+    Required,
+    /// The provider may omit the verification claim.
+    Optional,
 }
 
 fn default_user_claim() -> String {

@@ -91,7 +91,7 @@ pub async fn run_with(
         is_at: Arc::new(move |host| settings.is_at(host)),
     };
     let metrics = Arc::new(Metrics::default());
-    let app = pages::router(desk.clone()).merge(sign_in.routes());
+    let app = sign_in.attach(pages::router(desk.clone()));
 
     let (https, http) = (bind(args.https).await?, bind(args.http).await?);
     listening(Addresses {

@@ -12,6 +12,7 @@ pub struct Notice {
     says: Vec<String>,
     code: Option<String>,
     links: Vec<(String, String)>,
+    new_tab: bool,
 }
 
 impl Notice {
@@ -42,6 +43,13 @@ impl Notice {
     #[must_use]
     pub fn link(mut self, to: impl Into<String>, text: impl Into<String>) -> Self {
         self.links.push((to.into(), text.into()));
+        self
+    }
+
+    /// Opens the links in a new tab, so that this tab keeps its form data.
+    #[must_use]
+    pub fn in_new_tab(mut self) -> Self {
+        self.new_tab = true;
         self
     }
 

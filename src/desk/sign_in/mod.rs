@@ -1,34 +1,36 @@
-//! Who comes in: by an identity provider, or by a token that the API server vouches for.
+//! Authenticates users, with OpenID Connect or with a Kubernetes token.
 //!
-//! - `provider`: OpenID Connect
-//! - `cookies`: sessions, which are stored nowhere but in the browser
-//! - `rights`: what somebody may do
-//! - `notices`: what people get who can't come in
+//! - `provider`: the OpenID Connect client; `transport`: its HTTP client; `claims`: maps claims to a user
+//! - `session`: a session's content and deadlines; `refresh`: renews sessions with refresh tokens
+//! - `cookies`: encrypted cookies, the only place where sessions are stored
+//! - `rights`: a user's RBAC permissions
+//! - `notices`: the pages for users who are not admitted
 //!
-//! A session holds for ten hours. From one hour on, the next page goes by the provider, which doesn't ask people who are signed in there:
-//! who was removed is out. While the provider is away, people go on.
-//! Never: believes a header that names a user; sends a browser anywhere but to the provider and to pages of the desk; writes a name, a
-//! code or a token to a log.
+//! Headers that name a user are ignored. Browsers are sent only to the provider and to the desk's own pages. Names, codes and tokens are
+//! never logged.
 
+mod claims;
 mod cookies;
 mod notices;
 mod provider;
+mod refresh;
 mod rights;
+mod session;
 #[cfg(test)]
 mod tests;
+mod transport;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context as _;
 use axum::Router;
-use axum::extract::{Query, State};
+use axum::extract::{Query, Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use domicile_api::rights_desk::DeskSpec;
 use domicile_ledger::sealing::Keyring;
 use domicile_rights::gateway::auth::bearer;
@@ -38,32 +40,35 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use crate::visitor::{Reception, Visitor};
+use claims::Identity;
 use cookies::{Cookie, Cookies, ended};
 use notices::Notices;
-use provider::{Person, Provider, Trouble, Words};
+use provider::{AuthRequestSecrets, Provider, SignInError};
+use refresh::Refresher;
 use rights::{Rights, Who};
+use session::Session;
 
-/// A session.
+/// Holds a [`Session`]. It is issued only when the provider confirms the user, so its lifetime limits access during a provider outage.
 const SESSION: Cookie = Cookie {
     name: "__Host-desk",
-    seconds: 10 * HOUR,
+    seconds: 10 * 3600,
 };
-/// A sign-in that has begun.
-const BEGUN: Cookie = Cookie {
+/// Holds a [`PendingSignIn`].
+const PENDING: Cookie = Cookie {
     name: "__Host-begin",
     seconds: 600,
 };
-/// After so many seconds the provider is asked again.
-const HOUR: i64 = 3600;
-/// And so many after it said neither yes nor no.
-const LATER: i64 = 600;
-/// The longest path that somebody is brought back to.
+/// Holds a [`Postponement`].
+const POSTPONED: Cookie = Cookie {
+    name: "__Host-postponed",
+    seconds: 600,
+};
+/// The maximum length of the path to return to after sign-in.
 const PATH: usize = 1024;
-/// What a provider says if it can't vouch for somebody without asking them.
-const ASKS: [&str; 4] = [
+/// The errors with which a provider reports that `prompt=none` is not enough.
+const INTERACTION_ERRORS: [&str; 4] = [
     "login_required",
     "interaction_required",
     "consent_required",
@@ -84,33 +89,36 @@ pub struct SignInConfig {
     pub cookie_keys: PathBuf,
 }
 
-/// Lets people in.
+/// Authenticates the desk's users.
 pub struct SignIn {
     rights: Rights,
     notices: Notices,
-    /// Absent: only tokens are taken.
-    door: Option<Door>,
+    /// If unset, only Kubernetes tokens are accepted.
+    oidc: Option<Oidc>,
 }
 
-struct Door {
-    provider: Provider,
+struct Oidc {
+    provider: Arc<Provider>,
+    refresher: Refresher,
     cookies: Cookies,
 }
 
+/// An authorization request whose response is outstanding.
 #[derive(Deserialize, Serialize)]
-struct Session {
-    person: Person,
-    /// When the provider is asked again, in seconds since 1970.
-    next: i64,
-}
-
-#[derive(Deserialize, Serialize)]
-struct Begun {
-    state: String,
-    nonce: String,
-    verifier: String,
+struct PendingSignIn {
+    #[serde(flatten)]
+    secrets: AuthRequestSecrets,
     to: String,
     silently: bool,
+}
+
+/// Why a silent re-authentication is not repeated yet.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+enum Postponement {
+    /// The desk's own call to the provider failed.
+    ObservedOutage,
+    /// The callback URL reported an outage. The user can edit that URL, so this never extends a session.
+    ReportedOutage,
 }
 
 impl SignIn {
@@ -120,7 +128,7 @@ impl SignIn {
     /// If people are to sign in, and the keys for their sessions can't be read.
     pub fn new(config: SignInConfig) -> anyhow::Result<Self> {
         let origin = config.desk.origin().map(str::to_owned);
-        let door = match (config.desk.sign_in, origin) {
+        let oidc = match (config.desk.sign_in, origin) {
             (Some(settings), Some(origin)) => {
                 let keyring = Keyring::read(&config.cookie_keys).with_context(|| {
                     let dir = config.cookie_keys.display();
@@ -128,47 +136,66 @@ impl SignIn {
                 })?;
                 let of = [&settings.issuer, &settings.client_id, &settings.user_claim];
                 let cookies = Cookies::new(keyring, of.map(String::as_str).join(" "));
-                let provider = Provider::new(settings, &origin, config.secrets);
-                Some(Door { provider, cookies })
+                let provider = Arc::new(Provider::new(settings, &origin, config.secrets));
+                Some(Oidc {
+                    provider,
+                    refresher: Refresher::default(),
+                    cookies,
+                })
             }
             _ => None,
         };
         Ok(Self {
             notices: Notices::new(&config.subject),
             rights: Rights::new(Questions::new(config.client, config.subject)),
-            door,
+            oidc,
         })
     }
 
-    /// Who asks for a page.
+    /// Authenticates a request.
     ///
     /// # Errors
-    /// What they get in its place: the way to sign in, or why they may see nothing.
+    /// The response to send instead: a redirect to sign in, or the reason why access is denied.
     pub async fn visitor(&self, request: &Parts) -> Result<Visitor, Response> {
-        let page = asks_for_page(request);
-        let session = self.door.as_ref().and_then(|door| {
-            let session: Session = door.cookies.read(&request.headers, SESSION)?;
-            Some((door, session))
-        });
-        // What a proxy on the way may have put there is no token of ours.
+        let navigation = is_navigation(request);
+        // A redirect would discard the body of a POST.
+        let can_redirect = navigation && request.method == Method::GET;
+        let mut mismatch = None;
         let token = bearer(&request.headers).ok().flatten();
-        let known = if let Some((door, session)) = session {
-            let due = page && session.next <= Timestamp::now().as_second();
-            if due && door.provider.answers().await {
-                return Err(way_in(request, true));
+        // The session takes precedence: a proxy may have added a bearer token of its own.
+        let access = if let Some(oidc) = &self.oidc
+            && let Some((session, outage)) = oidc.current_session(request)
+        {
+            let postponed: Option<Postponement> = oidc.cookies.read(&request.headers, POSTPONED);
+            let outage = outage || postponed == Some(Postponement::ObservedOutage);
+            let now = Timestamp::now().as_second();
+            let renew_early = can_redirect && postponed.is_none() && session.expires_soon(now);
+            if (session.is_expired(now) || renew_early)
+                && !outage
+                && oidc.provider.is_available().await
+            {
+                return Err(if can_redirect {
+                    redirect_to_sign_in(request, true)
+                } else {
+                    self.notices.session_expired(navigation)
+                });
             }
-            self.rights.of(door.known_as(session.person)).await
+            let user = oidc.rbac_subject(&session.identity);
+            mismatch = session.identity.group_mismatch;
+            self.rights.of(user).await
         } else if let Some(token) = token {
             self.rights.of(Who::Bearer(token.to_owned())).await
         } else {
             Some(Access::Unknown)
         };
-        match known {
+        match access {
             Some(Access::May(visitor)) => Ok(visitor),
-            Some(Access::MayNot(visitor)) => Err(self.notices.no_rights(&visitor)),
-            Some(Access::Unknown) => Err(match &self.door {
-                Some(_) if page => way_in(request, false),
-                Some(_) => self.notices.signed_out_meanwhile(),
+            Some(Access::MayNot(visitor)) => {
+                Err(self.notices.no_rights(&visitor, mismatch.as_ref()))
+            }
+            Some(Access::Unknown) => Err(match &self.oidc {
+                Some(_) if can_redirect => redirect_to_sign_in(request, false),
+                Some(_) => self.notices.session_expired(navigation),
                 None if token.is_some() => self.notices.unknown_token(),
                 None => self.notices.no_door(),
             }),
@@ -176,13 +203,44 @@ impl SignIn {
         }
     }
 
-    /// The pages by which people come and go.
-    pub fn routes(self: Arc<Self>) -> Router {
-        Router::new()
-            .route("/sign-in", get(begin))
-            .route("/signed-in", get(end))
-            .route("/sign-out", post(leave))
-            .with_state(self)
+    /// Adds session renewal to `pages`, and the routes for signing in and out.
+    pub fn attach(self: Arc<Self>, pages: Router) -> Router {
+        let routes = Router::new()
+            .route("/sign-in", get(sign_in))
+            .route("/signed-in", get(callback))
+            .route("/sign-out", post(sign_out))
+            .with_state(self.clone());
+        pages
+            .layer(from_fn_with_state(self, refresh_session))
+            .merge(routes)
+    }
+
+    /// Sends the browser to the provider, to return to the path `to` afterwards.
+    async fn authorize(
+        &self,
+        oidc: &Oidc,
+        to: &str,
+        silently: bool,
+        previous: Option<&Session>,
+    ) -> Response {
+        let login_hint = previous.and_then(|session| session.identity.login_hint.as_deref());
+        let (url, secrets) = match oidc
+            .provider
+            .authorization_request(silently, login_hint)
+            .await
+        {
+            Ok(request) => request,
+            Err(error) => return self.notices.sign_in_failed(&error),
+        };
+        let pending = PendingSignIn {
+            secrets,
+            to: to.to_owned(),
+            silently,
+        };
+        match oidc.cookies.make(PENDING, &pending) {
+            Ok(cookie) => with(self.notices.continue_at_provider(&url), [cookie]),
+            Err(e) => self.notices.broken(&e),
+        }
     }
 }
 
@@ -192,141 +250,178 @@ impl Reception for SignIn {
     }
 
     fn signs_out(&self) -> bool {
-        self.door.is_some()
+        self.oidc.is_some()
     }
 }
 
-impl Door {
-    /// Somebody, by their names at the API server. Groups that the workflow doesn't name any more are left out.
-    fn known_as(&self, person: Person) -> Who {
-        let settings = &self.provider.settings;
-        let named = |name: String| format!("{}{name}", settings.prefix);
-        let groups = person.groups.into_iter();
-        let groups = groups.filter(|group| settings.groups.contains(group));
-        Who::Person {
-            groups: groups.map(named).collect(),
-            user: named(person.user),
-        }
+/// The outcome of [`refresh_session`], as a request extension.
+type RefreshOutcome = Result<Session, SignInError>;
+
+impl Oidc {
+    /// Returns the request's session, and whether refreshing it failed because the provider is unavailable.
+    fn current_session(&self, request: &Parts) -> Option<(Session, bool)> {
+        let outage = match request.extensions.get::<RefreshOutcome>() {
+            Some(Ok(refreshed)) => return Some((refreshed.clone(), false)),
+            outcome => matches!(outcome, Some(Err(SignInError::Unavailable(_)))),
+        };
+        Some((self.cookies.read(&request.headers, SESSION)?, outage))
     }
 
-    /// Lets somebody in, until the provider is asked again.
-    fn let_in(&self, person: Person, seconds: i64) -> anyhow::Result<HeaderValue> {
-        let next = Timestamp::now().as_second().saturating_add(seconds);
-        self.cookies.make(SESSION, &Session { person, next })
+    /// Returns the user's names in RoleBindings. Groups that the workflow no longer lists are dropped.
+    fn rbac_subject(&self, identity: &Identity) -> Who {
+        let settings = &self.provider.settings;
+        let prefixed = |name: &String| format!("{}{name}", settings.prefix);
+        let groups = identity
+            .groups
+            .iter()
+            .filter(|group| settings.groups.contains(group));
+        Who::Person {
+            groups: groups.map(prefixed).collect(),
+            user: prefixed(&identity.user),
+        }
     }
+}
+
+/// Renews the session with its refresh token. This needs no redirect, so it also works for forms and background requests.
+async fn refresh_session(
+    State(desk): State<Arc<SignIn>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let mut cookie = None;
+    if let Some(oidc) = &desk.oidc
+        && let Some(session) = oidc.cookies.read::<Session>(request.headers(), SESSION)
+        && let Some(token) = session.due_refresh_token(Timestamp::now().as_second())
+    {
+        // A failure leaves the cookie alone: another replica may just have replaced it, using the same single-use token.
+        let outcome: RefreshOutcome = oidc
+            .refresher
+            .refresh(&oidc.provider, token, &session)
+            .await;
+        if let Ok(refreshed) = &outcome {
+            match oidc.cookies.make(SESSION, refreshed) {
+                Ok(header) => cookie = Some(header),
+                Err(e) => return desk.notices.broken(&e),
+            }
+        }
+        request.extensions_mut().insert(outcome);
+    }
+    let mut response = next.run(request).await;
+    if cookie.is_some() {
+        // Static files are cacheable otherwise, and no cache may store a session.
+        response
+            .headers_mut()
+            .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    }
+    with(response, cookie)
 }
 
 #[derive(Deserialize)]
-struct Asked {
+struct SignInParams {
     to: Option<String>,
     silently: Option<String>,
 }
 
-/// `/sign-in`: sends the browser to the provider.
-async fn begin(State(here): State<Arc<SignIn>>, Query(asked): Query<Asked>) -> Response {
-    let Some(door) = &here.door else {
-        return here.notices.no_door();
+/// `/sign-in`: starts the authorization code flow.
+async fn sign_in(
+    State(desk): State<Arc<SignIn>>,
+    headers: HeaderMap,
+    Query(params): Query<SignInParams>,
+) -> Response {
+    let Some(oidc) = &desk.oidc else {
+        return desk.notices.no_door();
     };
-    let known = match door.provider.known().await {
-        Ok(known) => known,
-        Err(trouble) => return here.notices.trouble(&trouble),
-    };
-    let begun = Begun {
-        state: random(),
-        nonce: random(),
-        verifier: random(),
-        to: own_path(asked.to.as_deref()).to_owned(),
-        silently: asked.silently.is_some(),
-    };
-    let words = Words {
-        state: &begun.state,
-        nonce: &begun.nonce,
-        challenge: &URL_SAFE_NO_PAD.encode(Sha256::digest(&begun.verifier)),
-    };
-    let way = door.provider.way(&known, &words, begun.silently);
-    match door.cookies.make(BEGUN, &begun) {
-        Ok(cookie) => with(see(&way), [cookie]),
-        Err(e) => here.notices.broken(&e),
-    }
+    let previous: Option<Session> = oidc.cookies.read(&headers, SESSION);
+    let to = own_path(params.to.as_deref());
+    desk.authorize(oidc, to, params.silently.is_some(), previous.as_ref())
+        .await
 }
 
 #[derive(Deserialize)]
-struct Brought {
+struct CallbackParams {
     state: Option<String>,
     code: Option<String>,
     error: Option<String>,
     iss: Option<String>,
 }
 
-/// `/signed-in`: where the provider sends the browser back to.
-async fn end(
-    State(here): State<Arc<SignIn>>,
+/// `/signed-in`: handles the provider's authorization response.
+async fn callback(
+    State(desk): State<Arc<SignIn>>,
     headers: HeaderMap,
-    Query(brought): Query<Brought>,
+    Query(params): Query<CallbackParams>,
 ) -> Response {
-    let Some(door) = &here.door else {
-        return here.notices.no_door();
+    let Some(oidc) = &desk.oidc else {
+        return desk.notices.no_door();
     };
-    let begun: Option<Begun> = door.cookies.read(&headers, BEGUN);
-    let Some(begun) = begun.filter(|b| brought.state.as_ref() == Some(&b.state)) else {
-        // Another tab was faster, or somebody went back in their browser.
-        return match door.cookies.read::<Session>(&headers, SESSION) {
+    let previous: Option<Session> = oidc.cookies.read(&headers, SESSION);
+    let pending: Option<PendingSignIn> = oidc.cookies.read(&headers, PENDING);
+    let Some(pending) = pending.filter(|p| params.state.as_ref() == Some(&p.secrets.state)) else {
+        // Another tab finished first, or the user went back in the browser's history.
+        return match previous {
             Some(_) => see("/"),
-            None => here.notices.begun_elsewhere(),
+            None => desk.notices.begun_elsewhere(),
         };
     };
-    let ended_here = ended(BEGUN);
-    let issuer = &door.provider.settings.issuer;
-    let answer = if brought.iss.is_some_and(|iss| iss != *issuer) {
-        Err(Trouble::Refused(
-            "another identity provider answers".to_owned(),
+    let result = if params
+        .iss
+        .is_some_and(|iss| iss != oidc.provider.settings.issuer)
+    {
+        Err(SignInError::Rejected(
+            "the response is from another identity provider".to_owned(),
         ))
-    } else if let Some(code) = &brought.code {
-        let provider = &door.provider;
-        provider.person(code, &begun.verifier, &begun.nonce).await
+    } else if let Some(code) = &params.code {
+        oidc.provider.exchange_code(code, &pending.secrets).await
     } else {
-        let error = brought.error.as_deref().unwrap_or_default();
-        if begun.silently && ASKS.contains(&error) {
-            // Not signed in there any more, or to be asked something.
-            return with(to_sign_in(&begun.to, false), [ended_here, ended(SESSION)]);
+        let error = params.error.as_deref().unwrap_or_default();
+        if pending.silently && INTERACTION_ERRORS.contains(&error) {
+            let interactive = desk
+                .authorize(oidc, &pending.to, false, previous.as_ref())
+                .await;
+            return with(interactive, [ended(SESSION)]);
         }
-        Err(Trouble::refusal(error))
+        Err(SignInError::from_authorization_error(error))
     };
-    let let_in = match answer {
-        Ok(person) => door.let_in(person, HOUR),
-        Err(trouble) => match door.cookies.read::<Session>(&headers, SESSION) {
-            // It can't say at present: the session goes on for a while.
-            Some(session) if begun.silently && matches!(trouble, Trouble::Away(_)) => {
-                door.let_in(session.person, LATER)
-            }
-            _ => return with(here.notices.trouble(&trouble), [ended_here, ended(SESSION)]),
-        },
+    let now = Timestamp::now().as_second();
+    let cookie = match (result, previous) {
+        (Ok(session), _) => oidc.cookies.make(SESSION, &session),
+        (Err(SignInError::Unavailable(_)), Some(_))
+            if pending.silently && params.code.is_some() =>
+        {
+            oidc.cookies.make(POSTPONED, &Postponement::ObservedOutage)
+        }
+        (Err(SignInError::Unavailable(_)), Some(session))
+            if pending.silently && !session.is_expired(now) =>
+        {
+            oidc.cookies.make(POSTPONED, &Postponement::ReportedOutage)
+        }
+        (Err(error), _) => {
+            return with(
+                desk.notices.sign_in_failed(&error),
+                [ended(PENDING), ended(SESSION)],
+            );
+        }
     };
-    match let_in {
-        Ok(session) => with(see(&begun.to), [ended_here, session]),
-        Err(e) => here.notices.broken(&e),
+    match cookie {
+        Ok(cookie) => with(see(&pending.to), [ended(PENDING), cookie]),
+        Err(e) => desk.notices.broken(&e),
     }
 }
 
-/// `/sign-out`, by a form: ends the session here; at the provider it goes on, and the page says where that is ended.
-async fn leave(State(here): State<Arc<SignIn>>) -> Response {
-    let Some(door) = &here.door else {
-        return here.notices.no_door();
+/// `/sign-out`: ends the desk's session, and links to the provider's sign-out.
+async fn sign_out(State(desk): State<Arc<SignIn>>, headers: HeaderMap) -> Response {
+    let Some(oidc) = &desk.oidc else {
+        return desk.notices.no_door();
     };
-    let known = door.provider.known().await.ok();
-    let elsewhere = known
-        .as_ref()
-        .and_then(|k| k.endpoints.end_session_endpoint.as_deref());
-    with(here.notices.signed_out(elsewhere), [ended(SESSION)])
+    let session: Option<Session> = oidc.cookies.read(&headers, SESSION);
+    let id_token = session.and_then(|session| session.id_token);
+    let url = oidc.provider.logout_url(id_token.as_deref()).await;
+    with(desk.notices.signed_out(url.as_deref()), [ended(SESSION)])
 }
 
-/// The way to sign in, and then back to what was asked for.
-fn way_in(request: &Parts, silently: bool) -> Response {
-    let to = request.uri.path_and_query();
-    to_sign_in(to.map_or("/", |to| to.as_str()), silently)
-}
-
-fn to_sign_in(to: &str, silently: bool) -> Response {
+/// Redirects to `/sign-in`, which returns to the requested page.
+fn redirect_to_sign_in(request: &Parts, silently: bool) -> Response {
+    let to = request.uri.path_and_query().map_or("/", |to| to.as_str());
     let mut query = form_urlencoded::Serializer::new(String::new());
     query.append_pair("to", to);
     if silently {
@@ -335,14 +430,13 @@ fn to_sign_in(to: &str, silently: bool) -> Response {
     see(&format!("/sign-in?{}", query.finish()))
 }
 
-/// Whether a browser wants to show what it gets, and so can be sent elsewhere.
-fn asks_for_page(request: &Parts) -> bool {
+/// Whether the browser will display the response as a page.
+fn is_navigation(request: &Parts) -> bool {
     let header = |name: &str| request.headers.get(name).and_then(|v| v.to_str().ok());
-    request.method == Method::GET
-        && match header("sec-fetch-mode") {
-            Some(mode) => mode == "navigate",
-            None => header("accept").is_some_and(|kinds| kinds.contains("text/html")),
-        }
+    match header("sec-fetch-mode") {
+        Some(mode) => mode == "navigate",
+        None => header("accept").is_some_and(|kinds| kinds.contains("text/html")),
+    }
 }
 
 /// A path of the desk itself, or else its first page.
@@ -357,11 +451,6 @@ fn own_path(to: Option<&str>) -> &str {
             && !["/sign-in", "/signed-in", "/sign-out"].iter().any(|door| to.starts_with(door))
     };
     to.filter(own).unwrap_or("/")
-}
-
-/// 256 bits that nobody can guess.
-fn random() -> String {
-    URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>())
 }
 
 /// Sends a browser on.

@@ -3,12 +3,13 @@
 //! Owns the words. Never: offers a page to somebody who may see none.
 
 use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use domicile_rights::gateway::auth::questions::Subject;
 use sha2::{Digest as _, Sha256};
 use tracing::warn;
 
-use super::provider::Trouble;
+use super::claims::GroupMismatch;
+use super::provider::SignInError;
 use crate::pages::notice::Notice;
 use crate::visitor::Visitor;
 
@@ -49,15 +50,38 @@ impl Notices {
             .answer(StatusCode::UNAUTHORIZED)
     }
 
-    /// To somebody whose page asks for something by itself, or sends something.
-    pub(super) fn signed_out_meanwhile(&self) -> Response {
-        Notice::new("You are signed out")
-            .says("Nothing was done. Sign in again, and repeat it.")
-            .link(AGAIN.0, AGAIN.1)
+    /// For a form or background request without a valid session. `navigation`: this page replaces the form in the browser.
+    pub(super) fn session_expired(&self, navigation: bool) -> Response {
+        let retry = if navigation {
+            "reload this page: your browser sends the form again, with everything you entered"
+        } else {
+            "submit the form again"
+        };
+        Notice::new("Your session has expired")
+            .says(format!(
+                "Nothing was done. Sign in again in a new tab. Then return to this tab and {retry}."
+            ))
+            .link("/", "Sign in again in a new tab")
+            .in_new_tab()
             .answer(StatusCode::UNAUTHORIZED)
     }
 
-    pub(super) fn no_rights(&self, visitor: &Visitor) -> Response {
+    /// Sends the browser to the identity provider. Chromium applies the CSP directive `form-action` to every redirect that follows a
+    /// form, so a redirect would be blocked there. A refresh starts a new navigation.
+    pub(super) fn continue_at_provider(&self, url: &str) -> Response {
+        let page = Notice::new("Signing in").link(url, "Continue to your identity provider");
+        (
+            [(header::REFRESH, format!("0; url={url}"))],
+            page.answer(StatusCode::OK),
+        )
+            .into_response()
+    }
+
+    pub(super) fn no_rights(
+        &self,
+        visitor: &Visitor,
+        mismatch: Option<&GroupMismatch>,
+    ) -> Response {
         let (namespace, workflow) = (&self.namespace, &self.workflow);
         let user = &visitor.user;
         let whom = match user.strip_prefix(ACCOUNT) {
@@ -66,9 +90,19 @@ impl Notices {
         };
         let digest = Sha256::digest(user);
         let name: String = digest.iter().take(4).map(|b| format!("{b:02x}")).collect();
-        let groups = match visitor.groups.as_slice() {
-            [] => "None of your groups counts here.".to_owned(),
-            all => format!("Your groups here: {}.", all.join(", ")),
+        let groups = match (visitor.groups.as_slice(), mismatch) {
+            ([], Some(GroupMismatch::Overage)) => "You are in too many groups for the identity provider to list them. An administrator \
+                can limit the claim to the groups assigned to this application, or use app roles (spec.desk.signIn.groupsClaim: roles)."
+                .to_owned(),
+            ([], Some(GroupMismatch::NoClaim)) => "The identity provider sent no groups. An administrator should check \
+                spec.desk.signIn.groupsClaim and spec.desk.signIn.scopes."
+                .to_owned(),
+            ([], Some(GroupMismatch::Unlisted(sample))) => format!(
+                "None of your groups is listed in spec.desk.signIn.groups. The groups that the identity provider sent include: {}.",
+                sample.join(", ")
+            ),
+            ([], None) => "None of your groups counts here.".to_owned(),
+            (all, _) => format!("Your groups here: {}.", all.join(", ")),
         };
         Notice::new("You have no rights here yet")
             .says(format!(
@@ -99,13 +133,13 @@ impl Notices {
             .answer(StatusCode::BAD_REQUEST)
     }
 
-    pub(super) fn trouble(&self, trouble: &Trouble) -> Response {
-        let (status, why) = match trouble {
-            Trouble::Away(why) => (StatusCode::SERVICE_UNAVAILABLE, why),
-            Trouble::Refused(why) => (StatusCode::FORBIDDEN, why),
+    pub(super) fn sign_in_failed(&self, error: &SignInError) -> Response {
+        let status = match error {
+            SignInError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+            SignInError::Rejected(_) => StatusCode::FORBIDDEN,
         };
         Notice::new("You can't be signed in")
-            .says(format!("It failed: {why}."))
+            .says(format!("Error: {error}."))
             .link(AGAIN.0, AGAIN.1)
             .answer(status)
     }

@@ -1,340 +1,451 @@
-//! The identity provider, by OpenID Connect: where it is, and whom it vouches for.
+//! The OpenID Connect client: discovery, the authorization code flow with PKCE, token refresh and sign-out.
 //!
-//! Owns what is sent to it and what is believed of its answers. Tokens come from the provider itself over TLS, which stands for their
-//! signature (OpenID Connect Core, 3.1.3.7). Never: shows the desk's secret to anybody else; writes a name or a token to a log.
+//! The `openidconnect` crate implements the protocol and verifies ID tokens. Errors can quote claims, so they are shown only to the
+//! user whom they concern. Only discovery errors are logged.
 
-mod claims;
+mod types;
 
+use std::error::Error;
+use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use domicile_api::rights_desk::{DeskSignIn, files};
 use domicile_shared::files::read_bounded;
-use domicile_shared::postgres::client_config;
 use jiff::Timestamp;
-use reqwest::{Client, RequestBuilder, redirect};
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::{Map, Value};
+use openidconnect::core::{CoreAuthPrompt, CoreAuthenticationFlow, CoreClientAuthMethod};
+use openidconnect::{
+    AuthType, AuthorizationCode, ClaimsVerificationError, ClientId, ClientSecret, CsrfToken,
+    DiscoveryError, IssuerUrl, LoginHint, LogoutRequest, Nonce, OAuth2TokenResponse as _,
+    PkceCodeChallenge, PkceCodeVerifier, ProviderMetadataWithLogout, RedirectUrl, RefreshToken,
+    RequestTokenError, Scope, SubjectIdentifier, TokenResponse as _, UserInfoError,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tokio::sync::Mutex;
 
-pub(super) use claims::Person;
+use super::claims::{self, Claims, Identity};
+use super::session::Session;
+use super::transport::Transport;
+use types::{Client, IdToken, TokenErrorResponse, Tokens, UserInfo};
 
-/// For how long what the provider says of itself is used.
-const FRESH: Duration = Duration::from_secs(600);
-/// How old an answer may be by which it is taken to be there.
-const THERE: Duration = Duration::from_secs(30);
-/// After a vain try, nobody waits for the next before this.
-const PAUSE: Duration = Duration::from_secs(10);
-/// A call.
-const CALL: Duration = Duration::from_secs(5);
-/// The largest answer.
-const MOST: usize = 1 << 20;
-/// The largest secret or authority.
-const SECRET: u64 = 1 << 20;
+/// How long the discovery document and the signing keys are cached.
+const DISCOVERY_TTL: Duration = Duration::from_secs(600);
+/// How long a successful discovery counts as evidence that the provider is available.
+const AVAILABILITY_TTL: Duration = Duration::from_secs(30);
+/// How long a failed discovery is cached, so that requests do not each wait for a timeout.
+const DISCOVERY_BACKOFF: Duration = Duration::from_secs(10);
+/// How far the provider's clock may be behind.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
+const MAX_SECRET_BYTES: u64 = 1 << 20;
 
-/// Why somebody can't sign in. Nothing of them is in the words.
+/// Why a user cannot be signed in.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Trouble {
-    /// It may pass by itself.
-    Away(String),
-    /// The provider or the desk's settings must be put right, or somebody isn't who may come in.
-    Refused(String),
+pub(super) enum SignInError {
+    /// The provider is temporarily unavailable.
+    Unavailable(String),
+    /// The user is not admitted, or the configuration is wrong.
+    Rejected(String),
 }
 
-impl Trouble {
-    /// The provider sent somebody back with this word.
-    pub(super) fn refusal(error: &str) -> Self {
-        let word = plain(error);
-        match error {
-            "temporarily_unavailable" | "server_error" => Self::Away(format!(
-                "the identity provider can't sign anybody in now ({word})"
+impl fmt::Display for SignInError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::Unavailable(message) | Self::Rejected(message)) = self;
+        f.write_str(message)
+    }
+}
+
+impl Error for SignInError {}
+
+impl SignInError {
+    /// Maps the `error` parameter of an authorization response.
+    pub(super) fn from_authorization_error(code: &str) -> Self {
+        let message = format!("the identity provider returned {}", sanitize(code));
+        match code {
+            "temporarily_unavailable" | "server_error" => Self::Unavailable(message),
+            "access_denied" => Self::Rejected(format!(
+                "{message}: it does not permit you to use this application"
             )),
-            "access_denied" => {
-                Self::Refused("the identity provider doesn't let you in here".to_owned())
-            }
-            _ => Self::Refused(format!("the identity provider refuses: {word}")),
+            "invalid_scope" => Self::Rejected(format!(
+                "{message}: list the scopes that this client may request in spec.desk.signIn.scopes"
+            )),
+            _ => Self::Rejected(message),
+        }
+    }
+
+    /// Reports that `action` failed, with the innermost cause of `error`.
+    fn failed_to(action: &str, error: &(dyn Error + 'static)) -> Self {
+        let cause = std::iter::successors(Some(error), |&e| e.source())
+            .last()
+            .unwrap_or(error);
+        Self::Rejected(format!(
+            "failed to {action}: {}",
+            sanitize(&cause.to_string())
+        ))
+    }
+
+    fn from_token_error(error: RequestTokenError<Self, TokenErrorResponse>) -> Self {
+        match error {
+            RequestTokenError::Request(error) => error,
+            RequestTokenError::ServerResponse(response) => Self::Rejected(format!(
+                "failed to obtain tokens: the identity provider returned {}. If this affects all users, check spec.desk.signIn",
+                sanitize(response.error().as_ref())
+            )),
+            other => Self::failed_to("obtain tokens", &other),
         }
     }
 }
 
-/// What a provider says of itself.
-#[derive(Debug, Deserialize)]
-pub(super) struct Endpoints {
-    issuer: String,
-    authorization_endpoint: String,
-    token_endpoint: String,
-    userinfo_endpoint: Option<String>,
-    /// Where people sign out there.
-    pub(super) end_session_endpoint: Option<String>,
-    scopes_supported: Option<Vec<String>>,
-    token_endpoint_auth_methods_supported: Option<Vec<String>>,
+/// The values that tie an authorization response to its request.
+#[derive(Deserialize, Serialize)]
+pub(super) struct AuthRequestSecrets {
+    pub(super) state: String,
+    nonce: String,
+    /// The PKCE code verifier.
+    verifier: String,
 }
 
-/// A provider that has answered.
-pub(super) struct Known {
-    http: Client,
-    pub(super) endpoints: Endpoints,
+/// The provider's metadata and signing keys.
+struct Discovery {
+    transport: Transport,
+    metadata: ProviderMetadataWithLogout,
 }
 
-/// What came of asking one who it is.
-type Found = Result<Arc<Known>, Trouble>;
+type DiscoveryResult = Result<Arc<Discovery>, SignInError>;
 
-/// Asks a provider.
+/// A client of one identity provider.
 pub(super) struct Provider {
     pub(super) settings: DeskSignIn,
-    /// Where it sends browsers back to.
-    back: String,
-    /// Where the desk's secrets are.
-    secrets: PathBuf,
-    last: Mutex<Option<(Found, Instant)>>,
-}
-
-/// What is made for one sign-in.
-pub(super) struct Words<'a> {
-    /// Comes back with the browser.
-    pub(super) state: &'a str,
-    /// Comes back in the token.
-    pub(super) nonce: &'a str,
-    /// Of the verifier, which is shown when the code is taken in.
-    pub(super) challenge: &'a str,
+    redirect_uri: String,
+    secrets_dir: PathBuf,
+    cached: Mutex<Option<(DiscoveryResult, Instant)>>,
 }
 
 impl Provider {
-    /// `origin`: the desk's own address.
-    pub(super) fn new(settings: DeskSignIn, origin: &str, secrets: PathBuf) -> Self {
+    /// `origin` is the desk's own URL.
+    pub(super) fn new(settings: DeskSignIn, origin: &str, secrets_dir: PathBuf) -> Self {
         Self {
             settings,
-            back: format!("{origin}/signed-in"),
-            secrets,
-            last: Mutex::default(),
+            redirect_uri: format!("{origin}/signed-in"),
+            secrets_dir,
+            cached: Mutex::default(),
         }
     }
 
-    /// The provider as it says it is.
-    pub(super) async fn known(&self) -> Found {
-        self.asked_within(FRESH).await
+    pub(super) async fn is_available(&self) -> bool {
+        self.discovery(AVAILABILITY_TTL).await.is_ok()
     }
 
-    /// Whether it answers.
-    pub(super) async fn answers(&self) -> bool {
-        self.asked_within(THERE).await.is_ok()
+    /// Returns the URL at which a browser signs in. `silently` forbids the provider to prompt the user.
+    pub(super) async fn authorization_request(
+        &self,
+        silently: bool,
+        login_hint: Option<&str>,
+    ) -> Result<(String, AuthRequestSecrets), SignInError> {
+        let discovery = self.discovery(DISCOVERY_TTL).await?;
+        let client = self.client(&discovery)?;
+        let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
+        let mut request = client
+            .authorize_url(
+                CoreAuthenticationFlow::AuthorizationCode,
+                CsrfToken::new_random,
+                Nonce::new_random,
+            )
+            .add_scopes(self.scopes(discovery.metadata.scopes_supported()))
+            .set_pkce_challenge(challenge);
+        if silently {
+            request = request.add_prompt(CoreAuthPrompt::None);
+        }
+        if let Some(hint) = login_hint {
+            request = request.set_login_hint(LoginHint::new(hint.to_owned()));
+        }
+        let (url, state, nonce) = request.url();
+        let secrets = AuthRequestSecrets {
+            state: state.secret().clone(),
+            nonce: nonce.secret().clone(),
+            verifier: verifier.secret().clone(),
+        };
+        Ok((url.into(), secrets))
     }
 
-    async fn asked_within(&self, fresh: Duration) -> Found {
-        let mut last = self.last.lock().await;
-        if let Some((answer, at)) = &*last
-            && at.elapsed() < if answer.is_ok() { fresh } else { PAUSE }
-        {
-            return answer.clone();
+    /// Returns the scopes to request besides `openid`.
+    fn scopes(&self, advertised: Option<&Vec<Scope>>) -> Vec<Scope> {
+        if !self.settings.scopes.is_empty() {
+            let configured = self
+                .settings
+                .scopes
+                .iter()
+                .filter(|scope| *scope != "openid");
+            return configured.cloned().map(Scope::new).collect();
         }
-        let answer = self.discover().await.map(Arc::new);
-        if let Err(Trouble::Away(why) | Trouble::Refused(why)) = &answer {
-            tracing::warn!("nobody can sign in: {why}");
+        // Some providers reject scopes that they do not know, and `groups` is not a standard scope.
+        let mut scopes = vec!["email", "profile"];
+        if advertised.is_some() && !self.settings.groups.is_empty() {
+            scopes.push("groups");
         }
-        *last = Some((answer.clone(), Instant::now()));
-        answer
+        let scopes = scopes.into_iter().map(|scope| Scope::new(scope.to_owned()));
+        scopes
+            .filter(|scope| advertised.is_none_or(|all| all.contains(scope)))
+            .collect()
     }
 
-    async fn discover(&self) -> Result<Known, Trouble> {
-        let issuer = &self.settings.issuer;
-        let authority = self.secret(files::PROVIDER_CA)?;
-        let tls = client_config(authority.as_deref(), None)
-            .map_err(|why| Trouble::Refused(format!("the identity provider's authority: {why}")))?;
-        let http = Client::builder()
-            .tls_backend_preconfigured(tls)
-            // Whoever it would send the desk to isn't the provider.
-            .redirect(redirect::Policy::none())
-            .https_only(true)
-            .timeout(CALL)
-            .build()
-            .map_err(|_| Trouble::Refused("TLS can't be set up".to_owned()))?;
-        let place = issuer.strip_suffix('/').unwrap_or(issuer);
-        let place = format!("{place}/.well-known/openid-configuration");
-        let endpoints: Endpoints = read(http.get(place), "where it is").await?;
-        if endpoints.issuer != *issuer {
-            return Err(Trouble::Refused(format!(
-                "the identity provider calls itself {}: write spec.desk.signIn.issuer like that",
-                plain(&endpoints.issuer)
-            )));
-        }
-        let places = [
-            Some(&endpoints.authorization_endpoint),
-            endpoints.end_session_endpoint.as_ref(),
-        ];
-        if places
-            .iter()
-            .flatten()
-            .any(|place| !place.starts_with("https://"))
-        {
-            return Err(Trouble::Refused(
-                "the identity provider would have people sign in without TLS".to_owned(),
+    /// Redeems an authorization code.
+    pub(super) async fn exchange_code(
+        &self,
+        code: &str,
+        secrets: &AuthRequestSecrets,
+    ) -> Result<Session, SignInError> {
+        let discovery = self.discovery(DISCOVERY_TTL).await?;
+        let client = self.client(&discovery)?;
+        let request = client
+            .exchange_code(AuthorizationCode::new(code.to_owned()))
+            .map_err(|e| SignInError::failed_to("obtain tokens", &e))?
+            .set_pkce_verifier(PkceCodeVerifier::new(secrets.verifier.clone()));
+        let tokens = request.request_async(&discovery.transport).await;
+        let tokens = tokens.map_err(SignInError::from_token_error)?;
+        let id_token = tokens.id_token().ok_or_else(|| {
+            SignInError::Rejected("the identity provider sent no ID token".to_owned())
+        })?;
+        let claims = self.verify(id_token, Some(&secrets.nonce)).await?;
+        let identity = self.resolve_identity(&discovery, &tokens, claims).await?;
+        let refresh_token = tokens.refresh_token().map(|token| token.secret().clone());
+        Ok(Session::new(
+            identity,
+            refresh_token,
+            Some(id_token.to_string()),
+            Timestamp::now().as_second(),
+        ))
+    }
+
+    /// Confirms with a refresh token that the user is still admitted, and reads the groups again.
+    pub(super) async fn refresh(
+        &self,
+        token: String,
+        previous: Session,
+    ) -> Result<Session, SignInError> {
+        let discovery = self.discovery(DISCOVERY_TTL).await?;
+        let client = self.client(&discovery)?;
+        let token = RefreshToken::new(token);
+        let request = client
+            .exchange_refresh_token(&token)
+            .map_err(|e| SignInError::failed_to("obtain tokens", &e))?;
+        let tokens = request.request_async(&discovery.transport).await;
+        let tokens = tokens.map_err(SignInError::from_token_error)?;
+        let claims = match tokens.id_token() {
+            Some(id_token) => self.verify(id_token, None).await?,
+            // The ID token is optional here. The UserInfo endpoint then supplies the claims.
+            None => {
+                Claims::from_iter([("sub".to_owned(), previous.identity.subject.clone().into())])
+            }
+        };
+        let identity = self.resolve_identity(&discovery, &tokens, claims).await?;
+        if identity.subject != previous.identity.subject {
+            return Err(SignInError::Rejected(
+                "the refreshed ID token is for another user".to_owned(),
             ));
         }
-        Ok(Known { http, endpoints })
-    }
-
-    /// Where a browser is sent to sign in. `silently`: without a question, or else not at all.
-    pub(super) fn way(&self, known: &Known, words: &Words<'_>, silently: bool) -> String {
-        let supported = known.endpoints.scopes_supported.as_ref();
-        let groups = !self.settings.groups.is_empty();
-        let scopes = ["openid", "email", "profile", "groups"].into_iter();
-        let scopes = scopes.filter(|scope| match supported {
-            // Some refuse those that they don't know.
-            Some(all) => *scope == "openid" || all.iter().any(|s| s == scope),
-            None => *scope != "groups",
-        });
-        let scopes: Vec<&str> = scopes
-            .filter(|scope| groups || *scope != "groups")
-            .collect();
-        let mut query = form_urlencoded::Serializer::new(String::new());
-        query
-            .append_pair("response_type", "code")
-            .append_pair("client_id", &self.settings.client_id)
-            .append_pair("redirect_uri", &self.back)
-            .append_pair("scope", &scopes.join(" "))
-            .append_pair("state", words.state)
-            .append_pair("nonce", words.nonce)
-            .append_pair("code_challenge", words.challenge)
-            .append_pair("code_challenge_method", "S256");
-        if silently {
-            query.append_pair("prompt", "none");
-        }
-        let place = &known.endpoints.authorization_endpoint;
-        let joint = if place.contains('?') { '&' } else { '?' };
-        format!("{place}{joint}{}", query.finish())
-    }
-
-    /// Whom the provider vouches for, by the code that a browser has brought from there.
-    pub(super) async fn person(
-        &self,
-        code: &str,
-        verifier: &str,
-        nonce: &str,
-    ) -> Result<Person, Trouble> {
-        #[derive(Deserialize)]
-        struct Tokens {
-            id_token: Option<String>,
-            access_token: Option<String>,
-        }
-        let known = self.known().await?;
-        let asked = self.exchange(&known, code, verifier)?;
-        let tokens: Tokens = read(asked, "who somebody is").await?;
-        let token = tokens.id_token.as_deref().unwrap_or_default();
-        let mut claims = claims::read(token, &self.settings, nonce, Timestamp::now())
-            .map_err(Trouble::Refused)?;
-        // What isn't in the token is there: the standard lets providers choose.
-        if claims::lacking(&claims, &self.settings)
-            && let (Some(place), Some(token)) =
-                (&known.endpoints.userinfo_endpoint, &tokens.access_token)
-        {
-            let asked = known.http.get(place).bearer_auth(token);
-            let more: Map<String, Value> = read(asked, "who somebody is").await?;
-            claims::add(&mut claims, more).map_err(Trouble::Refused)?;
-        }
-        claims::person(&claims, &self.settings).map_err(Trouble::Refused)
-    }
-
-    /// The question for tokens.
-    fn exchange(
-        &self,
-        known: &Known,
-        code: &str,
-        verifier: &str,
-    ) -> Result<RequestBuilder, Trouble> {
-        let mut form = form_urlencoded::Serializer::new(String::new());
-        form.append_pair("grant_type", "authorization_code")
-            .append_pair("code", code)
-            .append_pair("redirect_uri", &self.back)
-            .append_pair("code_verifier", verifier);
-        let secret = self.secret(files::CLIENT_SECRET)?.ok_or_else(|| {
-            let why = "the desk lacks the Secret that spec.desk.signIn.clientSecretFrom names";
-            Trouble::Refused(why.to_owned())
-        })?;
-        let secret = String::from_utf8_lossy(&secret);
-        let (id, secret) = (self.settings.client_id.as_str(), secret.trim());
-        let asked = known.http.post(&known.endpoints.token_endpoint);
-        let ways = known
-            .endpoints
-            .token_endpoint_auth_methods_supported
-            .as_ref();
-        let asked = if ways.is_none_or(|all| all.iter().any(|way| way == "client_secret_basic")) {
-            let coded = |text: &str| -> String {
-                form_urlencoded::byte_serialize(text.as_bytes()).collect()
-            };
-            asked.basic_auth(coded(id), Some(coded(secret)))
-        } else {
-            form.append_pair("client_id", id)
-                .append_pair("client_secret", secret);
-            asked
-        };
-        let asked = asked
-            .header("content-type", "application/x-www-form-urlencoded")
-            .body(form.finish());
-        Ok(asked)
-    }
-
-    /// As if it hadn't been asked yet.
-    #[cfg(test)]
-    pub(super) async fn forget(&self) {
-        *self.last.lock().await = None;
-    }
-
-    /// A file of the desk's, if it is there.
-    fn secret(&self, file: &str) -> Result<Option<Vec<u8>>, Trouble> {
-        let path = self.secrets.join(file);
-        let read = read_bounded(&path, SECRET);
-        read.map_err(|e| Trouble::Refused(format!("the desk can't read {}: {e}", path.display())))
-    }
-}
-
-/// Asks, and reads the answer. `what`: that is asked.
-async fn read<T: DeserializeOwned>(asked: RequestBuilder, what: &str) -> Result<T, Trouble> {
-    #[derive(Deserialize)]
-    struct Refusal {
-        error: String,
-    }
-    let away =
-        |why: &str| Trouble::Away(format!("the identity provider doesn't say {what}: {why}"));
-    let broken = |e: reqwest::Error| {
-        let why = if e.is_timeout() {
-            "it takes too long"
-        } else if e.is_connect() {
-            "it can't be reached, or its certificate isn't trusted (spec.desk.signIn.caFrom)"
-        } else {
-            "the connection broke"
-        };
-        away(why)
-    };
-    let mut answer = asked.send().await.map_err(broken)?;
-    let status = answer.status();
-    let mut body = Vec::new();
-    while let Some(piece) = answer.chunk().await.map_err(broken)? {
-        if body.len() + piece.len() > MOST {
-            return Err(away("the answer is too large"));
-        }
-        body.extend_from_slice(&piece);
-    }
-    if status.is_server_error() || status.as_u16() == 429 {
-        return Err(away(&format!("it answers {}", status.as_u16())));
-    }
-    if !status.is_success() {
-        let word = serde_json::from_slice::<Refusal>(&body).map(|r| plain(&r.error));
-        let word = word.unwrap_or_else(|_| status.as_u16().to_string());
-        return Err(Trouble::Refused(format!(
-            "the identity provider doesn't say {what}: {word}. If it does so to everybody, correct spec.desk.signIn"
-        )));
-    }
-    serde_json::from_slice(&body).map_err(|_| {
-        Trouble::Refused(format!(
-            "the identity provider says {what} in a way that isn't OpenID Connect: is spec.desk.signIn.issuer right?"
+        let refresh_token = tokens.refresh_token().unwrap_or(&token).secret().clone();
+        let id_token = tokens
+            .id_token()
+            .map(ToString::to_string)
+            .or(previous.id_token);
+        Ok(Session::new(
+            identity,
+            Some(refresh_token),
+            id_token,
+            Timestamp::now().as_second(),
         ))
-    })
+    }
+
+    /// Returns the URL that ends the user's session at the provider, if the provider has one.
+    pub(super) async fn logout_url(&self, id_token: Option<&str>) -> Option<String> {
+        let discovery = self.discovery(DISCOVERY_TTL).await.ok()?;
+        let endpoint = discovery
+            .metadata
+            .additional_metadata()
+            .end_session_endpoint
+            .clone()?;
+        let mut request = LogoutRequest::from(endpoint)
+            .set_client_id(ClientId::new(self.settings.client_id.clone()));
+        if let Some(id_token) = id_token.and_then(|token| token.parse::<IdToken>().ok()) {
+            request = request.set_id_token_hint(&id_token);
+        }
+        Some(request.http_get_url().into())
+    }
+
+    /// Verifies an ID token and returns its claims. A refreshed token has no `nonce` to check.
+    async fn verify(&self, token: &IdToken, nonce: Option<&str>) -> Result<Claims, SignInError> {
+        let client = self.client(&*self.discovery(DISCOVERY_TTL).await?)?;
+        let mut verified = verify_id_token(&client, token, nonce);
+        if matches!(
+            verified,
+            Err(ClaimsVerificationError::SignatureVerification(_))
+        ) {
+            // The provider may have rotated its signing keys.
+            let client = self.client(&*self.discovery(Duration::ZERO).await?)?;
+            verified = verify_id_token(&client, token, nonce);
+        }
+        verified.map_err(|e| match e {
+            ClaimsVerificationError::SignatureVerification(_) => {
+                SignInError::failed_to("verify the ID token's signature", &e)
+            }
+            _ => SignInError::failed_to("verify the ID token", &e),
+        })
+    }
+
+    /// Maps claims to a user. Providers may omit claims from the ID token and serve them at the UserInfo endpoint instead.
+    async fn resolve_identity(
+        &self,
+        discovery: &Discovery,
+        tokens: &Tokens,
+        mut claims: Claims,
+    ) -> Result<Identity, SignInError> {
+        let client = self.client(discovery)?;
+        let subject = claims
+            .get("sub")
+            .and_then(Value::as_str)
+            .unwrap_or_default();
+        let subject = SubjectIdentifier::new(subject.to_owned());
+        if claims::are_incomplete(&claims, &self.settings)
+            && let Ok(request) = client.user_info(tokens.access_token().clone(), Some(subject))
+        {
+            let user_info: UserInfo =
+                request
+                    .request_async(&discovery.transport)
+                    .await
+                    .map_err(|e| match e {
+                        UserInfoError::Request(error) => error,
+                        other => SignInError::failed_to("read the UserInfo endpoint", &other),
+                    })?;
+            claims::merge(&mut claims, to_claims(&user_info));
+        }
+        claims::identity(&claims, &self.settings).map_err(SignInError::Rejected)
+    }
+
+    /// Builds a client with the current secret, which can be rotated without a restart.
+    fn client(&self, discovery: &Discovery) -> Result<Client, SignInError> {
+        let secret = self.read_secret(files::CLIENT_SECRET)?.ok_or_else(|| {
+            SignInError::Rejected(
+                "the Secret that spec.desk.signIn.clientSecretFrom names is missing".to_owned(),
+            )
+        })?;
+        let secret = ClientSecret::new(String::from_utf8_lossy(&secret).trim().to_owned());
+        let methods = discovery.metadata.token_endpoint_auth_methods_supported();
+        let auth_type =
+            if methods.is_none_or(|all| all.contains(&CoreClientAuthMethod::ClientSecretBasic)) {
+                AuthType::BasicAuth
+            } else {
+                AuthType::RequestBody
+            };
+        let redirect_uri = RedirectUrl::new(self.redirect_uri.clone())
+            .map_err(|e| SignInError::failed_to("parse spec.desk.url", &e))?;
+        let id = ClientId::new(self.settings.client_id.clone());
+        let client = Client::from_provider_metadata(discovery.metadata.clone(), id, Some(secret));
+        Ok(client
+            .set_auth_type(auth_type)
+            .set_redirect_uri(redirect_uri))
+    }
+
+    async fn discovery(&self, max_age: Duration) -> DiscoveryResult {
+        let mut cached = self.cached.lock().await;
+        if let Some((result, at)) = &*cached
+            && at.elapsed()
+                < if result.is_ok() {
+                    max_age
+                } else {
+                    DISCOVERY_BACKOFF
+                }
+        {
+            return result.clone();
+        }
+        let result = self.discover().await.map(Arc::new);
+        if let Err(error) = &result {
+            tracing::warn!(%error, "OpenID Connect discovery failed: users cannot sign in");
+        }
+        *cached = Some((result.clone(), Instant::now()));
+        result
+    }
+
+    async fn discover(&self) -> Result<Discovery, SignInError> {
+        let transport = Transport::new(self.read_secret(files::PROVIDER_CA)?.as_deref())?;
+        let issuer = IssuerUrl::new(self.settings.issuer.clone())
+            .map_err(|e| SignInError::failed_to("parse spec.desk.signIn.issuer", &e))?;
+        let metadata = ProviderMetadataWithLogout::discover_async(issuer, &transport)
+            .await
+            .map_err(|e| match e {
+                DiscoveryError::Request(error) => error,
+                other => SignInError::failed_to(
+                    "discover the identity provider at spec.desk.signIn.issuer",
+                    &other,
+                ),
+            })?;
+        let logout = metadata.additional_metadata().end_session_endpoint.as_ref();
+        let browser_urls = [
+            Some(metadata.authorization_endpoint().url()),
+            logout.map(|endpoint| endpoint.url()),
+        ];
+        if browser_urls
+            .iter()
+            .flatten()
+            .any(|url| url.scheme() != "https")
+        {
+            return Err(SignInError::Rejected(
+                "the identity provider's sign-in or sign-out URL does not use HTTPS".to_owned(),
+            ));
+        }
+        Ok(Discovery {
+            transport,
+            metadata,
+        })
+    }
+
+    #[cfg(test)]
+    pub(super) async fn clear_cache(&self) {
+        *self.cached.lock().await = None;
+    }
+
+    fn read_secret(&self, file: &str) -> Result<Option<Vec<u8>>, SignInError> {
+        let path = self.secrets_dir.join(file);
+        read_bounded(&path, MAX_SECRET_BYTES)
+            .map_err(|e| SignInError::Rejected(format!("failed to read {}: {e}", path.display())))
+    }
 }
 
-/// What a provider wrote, as one short line.
-fn plain(text: &str) -> String {
-    let shown = |c: &char| c.is_ascii_graphic() || *c == ' ';
-    text.chars().filter(shown).take(200).collect()
+fn verify_id_token(
+    client: &Client,
+    token: &IdToken,
+    nonce: Option<&str>,
+) -> Result<Claims, ClaimsVerificationError> {
+    let verifier = client
+        .id_token_verifier()
+        .set_time_fn(|| (SystemTime::now() - MAX_CLOCK_SKEW).into())
+        // Further audiences are acceptable if `azp` names this client. The crate does not check `azp`.
+        .set_other_audience_verifier_fn(|_| true);
+    let claims = match nonce {
+        Some(nonce) => token.claims(&verifier, &Nonce::new(nonce.to_owned()))?,
+        None => token.claims(&verifier, |_: Option<&Nonce>| Ok(()))?,
+    };
+    let party = claims.authorized_party();
+    if party.map_or(claims.audiences().len() > 1, |party| {
+        party != client.client_id()
+    }) {
+        return Err(ClaimsVerificationError::InvalidAudience(
+            "azp does not name this client".to_owned(),
+        ));
+    }
+    Ok(to_claims(claims))
+}
+
+fn to_claims(claims: &impl Serialize) -> Claims {
+    match serde_json::to_value(claims) {
+        Ok(Value::Object(claims)) => claims,
+        _ => Claims::new(),
+    }
+}
+
+/// Reduces text from the provider to one short line.
+fn sanitize(text: &str) -> String {
+    let printable = |c: &char| c.is_ascii_graphic() || *c == ' ';
+    text.chars().filter(printable).take(300).collect()
 }

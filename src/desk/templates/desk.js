@@ -128,16 +128,20 @@ function age() {
   trueSince = NaN
 }
 
-// Asks for the page again. When to ask next; nothing: never.
+// Polls the page. Returns the delay until the next poll, in milliseconds.
 async function refresh() {
   const headers = { 'if-none-match': document.body.dataset.tag }
   const asked = Date.now()
   const answer = await fetch(location, { headers, cache: 'no-store', redirect: 'manual', signal: AbortSignal.timeout(every) })
   if (answer.type === 'opaqueredirect' || answer.status === 401) {
-    truth.className = ''
-    isOld('You are signed out. Load the page again to go on.', true)
+    // A new tab keeps this page's form input, and polling resumes with the new session.
+    if (!truth.querySelector('a')) {
+      truth.className = ''
+      isOld('Your session has expired. ', true)
+      truth.append(Object.assign(document.createElement('a'), { href: '/', target: '_blank', textContent: 'Sign in again in a new tab' }))
+    }
     trueSince = NaN
-    return undefined
+    return every
   }
   // How old it was when it was sent.
   const lag = Number(answer.headers.get('desk-age'))
@@ -168,7 +172,7 @@ async function refresh() {
 
 async function watch() {
   let next = every
-  while (next) {
+  for (;;) {
     await new Promise(done => setTimeout(done, next))
     if (document.hidden) await new Promise(done => document.addEventListener('visibilitychange', done, { once: true }))
     try {

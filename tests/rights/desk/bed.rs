@@ -90,6 +90,10 @@ pub fn desk(ledger: &Ledger, hosts: &[&str], visitor: Visitor) -> Arc<Desk> {
 }
 
 fn unshared(ledger: &Ledger, hosts: &[&str], visitor: Visitor) -> Desk {
+    with_authenticator(ledger, hosts, Arc::new(Given(visitor)))
+}
+
+pub fn with_authenticator(ledger: &Ledger, hosts: &[&str], reception: Arc<dyn Reception>) -> Desk {
     let mut database = ledger.bed.database("w");
     database.hosts = hosts.iter().map(|host| (*host).to_owned()).collect();
     let workflow: Workflow = serde_json::from_value(json!({
@@ -98,7 +102,6 @@ fn unshared(ledger: &Ledger, hosts: &[&str], visitor: Visitor) -> Desk {
     }))
     .unwrap();
     let tls = ledger.bed.path(&role("w", Role::Desk));
-    let reception = Arc::new(Given(visitor));
     Desk::new(&workflow, &tls, ledger.keys.path(), reception).unwrap()
 }
 

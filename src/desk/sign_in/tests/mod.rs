@@ -1,64 +1,40 @@
-//! Sign-in as a browser goes through it, with a provider and an API server of a few lines.
+//! Sign-in as a browser performs it, against a local identity provider over TLS.
 
 mod servers;
+mod sessions;
+mod tokens;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use axum::body::{Body, to_bytes};
-use axum::http::Request;
-use serde_json::json;
+use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
 use super::*;
-use servers::{ApiServer, DESK, IdentityProvider};
+use servers::{ApiServer, IdentityProvider, Params};
 
-/// A desk, and somebody's browser.
-struct Bed {
+const DESK: &str = "https://desk.example";
+
+/// A desk and one browser. The desk's pages show their path, and the user's name and groups.
+struct Fixture {
     desk: Arc<SignIn>,
     provider: Arc<IdentityProvider>,
     server: Arc<ApiServer>,
     cookies: Mutex<BTreeMap<String, String>>,
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
-/// What a browser shows at last.
-#[derive(Debug)]
-enum Shown {
-    /// A page of the desk, of this path, to this visitor.
-    Page(String, Visitor),
-    /// Another one.
-    Notice(StatusCode, String),
-}
-
-impl Shown {
-    fn notice(self) -> (StatusCode, String) {
-        match self {
-            Self::Notice(status, text) => (status, text),
-            Self::Page(path, _) => panic!("{path} is shown"),
-        }
-    }
-}
-
-impl Bed {
+impl Fixture {
     async fn new() -> Self {
+        Self::with(|_| {}).await
+    }
+
+    async fn with(edit_spec: impl FnOnce(&mut Value)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let provider = IdentityProvider::start(dir.path()).await;
-        let desk = json!({
-            "url": DESK,
-            "signIn": {
-                "issuer": provider.issuer, "clientId": "desk", "groups": ["team"],
-                "clientSecretFrom": {"secretKeyRef": {"name": "desk", "key": "secret"}},
-            },
-        });
-        Self::with(dir, provider, &desk)
-    }
-
-    fn with(
-        dir: tempfile::TempDir,
-        provider: Arc<IdentityProvider>,
-        desk: &serde_json::Value,
-    ) -> Self {
+        let mut desk = json!({"url": DESK, "signIn": provider.settings()});
+        edit_spec(&mut desk);
         let keys = dir.path().join("keys");
         std::fs::create_dir(&keys).unwrap();
         // A test may run at midnight.
@@ -75,7 +51,7 @@ impl Bed {
                 workflow: "consumers".into(),
                 audiences: vec!["domicile".into()],
             },
-            desk: serde_json::from_value(desk.clone()).unwrap(),
+            desk: serde_json::from_value(desk).unwrap(),
             secrets: dir.path().join("desk"),
             cookie_keys: keys,
         };
@@ -84,216 +60,263 @@ impl Bed {
             provider,
             server,
             cookies: Mutex::default(),
-            _dir: dir,
+            dir,
         }
     }
 
-    /// One request of the browser: where it is sent, or what it shows.
-    async fn request(&self, path: &str) -> Result<String, Shown> {
+    /// Sends one request with the browser's cookies, and stores the cookies of the response. `mode` is `Sec-Fetch-Mode`.
+    async fn send(&self, method: &str, mode: &str, path: &str) -> Response {
         let cookies = self.cookies.lock().unwrap().clone();
         let cookies: Vec<String> = cookies.iter().map(|(k, v)| format!("{k}={v}")).collect();
-        let method = if path == "/sign-out" { "POST" } else { "GET" };
         let request = Request::builder()
             .method(method)
             .uri(path)
-            .header("sec-fetch-mode", "navigate")
+            .header("sec-fetch-mode", mode)
             .header("cookie", cookies.join("; "))
-            .body(Body::empty())
-            .unwrap();
-        let response = if path.starts_with("/sign") {
-            let routes = self.desk.clone().routes();
-            routes.oneshot(request).await.unwrap()
-        } else {
-            match self.desk.visitor(&request.into_parts().0).await {
-                Ok(visitor) => return Err(Shown::Page(path.to_owned(), visitor)),
-                Err(response) => response,
-            }
+            .body(Body::empty());
+        let page = async |State(desk): State<Arc<SignIn>>, request: Parts| {
+            let user = desk.visitor(&request).await;
+            user.map(|user| format!("{} {} {}", request.uri, user.user, user.groups.join(",")))
+                .into_response()
         };
+        let pages = Router::new()
+            .route("/", axum::routing::any(page))
+            .with_state(self.desk.clone());
+        let response = self
+            .desk
+            .clone()
+            .attach(pages)
+            .oneshot(request.unwrap())
+            .await
+            .unwrap();
         for cookie in response.headers().get_all("set-cookie") {
             let cookie = cookie.to_str().unwrap();
             assert!(
                 cookie.contains("; Secure; HttpOnly; SameSite=Lax"),
                 "{cookie}"
             );
+            assert!(cookie.len() < 3100, "{} bytes", cookie.len());
             let (name, rest) = cookie.split_once('=').unwrap();
             let value = rest.split(';').next().unwrap();
             let mut all = self.cookies.lock().unwrap();
             all.insert(name.to_owned(), value.to_owned());
             all.retain(|_, value| !value.is_empty());
         }
-        if let Some(place) = response.headers().get("location") {
-            return Ok(place.to_str().unwrap().to_owned());
-        }
-        let status = response.status();
-        let text = to_bytes(response.into_body(), 1 << 20).await.unwrap();
-        Err(Shown::Notice(
-            status,
-            String::from_utf8(text.to_vec()).unwrap(),
-        ))
+        response
     }
 
-    /// Goes where it is sent, until something is shown.
-    async fn open(&self, path: &str) -> Shown {
-        let mut place = path.to_owned();
+    /// Returns the desk path that a response leads to, by a redirect or by way of the provider.
+    fn next_path(&self, response: &Response) -> Option<String> {
+        let header = |name: &str| Some(response.headers().get(name)?.to_str().unwrap());
+        if let Some(location) = header("location") {
+            // Chromium blocks a redirect to another origin after a form.
+            assert!(location.starts_with('/'), "{location}");
+            return Some(location.to_owned());
+        }
+        let prefix = format!("0; url={}/authorize?", self.provider.issuer);
+        let query = header("refresh")?.strip_prefix(&prefix).unwrap();
+        let callback = self.provider.authorize(
+            form_urlencoded::parse(query.as_bytes())
+                .into_owned()
+                .collect(),
+        );
+        Some(callback.strip_prefix(DESK).unwrap().to_owned())
+    }
+
+    /// Navigates to `path`, and returns the page at which the browser ends up.
+    async fn open(&self, path: &str) -> (StatusCode, String) {
+        let mut path = path.to_owned();
         for _ in 0..10 {
-            if let Some(query) = place.strip_prefix(&self.provider.sign_in_page()) {
-                place = self.provider.sends_back(query);
-            }
-            let path = place.strip_prefix(DESK).unwrap_or(&place).to_owned();
-            match self.request(&path).await {
-                Ok(next) => place = next,
-                Err(shown) => return shown,
+            let response = self.send("GET", "navigate", &path).await;
+            match self.next_path(&response) {
+                Some(next) => path = next,
+                None => return (response.status(), text(response).await),
             }
         }
-        panic!("sent around without end, at last to {place}");
+        panic!("redirect loop at {path}");
     }
 
-    fn door(&self) -> &Door {
-        self.desk.door.as_ref().unwrap()
+    async fn assert_admitted(&self) {
+        let (status, text) = self.open("/").await;
+        assert_eq!(status, StatusCode::OK, "{text}");
     }
 
-    /// An hour goes by.
-    async fn an_hour_later(&self) {
-        let session = self.cookies.lock().unwrap()[SESSION.name].clone();
-        let headers = [(header::COOKIE, format!("{}={session}", SESSION.name))];
-        let headers = headers.map(|(name, value)| (name, value.try_into().unwrap()));
-        let session: Session = {
-            let headers: HeaderMap = headers.into_iter().collect();
-            self.door().cookies.read(&headers, SESSION).unwrap()
-        };
-        let cookie = self.door().let_in(session.person, 0).unwrap();
-        let value = cookie.to_str().unwrap().split(['=', ';']).nth(1).unwrap();
-        let (name, value) = (SESSION.name.to_owned(), value.to_owned());
-        self.cookies.lock().unwrap().insert(name, value);
-        self.door().provider.forget().await;
+    /// Returns the statuses of a form submission and of a page's background poll.
+    async fn post_and_poll(&self) -> [u16; 2] {
+        [
+            self.send("POST", "navigate", "/").await,
+            self.send("GET", "cors", "/").await,
+        ]
+        .map(|r| r.status().as_u16())
+    }
+
+    /// Simulates that `minutes` pass, for the session and for the cached discovery.
+    async fn advance(&self, minutes: i64) {
+        self.desk
+            .oidc
+            .as_ref()
+            .unwrap()
+            .provider
+            .clear_cache()
+            .await;
+        let mut cookies = self.cookies.lock().unwrap();
+        let session = self.provider.backdate_session(
+            &self.dir.path().join("keys"),
+            &cookies[SESSION.name],
+            minutes,
+        );
+        *cookies = BTreeMap::from([(SESSION.name.to_owned(), session)]);
+    }
+
+    fn authorizations(&self) -> Vec<Params> {
+        self.provider.change(|p| p.authorizations.clone())
+    }
+
+    fn set_claim(&self, name: &str, value: Value) {
+        self.provider
+            .change(|p| p.user.as_mut().unwrap()[name] = value);
     }
 }
 
-#[tokio::test]
-async fn somebody_signs_in_and_comes_to_the_page_they_asked_for() {
-    let bed = Bed::new().await;
-    let path = "/requests?state=open&kind=deletion";
-    let Shown::Page(shown, visitor) = bed.open(path).await else {
-        panic!("not signed in");
-    };
-    assert_eq!(shown, path);
-    assert_eq!(visitor.user, "desk:ada@example.com");
-    assert_eq!(visitor.groups, ["desk:team"], "no other of their groups");
-    assert!(visitor.may.list && visitor.may.get && !visitor.may.approve);
-    let names: Vec<String> = bed.cookies.lock().unwrap().keys().cloned().collect();
-    assert_eq!(names, [SESSION.name], "what the sign-in needed is gone");
-    // Not three letters: what is sealed has any of them now and then.
-    assert!(!format!("{:?}", bed.cookies).contains("example"));
-    // It needs the provider no more, nor any memory of the desk.
-    bed.provider.change(|p| p.away = true);
-    assert!(matches!(bed.open("/").await, Shown::Page(..)));
-    let (status, text) = bed.open("/sign-out").await.notice();
-    assert_eq!(status, StatusCode::OK);
-    assert!(text.contains("You are signed out"), "{text}");
-    let (status, text) = bed.open("/").await.notice();
-    assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{text}");
+async fn text(response: Response) -> String {
+    let body = to_bytes(response.into_body(), 1 << 20).await.unwrap();
+    String::from_utf8(body.to_vec())
+        .unwrap()
+        .replace("&#39;", "'")
+        .replace("&amp;", "&")
 }
 
 #[tokio::test]
-async fn who_was_removed_at_the_provider_is_out_after_an_hour() {
-    let bed = Bed::new().await;
-    assert!(matches!(bed.open("/").await, Shown::Page(..)));
-    let asked = bed.provider.change(|p| p.codes);
-    bed.an_hour_later().await;
-    assert!(matches!(bed.open("/requests").await, Shown::Page(path, _) if path == "/requests"));
-    assert_eq!(bed.provider.change(|p| p.codes), asked + 1, "silently");
-
-    bed.an_hour_later().await;
-    bed.provider.change(|p| p.away = true);
-    assert!(
-        matches!(bed.open("/").await, Shown::Page(..)),
-        "people work on"
+async fn a_user_signs_in_and_returns_to_the_requested_page() {
+    let fixture = Fixture::new().await;
+    let (_, page) = fixture.open("/?state=open&kind=deletion").await;
+    assert_eq!(
+        page,
+        "/?state=open&kind=deletion desk:ada@example.com desk:team"
     );
-    bed.provider.change(|p| (p.away, p.busy) = (false, true));
-    bed.an_hour_later().await;
+    assert_eq!(fixture.authorizations()[0]["scope"], "openid email groups");
+    let names: Vec<String> = fixture.cookies.lock().unwrap().keys().cloned().collect();
+    assert_eq!(names, [SESSION.name]);
+    // A long word: ciphertext contains any three letters now and then.
+    assert!(!format!("{:?}", fixture.cookies).contains("example"));
+}
+
+#[tokio::test]
+async fn sign_out_links_to_the_provider_with_the_id_token() {
+    let fixture = Fixture::new().await;
+    fixture.assert_admitted().await;
+    let page = text(fixture.send("POST", "navigate", "/sign-out").await).await;
+    let link = format!("{}/logout?id_token_hint=ey", fixture.provider.issuer);
     assert!(
-        matches!(bed.open("/").await, Shown::Page(..)),
-        "and if it can't say"
+        page.contains(&link) && page.contains("&client_id=desk"),
+        "{page}"
     );
+    assert_eq!(fixture.post_and_poll().await, [401, 401]);
 
-    bed.provider.change(|p| (p.busy, p.person) = (false, None));
+    // An ID token that is too large for the cookie is dropped.
+    fixture.set_claim("padding", json!("x".repeat(3000)));
+    fixture.assert_admitted().await;
+    let page = text(fixture.send("POST", "navigate", "/sign-out").await).await;
+    assert!(page.contains("/logout?client_id=desk"), "{page}");
+}
+
+#[tokio::test]
+async fn a_code_is_valid_only_for_the_sign_in_that_requested_it() {
+    let fixture = Fixture::new().await;
+    let start = async || {
+        fixture
+            .next_path(&fixture.send("GET", "navigate", "/sign-in").await)
+            .unwrap()
+    };
+    let callback = start().await;
+    fixture.cookies.lock().unwrap().clear();
+    assert_eq!(fixture.open(&callback).await.0, 400, "another browser");
+    start().await;
+    assert_eq!(fixture.open(&callback).await.0, 400, "another sign-in");
+    let callback = format!("{}&iss=https%3A%2F%2Fother.example", start().await);
+    assert_eq!(fixture.open(&callback).await.0, 403, "another provider");
+    assert!(fixture.cookies.lock().unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn configured_scopes_replace_the_defaults() {
+    let fixture = Fixture::with(|spec| {
+        spec["signIn"]["scopes"] = json!(["openid", "email", "offline_access"])
+    })
+    .await;
+    fixture
+        .provider
+        .change(|p| p.authorization_error = Some("invalid_scope"));
+    let (status, page) = fixture.open("/").await;
+    assert_eq!(
+        fixture.authorizations()[0]["scope"],
+        "openid email offline_access"
+    );
+    assert_eq!(status, 403);
     assert!(
-        matches!(bed.open("/").await, Shown::Page(..)),
-        "not asked at once again"
+        page.contains("invalid_scope") && page.contains("signIn.scopes"),
+        "{page}"
     );
-    bed.an_hour_later().await;
-    let (status, text) = bed.open("/").await.notice();
-    assert_eq!(status, StatusCode::FORBIDDEN, "{text}");
-    assert!(bed.cookies.lock().unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn a_code_is_worth_something_only_where_the_sign_in_began() {
-    let bed = Bed::new().await;
-    let way = |place: String| {
-        let query = place.strip_prefix(&bed.provider.sign_in_page()).unwrap();
-        let back = bed.provider.sends_back(query);
-        back.strip_prefix(DESK).unwrap().to_owned()
-    };
-    let stolen = way(bed.request("/sign-in").await.unwrap());
-    bed.cookies.lock().unwrap().clear();
-    let (status, _) = bed.request(&stolen).await.unwrap_err().notice();
-    assert_eq!(status, StatusCode::BAD_REQUEST, "another browser");
-    bed.request("/sign-in").await.unwrap();
-    let (status, _) = bed.request(&stolen).await.unwrap_err().notice();
-    assert_eq!(status, StatusCode::BAD_REQUEST, "another sign-in");
-    let mixed = way(bed.request("/sign-in").await.unwrap());
-    let mixed = format!("{mixed}&iss=https%3A%2F%2Fevil.example");
-    let (status, _) = bed.request(&mixed).await.unwrap_err().notice();
-    assert_eq!(status, StatusCode::FORBIDDEN, "another provider");
-    assert!(bed.cookies.lock().unwrap().is_empty());
+async fn a_misspelled_issuer_is_reported_with_the_correct_one() {
+    let fixture = Fixture::with(|spec| {
+        let issuer = &mut spec["signIn"]["issuer"];
+        *issuer = json!(format!("{}/", issuer.as_str().unwrap()));
+    })
+    .await;
+    let (status, page) = fixture.open("/").await;
+    assert_eq!(status, 403);
+    assert!(
+        page.contains(&format!(
+            "unexpected issuer URI `{}`",
+            fixture.provider.issuer
+        )),
+        "{page}"
+    );
 }
 
 #[tokio::test]
-async fn a_provider_that_puts_little_into_tokens_is_asked_for_the_rest() {
-    let bed = Bed::new().await;
-    bed.provider.change(|p| p.thin = true);
-    let Shown::Page(_, visitor) = bed.open("/").await else {
-        panic!("not signed in");
-    };
-    assert_eq!(visitor.user, "desk:ada@example.com");
-    assert_eq!(visitor.groups, ["desk:team"]);
-}
-
-#[tokio::test]
-async fn who_has_no_rights_learns_what_to_ask_for() {
-    let bed = Bed::new().await;
-    bed.provider.change(|p| {
-        p.person = Some(json!({"sub": "8", "email": "o'neil@example.com", "groups": ["staff"]}));
-    });
-    let (status, text) = bed.open("/").await.notice();
-    assert_eq!(status, StatusCode::FORBIDDEN);
-    let text = text.replace("&#39;", "'");
-    let command = r"--clusterrole=domicile-desk --user='desk:o'\''neil@example.com'";
-    assert!(text.contains(command), "{text}");
-    // A form that comes too late isn't sent around.
-    let post = Request::post("/").body(()).unwrap().into_parts().0;
-    let refused = bed.desk.visitor(&post).await.unwrap_err();
-    assert_eq!(refused.status(), StatusCode::UNAUTHORIZED);
+async fn a_user_without_permissions_sees_why_no_group_matched() {
+    let fixture = Fixture::new().await;
+    fixture.set_claim("email", json!("o'neil@example.com"));
+    for (groups, claim_names, explanation) in [
+        (
+            json!(["/team", "/staff"]),
+            json!({}),
+            "include: /team, /staff.",
+        ),
+        (json!(null), json!({}), "sent no groups"),
+        (json!(null), json!({"groups": "src1"}), "too many groups"),
+    ] {
+        fixture.set_claim("groups", groups);
+        fixture.set_claim("_claim_names", claim_names);
+        let (status, page) = fixture.open("/sign-in").await;
+        assert_eq!(status, 403);
+        let command = r"--clusterrole=domicile-desk --user='desk:o'\''neil@example.com'";
+        assert!(
+            page.contains(explanation) && page.contains(command),
+            "{page}"
+        );
+    }
 }
 
 #[tokio::test]
 async fn tokens_are_taken_as_at_the_gateway_and_people_work_on_without_the_api_server() {
-    let dir = tempfile::tempdir().unwrap();
-    let provider = IdentityProvider::start(dir.path()).await;
-    let bed = Bed::with(dir, provider, &json!({}));
+    let fixture = Fixture::with(|spec| *spec = json!({})).await;
     let visit = async |token: &str| {
         let request = Request::get("/").header("authorization", format!("Bearer {token}"));
         let request = request.body(()).unwrap().into_parts().0;
-        bed.desk.visitor(&request).await.map_err(|r| r.status())
+        fixture.desk.visitor(&request).await.map_err(|r| r.status())
     };
     let clerk = visit("clerk-token").await.unwrap();
     assert_eq!(clerk.user, "system:serviceaccount:records:clerk");
     assert_eq!(visit("nobody's").await, Err(StatusCode::UNAUTHORIZED));
-    bed.server.goes_away();
+    fixture.server.goes_away();
     assert_eq!(visit("clerk-token").await, Ok(clerk));
     assert_eq!(visit("another").await, Err(StatusCode::SERVICE_UNAVAILABLE));
-    let (status, text) = bed.open("/").await.notice();
+    let (status, text) = fixture.open("/").await;
     assert_eq!(status, StatusCode::UNAUTHORIZED);
     assert!(
         text.contains("kubectl domicile desk consumers -n records"),

@@ -1,4 +1,4 @@
-//! An identity provider, and an API server that knows who may do what.
+//! An OpenID Connect provider and a Kubernetes API server for tests. The browser tests include this file too.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -6,45 +6,77 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::{Body, to_bytes};
-use axum::extract::State;
+use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Request, StatusCode};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::{get, post};
+use axum::{Form, Json, Router};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use domicile_api::rights_desk::files;
+use domicile_ledger::sealing::Keyring;
 use domicile_rights::gateway::{serve, tls};
 use jiff::Timestamp;
+use rcgen::{KeyPair, SigningKey as _};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-/// The desk's address.
-pub const DESK: &str = "https://desk.example";
+pub type Params = BTreeMap<String, String>;
 
-/// What the provider does.
+/// The provider's behavior and state.
 #[derive(Default)]
-pub struct Conduct {
-    /// Who is signed in there.
-    pub person: Option<Value>,
-    /// It doesn't answer.
-    pub away: bool,
-    /// It sends people back without an answer.
-    pub busy: bool,
-    /// Tokens have no more than they must.
-    pub thin: bool,
-    /// How many codes it has given.
-    pub codes: usize,
-    /// Nonce and challenge of each.
-    begun: BTreeMap<String, (String, String)>,
+pub struct ProviderState {
+    /// The claims of the user who is signed in at the provider. Unset once the user is removed.
+    pub user: Option<Value>,
+    /// Discovery and the token endpoint return 502.
+    pub down: bool,
+    /// Only the token endpoint returns 502.
+    pub token_endpoint_down: bool,
+    /// The error that the authorization endpoint returns.
+    pub authorization_error: Option<&'static str>,
+    /// ID tokens have only the mandatory claims, and refresh responses have no ID token.
+    pub minimal: bool,
+    /// The provider issues single-use refresh tokens.
+    pub issues_refresh_tokens: bool,
+    /// Claims that replace the correct ones in ID tokens.
+    pub overrides: Value,
+    /// Changes ID tokens after they are signed.
+    pub alter_token: Option<fn(&str) -> String>,
+    /// The parameters of every authorization request. A code is an index into this list.
+    pub authorizations: Vec<Params>,
+    /// The number of successful refreshes.
+    pub refreshes: usize,
+    /// The signing key. Clear it to rotate the key.
+    pub key: Option<KeyPair>,
+}
+
+impl ProviderState {
+    fn key(&mut self) -> &KeyPair {
+        self.key
+            .get_or_insert_with(|| KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap())
+    }
+
+    fn public_key(&mut self) -> String {
+        URL_SAFE_NO_PAD.encode(self.key().public_key_raw())
+    }
+
+    fn sign(&mut self, claims: &Value) -> String {
+        let header = json!({"alg": "EdDSA", "kid": self.public_key()});
+        let input = [&header, claims]
+            .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
+            .join(".");
+        let signature = URL_SAFE_NO_PAD.encode(self.key().sign(input.as_bytes()).unwrap());
+        let token = format!("{input}.{signature}");
+        self.alter_token.map(|alter| alter(&token)).unwrap_or(token)
+    }
 }
 
 pub struct IdentityProvider {
     pub issuer: String,
-    conduct: Mutex<Conduct>,
+    state: Mutex<ProviderState>,
     _serving: watch::Sender<serve::Phase>,
 }
 
@@ -69,19 +101,23 @@ impl IdentityProvider {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let (keep, phase) = watch::channel(serve::Phase::Serving);
-        let person = json!({
+        // Auth0 sends `updated_at` as a string, contrary to the standard.
+        let user = json!({
             "sub": "7", "email": "ada@example.com", "email_verified": true, "groups": ["staff", "team"],
+            "updated_at": "2026-01-01T00:00:00.000Z",
         });
         let provider = Arc::new(Self {
             issuer: format!("https://localhost:{port}/realm"),
-            conduct: Mutex::new(Conduct {
-                person: Some(person),
-                ..Conduct::default()
+            state: Mutex::new(ProviderState {
+                user: Some(user),
+                ..ProviderState::default()
             }),
             _serving: keep,
         });
         let app = Router::new()
             .route("/realm/.well-known/openid-configuration", get(discovery))
+            .route("/realm/keys", get(keys))
+            .route("/realm/authorize", get(authorize))
             .route("/realm/token", post(token))
             .route("/realm/userinfo", get(userinfo))
             .with_state(provider.clone());
@@ -90,7 +126,7 @@ impl IdentityProvider {
             tls: Some(tls::follow(files).unwrap()),
             app,
             bounds: serve::Bounds {
-                connections: 8,
+                connections: 32,
                 age: Duration::from_secs(60),
             },
             phase,
@@ -100,100 +136,141 @@ impl IdentityProvider {
         provider
     }
 
-    pub fn change<T>(&self, change: impl FnOnce(&mut Conduct) -> T) -> T {
-        change(&mut self.conduct.lock().unwrap())
+    pub fn change<T>(&self, change: impl FnOnce(&mut ProviderState) -> T) -> T {
+        change(&mut self.state.lock().unwrap())
     }
 
-    /// What the address begins with at which people sign in.
-    pub fn sign_in_page(&self) -> String {
-        format!("{}/authorize?", self.issuer)
+    /// The `signIn` section of a desk that uses this provider.
+    pub fn settings(&self) -> Value {
+        json!({
+            "issuer": self.issuer, "clientId": "desk", "groups": ["team", "leads"],
+            "clientSecretFrom": {"secretKeyRef": {"name": "desk", "key": "secret"}},
+        })
     }
 
-    /// Where it sends a browser that came with this query.
-    pub fn sends_back(&self, query: &str) -> String {
-        let asked: BTreeMap<String, String> = form_urlencoded::parse(query.as_bytes())
-            .into_owned()
-            .collect();
-        assert_eq!(asked["response_type"], "code");
-        assert_eq!(asked["client_id"], "desk");
-        assert_eq!(asked["code_challenge_method"], "S256");
-        assert_eq!(asked["scope"], "openid email groups");
-        let back = &asked["redirect_uri"];
-        assert_eq!(back, &format!("{DESK}/signed-in"));
-        let state = &asked["state"];
-        let silently = asked.get("prompt").is_some_and(|p| p == "none");
-        let mut conduct = self.conduct.lock().unwrap();
-        if conduct.busy {
-            return format!("{back}?error=temporarily_unavailable&state={state}");
+    /// Handles an authorization request, and returns the URL to redirect the browser to.
+    pub fn authorize(&self, params: Params) -> String {
+        assert_eq!(params["response_type"], "code");
+        assert_eq!(params["client_id"], "desk");
+        assert_eq!(params["code_challenge_method"], "S256");
+        let callback = format!("{}?state={}", params["redirect_uri"], params["state"]);
+        let silently = params.get("prompt").is_some_and(|p| p == "none");
+        let mut state = self.state.lock().unwrap();
+        state.authorizations.push(params);
+        match (state.authorization_error, &state.user) {
+            (Some(error), _) => format!("{callback}&error={error}"),
+            (None, None) if silently => format!("{callback}&error=login_required"),
+            (None, None) => format!("{callback}&error=access_denied"),
+            (None, Some(_)) => format!("{callback}&code={}", state.authorizations.len() - 1),
         }
-        if conduct.person.is_none() {
-            let error = if silently {
-                "login_required"
-            } else {
-                "access_denied"
-            };
-            return format!("{back}?error={error}&state={state}");
+    }
+
+    /// Returns a session cookie as it would be if it had been issued `minutes` earlier.
+    pub fn backdate_session(&self, keys: &Path, cookie: &str, minutes: i64) -> String {
+        let keyring = Keyring::read(keys).unwrap();
+        let purpose = format!("__Host-desk {} desk email", self.issuer);
+        let json = keyring.open_text(&purpose, &URL_SAFE_NO_PAD.decode(cookie).unwrap());
+        let mut content: Value = serde_json::from_slice(&json.unwrap()).unwrap();
+        for field in ["/until", "/says/next"] {
+            let time = content.pointer_mut(field).unwrap();
+            *time = json!(time.as_i64().unwrap() - minutes * 60);
         }
-        conduct.codes += 1;
-        let code = format!("code-{}", conduct.codes);
-        let of = (asked["nonce"].clone(), asked["code_challenge"].clone());
-        conduct.begun.insert(code.clone(), of);
-        format!("{back}?code={code}&state={state}")
+        URL_SAFE_NO_PAD.encode(
+            keyring
+                .seal_text(&purpose, content.to_string().as_bytes())
+                .unwrap(),
+        )
     }
 }
 
 type Provider = State<Arc<IdentityProvider>>;
 
 async fn discovery(State(provider): Provider) -> Response {
-    if provider.change(|p| p.away) {
+    if provider.change(|p| p.down) {
         return StatusCode::BAD_GATEWAY.into_response();
     }
     let issuer = &provider.issuer;
     let at = |path: &str| format!("{issuer}/{path}");
-    axum::Json(json!({
-        "issuer": issuer, "authorization_endpoint": at("authorize"), "token_endpoint": at("token"),
-        "userinfo_endpoint": at("userinfo"), "scopes_supported": ["openid", "email", "groups", "phone"],
+    Json(json!({
+        "issuer": issuer, "authorization_endpoint": at("authorize"), "token_endpoint": at("token"), "jwks_uri": at("keys"),
+        "userinfo_endpoint": at("userinfo"), "end_session_endpoint": at("logout"),
+        "scopes_supported": ["openid", "email", "groups", "phone"], "response_types_supported": ["code"],
+        "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": ["EdDSA", "none"],
     }))
     .into_response()
 }
 
-async fn token(State(provider): Provider, headers: HeaderMap, body: String) -> Response {
-    if provider.change(|p| p.away) {
+async fn keys(State(provider): Provider) -> Json<Value> {
+    let key = provider.change(ProviderState::public_key);
+    Json(json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "use": "sig", "kid": key, "x": key}]}))
+}
+
+async fn authorize(State(provider): Provider, Query(params): Query<Params>) -> Redirect {
+    Redirect::to(&provider.authorize(params))
+}
+
+async fn token(
+    State(provider): Provider,
+    headers: HeaderMap,
+    Form(form): Form<Params>,
+) -> Response {
+    let mut state = provider.state.lock().unwrap();
+    if state.down || state.token_endpoint_down {
         return StatusCode::BAD_GATEWAY.into_response();
     }
-    let form: BTreeMap<String, String> = form_urlencoded::parse(body.as_bytes())
-        .into_owned()
-        .collect();
-    let known = format!("Basic {}", STANDARD.encode("desk:s%3Acret"));
-    assert_eq!(headers["authorization"], known);
-    assert_eq!(form["grant_type"], "authorization_code");
-    let begun = provider.change(|p| p.begun.remove(&form["code"]));
-    let digest = URL_SAFE_NO_PAD.encode(Sha256::digest(&form["code_verifier"]));
-    let Some((nonce, _)) = begun.filter(|(_, challenge)| *challenge == digest) else {
-        let refusal = axum::Json(json!({"error": "invalid_grant"}));
-        return (StatusCode::BAD_REQUEST, refusal).into_response();
-    };
-    let (person, thin) = provider.change(|p| (p.person.clone().unwrap(), p.thin));
-    let mut claims = if thin {
-        json!({ "sub": person["sub"] })
+    assert_eq!(
+        headers["authorization"],
+        format!("Basic {}", STANDARD.encode("desk:s%3Acret"))
+    );
+    let (valid, nonce) = if form["grant_type"] == "refresh_token" {
+        (
+            form["refresh_token"] == format!("refresh-{}", state.refreshes),
+            None,
+        )
     } else {
-        person
+        let request = &state.authorizations[form["code"].parse::<usize>().unwrap()];
+        let challenge = URL_SAFE_NO_PAD.encode(Sha256::digest(&form["code_verifier"]));
+        (
+            request["code_challenge"] == challenge,
+            Some(request["nonce"].clone()),
+        )
     };
-    claims["iss"] = json!(provider.issuer);
-    claims["aud"] = json!("desk");
-    claims["nonce"] = json!(nonce);
-    claims["exp"] = json!(Timestamp::now().as_second() + 300);
-    let token = format!("e30.{}.c2ln", URL_SAFE_NO_PAD.encode(claims.to_string()));
-    axum::Json(json!({"id_token": token, "access_token": "access", "token_type": "Bearer"}))
-        .into_response()
+    let Some(user) = state.user.clone().filter(|_| valid) else {
+        return (
+            StatusCode::BAD_REQUEST,
+            Json(json!({"error": "invalid_grant"})),
+        )
+            .into_response();
+    };
+    state.refreshes += usize::from(nonce.is_none());
+    // Entra ID's v1 endpoint sends `expires_in` as a string.
+    let mut response =
+        json!({"access_token": "access", "token_type": "Bearer", "expires_in": "300"});
+    if state.issues_refresh_tokens {
+        response["refresh_token"] = json!(format!("refresh-{}", state.refreshes));
+    }
+    if nonce.is_some() || !state.minimal {
+        let now = Timestamp::now().as_second();
+        let mut claims = json!({"iss": provider.issuer, "aud": "desk", "sub": user["sub"], "nonce": nonce, "iat": now, "exp": now + 300});
+        let profile = user.as_object().filter(|_| !state.minimal);
+        for (name, value) in profile
+            .into_iter()
+            .chain(state.overrides.as_object())
+            .flatten()
+        {
+            claims[name] = value.clone();
+        }
+        response["id_token"] = json!(state.sign(&claims));
+    }
+    Json(response).into_response()
 }
 
 async fn userinfo(State(provider): Provider, headers: HeaderMap) -> Response {
     assert_eq!(headers["authorization"], "Bearer access");
-    axum::Json(provider.change(|p| p.person.clone())).into_response()
+    Json(provider.change(|p| p.user.clone())).into_response()
 }
 
-/// An API server at which one group of the provider's and one ServiceAccount may see requests.
+/// An API server at which the group `team` and one ServiceAccount may read requests, and the group `leads` may do everything.
 #[derive(Default)]
 pub struct ApiServer {
     away: AtomicBool,
@@ -236,8 +313,9 @@ impl ApiServer {
             let groups = spec["groups"].as_array();
             let team = groups.is_some_and(|all| all.contains(&json!("desk:team")));
             let sees = of["verb"] == "list" || of["verb"] == "get";
-            json!({"allowed": sees && (team || spec["user"] == clerk)})
+            let lead = groups.is_some_and(|all| all.contains(&json!("desk:leads")));
+            json!({"allowed": lead || (sees && (team || spec["user"] == clerk))})
         };
-        (StatusCode::CREATED, axum::Json(body)).into_response()
+        (StatusCode::CREATED, Json(body)).into_response()
     }
 }

@@ -170,10 +170,24 @@ impl Browser {
         self.post(&format!("/element/{element}/value"), value).await;
     }
 
+    /// Reloads the page, like the browser's button.
+    pub async fn reload(&self) {
+        self.post("/refresh", json!({})).await;
+    }
+
+    /// Runs a Chrome DevTools Protocol command.
+    pub async fn devtools(&self, command: &str, parameters: Value) -> Value {
+        self.post(
+            "/goog/cdp/execute",
+            json!({"cmd": command, "params": parameters}),
+        )
+        .await
+    }
+
     /// By Chromium's own protocol, what WebDriver has no word for.
     async fn set(&self, command: &str, parameters: Value) {
-        let it = json!({"cmd": format!("Emulation.{command}"), "params": parameters});
-        self.post("/goog/cdp/execute", it).await;
+        self.devtools(&format!("Emulation.{command}"), parameters)
+            .await;
     }
 
     /// From now on the screen is so many pixels wide.

@@ -5,6 +5,7 @@
 
 pub mod driver;
 pub mod scene;
+mod sign_in;
 mod stories;
 
 use std::sync::OnceLock;

@@ -40,7 +40,7 @@ async fn reach(browser: &Browser, words: &str) {
     panic!("no way to {words}: {}", browser.text().await);
 }
 
-async fn press(browser: &Browser, words: &str) {
+pub(super) async fn press(browser: &Browser, words: &str) {
     reach(browser, words).await;
     browser.strike(&[ENTER]).await;
 }

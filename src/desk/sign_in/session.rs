@@ -1,0 +1,74 @@
+//! The content of a session cookie, and its deadlines. Times are Unix seconds.
+//!
+//! A session expires one hour after the provider last confirmed the user. A refresh token renews it in the background. Without one,
+//! a page load shortly before the expiry renews it through the provider.
+
+use serde::{Deserialize, Serialize};
+
+use super::claims::Identity;
+
+/// How long a confirmation by the provider is valid.
+const VALIDITY_SECONDS: i64 = 3600;
+/// The age at which the refresh token is used. Must stay below providers' idle timeouts (30 minutes by default in Keycloak).
+const REFRESH_AGE_SECONDS: i64 = 600;
+/// How long before the expiry a page load re-authenticates, so that a form is usable for at least this long.
+const RENEWAL_WINDOW_SECONDS: i64 = 600;
+/// Encoded, this is a cookie of about 3,000 bytes. By default, nginx limits all response headers together to 4 KiB.
+const MAX_JSON_BYTES: usize = 2150;
+
+/// A signed-in user. Replicas of earlier releases read and write only `person` and `next`.
+#[derive(Clone, Deserialize, Serialize)]
+pub(super) struct Session {
+    #[serde(rename = "person")]
+    pub(super) identity: Identity,
+    #[serde(rename = "next")]
+    pub(super) expires_at: i64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    refresh_token: Option<String>,
+    /// Some providers require it for sign-out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) id_token: Option<String>,
+}
+
+impl Session {
+    /// Starts a session for a user whom the provider confirmed at `now`. Tokens that do not fit into the cookie are dropped.
+    pub(super) fn new(
+        identity: Identity,
+        refresh_token: Option<String>,
+        id_token: Option<String>,
+        now: i64,
+    ) -> Self {
+        let mut session = Self {
+            identity,
+            expires_at: now.saturating_add(VALIDITY_SECONDS),
+            refresh_token,
+            id_token: None,
+        };
+        if !session.fits() {
+            session.refresh_token = None;
+        }
+        session.id_token = id_token;
+        if !session.fits() {
+            session.id_token = None;
+        }
+        session
+    }
+
+    fn fits(&self) -> bool {
+        serde_json::to_vec(self).is_ok_and(|json| json.len() <= MAX_JSON_BYTES)
+    }
+
+    pub(super) fn is_expired(&self, now: i64) -> bool {
+        now >= self.expires_at
+    }
+
+    pub(super) fn expires_soon(&self, now: i64) -> bool {
+        self.is_expired(now + RENEWAL_WINDOW_SECONDS)
+    }
+
+    /// Returns the refresh token if it is time to use it.
+    pub(super) fn due_refresh_token(&self, now: i64) -> Option<&str> {
+        let due = self.is_expired(now + VALIDITY_SECONDS - REFRESH_AGE_SECONDS);
+        self.refresh_token.as_deref().filter(|_| due)
+    }
+}

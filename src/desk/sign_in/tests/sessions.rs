@@ -1,0 +1,136 @@
+//! Session expiry and renewal.
+
+use super::*;
+
+#[tokio::test]
+async fn a_removed_user_loses_all_access_after_an_hour() {
+    for refresh_tokens in [false, true] {
+        let fixture = Fixture::new().await;
+        fixture
+            .provider
+            .change(|p| p.issues_refresh_tokens = refresh_tokens);
+        fixture.assert_admitted().await;
+        fixture.provider.change(|p| p.user = None);
+        fixture.advance(45).await;
+        assert_eq!(fixture.post_and_poll().await, [200, 200]);
+        fixture.advance(15).await;
+        assert_eq!(fixture.post_and_poll().await, [401, 401]);
+        assert_eq!(fixture.open("/").await.0, 403);
+        assert!(fixture.cookies.lock().unwrap().is_empty());
+    }
+}
+
+#[tokio::test]
+async fn a_page_load_renews_the_session_before_it_expires() {
+    let fixture = Fixture::new().await;
+    fixture.assert_admitted().await;
+    fixture.advance(30).await;
+    fixture.assert_admitted().await;
+    assert_eq!(fixture.authorizations().len(), 1);
+    fixture.advance(21).await;
+    fixture.assert_admitted().await;
+    let renewal = &fixture.authorizations()[1];
+    assert_eq!(
+        [&renewal["prompt"], &renewal["login_hint"]],
+        ["none", "ada@example.com"]
+    );
+    fixture.advance(30).await;
+    assert_eq!(fixture.post_and_poll().await, [200, 200]);
+}
+
+#[tokio::test]
+async fn a_refresh_token_renews_the_session_and_its_groups_without_a_redirect() {
+    for minimal in [false, true] {
+        let fixture = Fixture::new().await;
+        fixture
+            .provider
+            .change(|p| (p.issues_refresh_tokens, p.minimal) = (true, minimal));
+        fixture.assert_admitted().await;
+        fixture.advance(11).await;
+        assert_eq!(fixture.post_and_poll().await, [200, 200]);
+        assert_eq!(fixture.provider.change(|p| p.refreshes), 1);
+
+        // Concurrent requests share the single-use token.
+        fixture.set_claim("groups", json!(["leads"]));
+        fixture.advance(120).await;
+        let (form, poll) = tokio::join!(
+            fixture.send("POST", "navigate", "/"),
+            fixture.send("GET", "cors", "/")
+        );
+        for response in [form, poll] {
+            assert_eq!(text(response).await, "/ desk:ada@example.com desk:leads");
+        }
+        assert_eq!(fixture.provider.change(|p| p.refreshes), 2);
+        assert_eq!(fixture.authorizations().len(), 1);
+
+        fixture.set_claim("sub", json!("another user"));
+        fixture.advance(60).await;
+        assert_eq!(fixture.post_and_poll().await, [401, 401]);
+    }
+}
+
+#[tokio::test]
+async fn a_provider_outage_extends_a_session_to_ten_hours_at_most() {
+    for (down, refresh_tokens) in [(true, false), (false, false), (false, true)] {
+        let fixture = Fixture::new().await;
+        fixture
+            .provider
+            .change(|p| p.issues_refresh_tokens = refresh_tokens);
+        fixture.assert_admitted().await;
+        fixture
+            .provider
+            .change(|p| (p.down, p.token_endpoint_down) = (down, true));
+        for _ in 0..2 {
+            fixture.advance(4 * 60).await;
+            fixture.assert_admitted().await;
+            assert_eq!(fixture.post_and_poll().await, [200, 200]);
+        }
+        fixture.advance(2 * 60).await;
+        assert_eq!(fixture.post_and_poll().await, [401, 401]);
+        assert_eq!(fixture.open("/").await.0, 503);
+    }
+}
+
+#[tokio::test]
+async fn an_error_in_the_callback_url_does_not_extend_a_session() {
+    let fixture = Fixture::new().await;
+    fixture.assert_admitted().await;
+    fixture
+        .provider
+        .change(|p| p.authorization_error = Some("temporarily_unavailable"));
+    fixture.advance(51).await;
+    fixture.assert_admitted().await;
+    let postponement = fixture.cookies.lock().unwrap()[POSTPONED.name].clone();
+    fixture.advance(9).await;
+    fixture
+        .cookies
+        .lock()
+        .unwrap()
+        .insert(POSTPONED.name.to_owned(), postponement);
+    assert_eq!(fixture.post_and_poll().await, [401, 401]);
+    assert_eq!(fixture.open("/").await.0, 503);
+}
+
+#[tokio::test]
+async fn a_session_of_the_previous_release_stays_valid() {
+    let fixture = Fixture::new().await;
+    let session = json!({"person": {"user": "ben@example.com", "groups": ["team"]}, "next": Timestamp::now().as_second() + 1800});
+    let header = fixture
+        .desk
+        .oidc
+        .as_ref()
+        .unwrap()
+        .cookies
+        .make(SESSION, &session)
+        .unwrap();
+    let value = header.to_str().unwrap().split(['=', ';']).nth(1).unwrap();
+    fixture
+        .cookies
+        .lock()
+        .unwrap()
+        .insert(SESSION.name.to_owned(), value.to_owned());
+    assert_eq!(
+        fixture.open("/").await.1,
+        "/ desk:ben@example.com desk:team"
+    );
+}

@@ -1,0 +1,103 @@
+//! ID token verification.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
+use super::*;
+
+#[tokio::test]
+async fn an_id_token_needs_a_valid_signature() {
+    let altered_claims: fn(&str) -> String = |token| {
+        let parts: Vec<&str> = token.split('.').collect();
+        let claims = String::from_utf8(URL_SAFE_NO_PAD.decode(parts[1]).unwrap()).unwrap();
+        let claims = URL_SAFE_NO_PAD.encode(claims.replace("ada@", "eve@"));
+        [parts[0], &claims, parts[2]].join(".")
+    };
+    let unsigned: fn(&str) -> String = |token| {
+        let header = URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#);
+        format!("{header}.{}.", token.split('.').nth(1).unwrap())
+    };
+    let fixture = Fixture::new().await;
+    for alter in [altered_claims, unsigned] {
+        fixture.provider.change(|p| p.alter_token = Some(alter));
+        let (status, page) = fixture.open("/").await;
+        assert_eq!(status, 403);
+        assert!(
+            page.contains("failed to verify the ID token's signature"),
+            "{page}"
+        );
+    }
+    // The desk has cached the previous key.
+    fixture
+        .provider
+        .change(|p| (p.alter_token, p.key) = (None, None));
+    fixture.assert_admitted().await;
+}
+
+#[tokio::test]
+async fn an_id_token_must_be_current_and_for_this_client_and_sign_in() {
+    let fixture = Fixture::new().await;
+    let now = Timestamp::now().as_second();
+    for (overrides, valid) in [
+        (json!({"exp": now}), true),
+        (json!({"exp": now - 61}), false),
+        (
+            json!({"iss": format!("{}/", fixture.provider.issuer)}),
+            false,
+        ),
+        (json!({"aud": "mail"}), false),
+        (json!({"aud": ["desk"]}), true),
+        (json!({"aud": ["desk", "mail"]}), false),
+        (json!({"aud": ["desk", "mail"], "azp": "desk"}), true),
+        (json!({"azp": "mail"}), false),
+        (json!({"nonce": "other"}), false),
+        (json!({"nonce": null}), false),
+    ] {
+        fixture.provider.change(|p| p.overrides = overrides.clone());
+        let (status, page) = fixture.open("/sign-in").await;
+        assert_eq!(status, if valid { 200 } else { 403 }, "{overrides}: {page}");
+        assert_eq!(
+            page.contains("failed to verify the ID token"),
+            !valid,
+            "{overrides}: {page}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn user_info_supplies_missing_claims_of_the_same_subject() {
+    let fixture = Fixture::new().await;
+    fixture.provider.change(|p| p.minimal = true);
+    assert_eq!(
+        fixture.open("/").await.1,
+        "/ desk:ada@example.com desk:team"
+    );
+    fixture
+        .provider
+        .change(|p| p.overrides = json!({"sub": "8"}));
+    let (status, page) = fixture.open("/sign-in").await;
+    assert_eq!(status, 403);
+    assert!(
+        page.contains("failed to read the UserInfo endpoint"),
+        "{page}"
+    );
+}
+
+#[tokio::test]
+async fn a_provider_without_email_verified_is_rejected_with_the_remedies() {
+    let strict = Fixture::new().await;
+    strict.set_claim("email_verified", Value::Null);
+    let (status, page) = strict.open("/").await;
+    assert_eq!(status, 403);
+    for remedy in [
+        "xms_edov",
+        "signIn.userClaim",
+        "signIn.emailVerification to Optional",
+    ] {
+        assert!(page.contains(remedy), "{page}");
+    }
+    let waived =
+        Fixture::with(|spec| spec["signIn"]["emailVerification"] = json!("Optional")).await;
+    waived.set_claim("email_verified", Value::Null);
+    waived.assert_admitted().await;
+}
