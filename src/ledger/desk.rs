@@ -25,7 +25,7 @@ pub const ENOUGH: u32 = 1_000;
 pub const STUBBORN: u32 = 5;
 
 const TO_DO: Call = Call {
-    sql: from_any!("desk.to_do($1, coalesce($2, '-infinity'), $3, $4, $5)"),
+    sql: from_any!("desk.tasks($1, coalesce($2, '-infinity'), $3, $4, $5)"),
     types: &[
         Type::TEXT_ARRAY,
         Type::TIMESTAMPTZ,
@@ -80,16 +80,22 @@ pub enum Work {
     HandOver,
     /// File them again, with an identifier that a target needs.
     FileAgain,
+    /// Send the acknowledgment that a law requires. A request can have other work at the same time.
+    Acknowledge,
+    /// Send the final response to a closed request.
+    Respond,
 }
 
 impl Work {
     /// All that there may be to do.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 7] = [
         Self::Approve,
         Self::NobodyFound,
         Self::CarryOut,
         Self::HandOver,
         Self::FileAgain,
+        Self::Acknowledge,
+        Self::Respond,
     ];
 }
 
@@ -118,6 +124,9 @@ pub struct Entry {
     /// What there is to do for it. Only of what waits for a person.
     #[serde(default)]
     pub work: Option<Work>,
+    /// When that work is due. Can be earlier than the response deadline.
+    #[serde(default)]
+    pub work_due: Option<Timestamp>,
     /// Targets that need another identifier.
     #[serde(default)]
     pub targets: Vec<String>,
@@ -146,7 +155,7 @@ impl Entry {
     #[must_use]
     pub fn cursor(&self) -> Cursor {
         Cursor {
-            at: self.closed_at.unwrap_or(self.deadline),
+            at: self.work_due.or(self.closed_at).unwrap_or(self.deadline),
             id: self.id,
         }
     }
@@ -189,11 +198,30 @@ pub struct Case {
     pub view: RequestView,
     /// What people did, the last first.
     pub deeds: Vec<Deed>,
+    /// The state of the final response. Set only for a closed request that requires one.
+    #[serde(default)]
+    pub response: Option<FinalResponse>,
     /// The last entry of the record that changed it; 0: none.
     last_entry: i64,
 }
 
+/// The final response to a closed request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+pub struct FinalResponse {
+    /// When the final letter was recorded or the export was delivered.
+    pub sent_at: Option<Timestamp>,
+    /// When the contact address expires. Unset once the final letter is recorded or the address has expired.
+    pub contact_expires_at: Option<Timestamp>,
+}
+
 impl Case {
+    /// Whether the request is closed and still on the to-do list for its final response.
+    #[must_use]
+    pub fn is_response_pending(&self) -> bool {
+        self.response
+            .is_some_and(|r| r.contact_expires_at.is_some())
+    }
+
     /// How it was seen, for who acts on it.
     #[must_use]
     pub fn seen(&self) -> Seen {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use domicile_api::rights_workflow::Regime;
 use domicile_rules::deadlines::regimes::ALL;
-use domicile_rules::deadlines::{Rules, rules, year, year_of};
+use domicile_rules::deadlines::{Rules, clocks, rules, year, year_of};
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::Value;
@@ -91,7 +91,7 @@ pub enum Answered {
     Lapsed,
     /// The person was filed anew, and that request counts.
     Again,
-    /// It hasn't ended.
+    /// It is open, or its final response is pending.
     Open,
 }
 
@@ -120,6 +120,39 @@ pub struct Tally {
     pub requests: u64,
 }
 
+/// A row of `desk.figures`, in which `late` refers to the earliest deadline among all laws of the requests.
+#[derive(Deserialize)]
+struct TallyRow {
+    #[serde(flatten)]
+    tally: Tally,
+    /// Set only for late requests under several laws.
+    timing: Option<Timing>,
+}
+
+/// When requests were received and answered. Whole hours suffice, because days begin on the hour under every law.
+#[derive(Deserialize)]
+struct Timing {
+    received: Timestamp,
+    answered: Timestamp,
+    extended: bool,
+}
+
+impl TallyRow {
+    /// Recomputes `late` by the deadline of the row's own law.
+    fn into_tally(self) -> Tally {
+        let mut tally = self.tally;
+        let law = ALL.iter().find(|law| law.id == tally.law);
+        if let (Some(law), Some(timing)) = (law, self.timing) {
+            // A law that does not grant this right sets no deadline.
+            tally.late = clocks(&[law.regime], tally.kind, timing.received).is_ok_and(|clocks| {
+                let extension = clocks.extension.filter(|_| timing.extended);
+                timing.answered > extension.map_or(clocks.answer_by, |e| e.to)
+            });
+        }
+        tally
+    }
+}
+
 /// A request in the register.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Registered {
@@ -141,6 +174,9 @@ pub struct Registered {
     /// When it ended.
     #[serde(default)]
     pub closed_at: Option<Timestamp>,
+    /// When the final letter was recorded or the export was delivered.
+    #[serde(default)]
+    pub responded_at: Option<Timestamp>,
     /// What came of it.
     pub answer: Answered,
     /// As in [`Tally`], and so are these three.
@@ -181,7 +217,8 @@ impl Ledger {
             ends.push(span.end);
         }
         let of: [&(dyn ToSql + Sync); 3] = [&laws, &begins, &ends];
-        self.reported(&FIGURES, &of).await
+        let rows: Vec<TallyRow> = self.reported(&FIGURES, &of).await?;
+        Ok(rows.into_iter().map(TallyRow::into_tally).collect())
     }
 
     /// The requests of a year whose records are there, after this one, from so many that are looked at. Whoever reads part after part has

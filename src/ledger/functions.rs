@@ -11,12 +11,13 @@ use tokio_postgres::{Error, Transaction};
 pub(super) const OF_TABLES: &str = include_str!("functions/of_tables.sql");
 
 /// All others. They may name any table, and each other in any order.
-const OTHERS: [&str; 13] = [
+const OTHERS: [&str; 14] = [
     include_str!("functions/shared.sql"),
     include_str!("functions/steps.sql"),
     include_str!("functions/endings.sql"),
     include_str!("functions/omissions.sql"),
     include_str!("functions/acts.sql"),
+    include_str!("functions/responses.sql"),
     include_str!("functions/record.sql"),
     include_str!("functions/gateway.sql"),
     include_str!("functions/desk.sql"),
@@ -73,7 +74,7 @@ mod tests {
     use crate::migrate::KNOWN;
 
     /// The version that ledgers have these functions with, and a digest of them.
-    const PRESENT: (i32, &str) = (24, "2f5e36e328523337");
+    const PRESENT: (i32, &str) = (25, "31d8e714ac65ee7c");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(OF_TABLES).chain(OTHERS);

@@ -12,6 +12,7 @@
 //! - `taking_in`: filing, at a gateway and at a desk; `filing`: what else a gateway does
 //! - [`acts`]: what people do with requests, and the record of it; [`extension`]: until when a deadline may be extended
 //! - [`looks`]: who made a request
+//! - `contacts`: contact addresses that are kept for the final response
 //! - [`record`]: the record of all that as a chain, for auditors and for the operator, who signs it
 //! - `work`: what a worker and an observer do
 //! - `exports`: copies of people's data, from workers to gateways
@@ -47,6 +48,7 @@ pub mod wake;
 pub mod workflow_file;
 
 mod connect;
+mod contacts;
 mod exports;
 mod filing;
 mod functions;

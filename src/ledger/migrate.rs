@@ -171,10 +171,16 @@ const MIGRATIONS: &[Migration] = &[
         compatible_since: 4,
         sql: "",
     },
+    Migration {
+        version: 25,
+        name: "responses",
+        compatible_since: 4,
+        sql: include_str!("migrations/0025_responses.sql"),
+    },
 ];
 
 /// The version that this program knows, and the least that it needs.
-pub const KNOWN: i32 = 24;
+pub const KNOWN: i32 = 25;
 
 /// Any number; all that migrate a ledger use this one.
 const LOCK: i64 = 0x0064_6f6d_6963_696c;

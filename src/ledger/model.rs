@@ -60,6 +60,23 @@ impl Identifiers {
         self.0.get(name).map_or(&[], Values::as_slice)
     }
 
+    /// The values that are needed to send a response: the e-mail addresses, or all values if there is no e-mail address.
+    ///
+    /// Addresses are recognized by their form, because each workflow chooses its own identifier names.
+    #[must_use]
+    pub fn contact(&self) -> Self {
+        let is_address = |value: &str| {
+            let parts = value.rsplit_once('@');
+            parts.is_some_and(|(mailbox, domain)| !mailbox.is_empty() && domain.contains('.'))
+        };
+        let addresses: Self = self.iter().filter(|(_, value)| is_address(value)).collect();
+        if addresses.0.is_empty() {
+            self.clone()
+        } else {
+            addresses
+        }
+    }
+
     /// Every value with its identifier's name, in the order of names.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         let all = self.0.iter();
@@ -330,6 +347,20 @@ pub enum Weight {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_contact_is_every_email_address_or_else_all_identifiers() {
+        let addresses = [("login", "ada@example.org"), ("login", "ada@work.example")];
+        let others = [
+            ("customerId", "4711"),
+            ("handle", "@ada.l"),
+            ("upn", "ada@corp"),
+        ];
+        let all: Identifiers = addresses.into_iter().chain(others).collect();
+        assert_eq!(all.contact(), Identifiers::from_iter(addresses));
+        let without_address = Identifiers::from_iter(others);
+        assert_eq!(without_address.contact(), without_address);
+    }
 
     #[test]
     fn one_value_is_a_text_and_several_are_a_list() {

@@ -83,6 +83,13 @@ struct Keys {
     epochs: BTreeMap<Date, LessSafeKey>,
 }
 
+/// Identifiers under a key of their own, and that key wrapped by a day's key.
+pub(crate) struct EncryptedIdentifiers {
+    pub(crate) key_epoch: Date,
+    pub(crate) wrapped_key: Vec<u8>,
+    pub(crate) ciphertext: Vec<u8>,
+}
+
 impl std::fmt::Debug for Keyring {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Keyring(..)")
@@ -128,6 +135,16 @@ impl Keyring {
         known.keys.clone()
     }
 
+    /// The keys, reloaded first if the cached ones lack this day's key.
+    fn keys_with(&self, day: Date) -> Arc<Keys> {
+        let keys = self.keys(FRESH);
+        if keys.epochs.contains_key(&day) {
+            keys
+        } else {
+            self.keys(Duration::ZERO)
+        }
+    }
+
     /// Encrypts a filing's identifiers and hashes what the ledger must compare. The clocks are the deadlines' business.
     ///
     /// # Errors
@@ -149,33 +166,13 @@ impl Keyring {
         acknowledge_by: Option<Timestamp>,
         answer_by: Timestamp,
     ) -> Result<SealedFiling, SecrecyError> {
-        let mut keys = self.keys(FRESH);
-        if !keys.epochs.contains_key(&today) {
-            keys = self.keys(Duration::ZERO);
-        }
-        let (key_epoch, epoch_key) = keys.of_today(today).ok_or(SecrecyError::NoKey(today))?;
-
-        let random = SystemRandom::new();
-        let mut own = Zeroizing::new([0_u8; KEY]);
-        random
-            .fill(&mut own[..])
-            .map_err(|_| SecrecyError::Encrypt)?;
-        let own_key = key(&own[..]).ok_or(SecrecyError::Encrypt)?;
-        let text = serde_json::to_vec(&filing.identifiers).map_err(|_| SecrecyError::Encrypt)?;
-        let sealed = encrypt(
-            &own_key,
-            &padded(text),
-            &bound("identifiers", filing.id, None),
-        )?;
+        let keys = self.keys_with(today);
+        let (encrypted, own_key) =
+            keys.encrypt_identifiers(filing.id, &filing.identifiers, today)?;
         let message = filing.message.as_ref().map(|message| {
             let text = padded(message.0.clone().into_bytes());
             encrypt(&own_key, &text, &bound("message", filing.id, None))
         });
-        let wrapped_key = encrypt(
-            epoch_key,
-            &own[..],
-            &bound("key", filing.id, Some(key_epoch)),
-        )?;
 
         let identifiers = || filing.identifiers.iter();
         let hash = |(name, value): (&str, &str)| (name.to_owned(), keys.hash(name, value));
@@ -196,13 +193,26 @@ impl Keyring {
                 .as_ref()
                 .map(|k| keys.digest("idempotency", [k.as_str()])),
             content: keys.content(filing),
-            key_epoch,
-            wrapped_key,
-            sealed,
+            key_epoch: encrypted.key_epoch,
+            wrapped_key: encrypted.wrapped_key,
+            sealed: encrypted.ciphertext,
             message: message.transpose()?,
             hashes: identifiers().map(hash).collect(),
             mentions: identifiers().map(mention).collect(),
         })
+    }
+
+    /// Encrypts only the [contact address](Identifiers::contact) among a request's identifiers, under a new key. [`Self::open`]
+    /// decrypts it.
+    pub(crate) fn encrypt_contact(
+        &self,
+        request: Uuid,
+        identifiers: &Identifiers,
+        today: Date,
+    ) -> Result<EncryptedIdentifiers, SecrecyError> {
+        let keys = self.keys_with(today);
+        let (encrypted, _) = keys.encrypt_identifiers(request, &identifiers.contact(), today)?;
+        Ok(encrypted)
     }
 
     /// Decrypts the identifiers of a request.
@@ -246,10 +256,7 @@ impl Keyring {
         key_epoch: Date,
         wrapped_key: &[u8],
     ) -> Result<LessSafeKey, SecrecyError> {
-        let mut keys = self.keys(FRESH);
-        if !keys.epochs.contains_key(&key_epoch) {
-            keys = self.keys(Duration::ZERO);
-        }
+        let keys = self.keys_with(key_epoch);
         let epoch_key = keys
             .epochs
             .get(&key_epoch)
@@ -318,6 +325,32 @@ impl Keys {
             .into_iter()
             .filter_map(Result::ok)
             .find_map(|day| self.epochs.get(&day).map(|key| (day, key)))
+    }
+
+    /// Encrypts identifiers under a new key, which is wrapped by today's key and also returned.
+    fn encrypt_identifiers(
+        &self,
+        request: Uuid,
+        identifiers: &Identifiers,
+        today: Date,
+    ) -> Result<(EncryptedIdentifiers, LessSafeKey), SecrecyError> {
+        let (key_epoch, epoch_key) = self.of_today(today).ok_or(SecrecyError::NoKey(today))?;
+        let mut own = Zeroizing::new([0_u8; KEY]);
+        SystemRandom::new()
+            .fill(&mut own[..])
+            .map_err(|_| SecrecyError::Encrypt)?;
+        let own_key = key(&own[..]).ok_or(SecrecyError::Encrypt)?;
+        let text = serde_json::to_vec(identifiers).map_err(|_| SecrecyError::Encrypt)?;
+        let encrypted = EncryptedIdentifiers {
+            key_epoch,
+            wrapped_key: encrypt(epoch_key, &own[..], &bound("key", request, Some(key_epoch)))?,
+            ciphertext: encrypt(
+                &own_key,
+                &padded(text),
+                &bound("identifiers", request, None),
+            )?,
+        };
+        Ok((encrypted, own_key))
     }
 
     fn hash(&self, name: &str, value: &str) -> Hash {

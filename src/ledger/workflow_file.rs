@@ -59,6 +59,9 @@ pub struct Workflow {
     /// Request kinds that need two-person approval when staff submit them (`spec.desk.secondPerson`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub second_person: Vec<RequestKind>,
+    /// Whether the workflow has a desk. If so, closed requests keep a contact address until the final response is recorded.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_desk: bool,
     /// Where the ledger is.
     pub ledger: Database,
     /// Every target.

@@ -182,6 +182,33 @@ async fn requests_that_nobody_can_read_end_by_a_persons_word() {
     assert_eq!(bed.ended(&asked).await.state, State::Unreadable);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_keeps_only_the_contact_address_in_a_workflow_with_a_desk() {
+    let _alone = ALONE.read().await;
+    let wanted = json!([cache(0)]);
+    let bed = Bed::new(1, &wanted).await;
+    let mut config = workflow(bed.to_ledger.port, &wanted);
+    config["revision"] = 1.into();
+    config["hasDesk"] = true.into();
+    std::fs::write(&bed.config, config.to_string()).unwrap();
+    let (subjects, _) = people("contact", 1);
+    let requests = file(&bed, &targets(&wanted), &subjects[..1]).await;
+    bed.start();
+    let id = bed.ended(&requests).await.id;
+    // A restart avoids waiting for the next poll.
+    bed.workers[0].process.kill();
+    bed.workers[0].process.start();
+    let ledger = bed.ledger_admin().await;
+    until("the contact address is re-encrypted", async || {
+        let sql = "SELECT epoch, wrapped_key, sealed FROM ledger.contact";
+        let row = ledger.query_one(sql, &[]).await.unwrap();
+        let stored = bed.keyring.open(id, row.get(0), row.get(1), row.get(2));
+        stored.unwrap().iter().eq([("email", &*subjects[0].email)])
+    })
+    .await;
+    assert!(!bed.workers[0].logged().contains(&subjects[0].email));
+}
+
 /// A stranger asks, whom no target knows; then a table is listed that was forgotten, and has people.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stranger_ends_as_nobody_found_and_a_table_listed_late_is_read() {

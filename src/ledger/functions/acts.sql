@@ -18,9 +18,7 @@ BEGIN
         WHEN 'close' THEN ledger.conclude(wanted, who, more ->> 'outcome')
         WHEN 'supersede' THEN ledger.supersede(wanted, who)
         WHEN 'fetch' THEN ledger.fetch(wanted)
-        -- Somebody has written to the person: that is all there is to it.
-        WHEN 'letter' THEN CASE WHEN EXISTS (SELECT FROM ledger.request WHERE id = wanted)
-                                  OR EXISTS (SELECT FROM ledger.closed WHERE id = wanted) THEN 'changed' ELSE 'unknown' END
+        WHEN 'letter' THEN ledger.record_letter(wanted, more ->> 'letter')
     END;
     IF answer IS NULL THEN
         RAISE EXCEPTION 'nobody can do this with a request' USING ERRCODE = 'DR007';
@@ -118,8 +116,8 @@ BEGIN
         lease = NULL, worker = NULL, due_at = NULL
     WHERE request = wanted AND state IN ('done', 'leased');
     -- What only a person carries out was always closed if it was refused.
-    PERFORM ledger.end_requests(ARRAY[wanted], CASE WHEN refusal IS NOT NULL AND asked IN ('correction', 'opt-out') THEN 'closed'
-                                                    ELSE 'withdrawn' END);
+    PERFORM ledger.end_requests(ARRAY[wanted], CASE WHEN refusal IS NULL THEN 'withdrawn'
+                                                    WHEN asked IN ('correction', 'opt-out') THEN 'closed' ELSE 'refused' END);
     UPDATE ledger.closed SET decision = refusal WHERE id = wanted AND refusal IS NOT NULL;
     RETURN 'changed';
 END
@@ -244,7 +242,11 @@ BEGIN
     END IF;
     PERFORM ledger.end_requests(ARRAY[wanted], how);
     UPDATE ledger.closed
-    SET decision = jsonb_strip_nulls(jsonb_build_object('by', who, 'at', now(), 'outcome', outcome)) WHERE id = wanted;
+    SET decision = jsonb_strip_nulls(jsonb_build_object('by', who, 'at', now(), 'outcome', outcome)),
+        -- Delivering the export meets the deadline, even if the closing letter follows later.
+        responded_at = CASE WHEN now_is = 'ready' AND EXISTS (
+            SELECT FROM ledger.record e WHERE e.request = wanted AND e.entry::jsonb ->> 'act' = 'fetch') THEN now() END
+    WHERE id = wanted;
     RETURN 'changed';
 END
 $$;

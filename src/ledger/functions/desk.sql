@@ -4,23 +4,26 @@
 
 -- What waits for a person, after the given place: `work` is what there is to do. Beside it, how much there is of each, and what only
 -- an administrator can mend; both are counted up to `enough`.
-CREATE OR REPLACE FUNCTION desk.to_do(wanted text[], after_time timestamptz, after_id uuid, most integer, enough integer) RETURNS jsonb
+CREATE OR REPLACE FUNCTION desk.tasks(wanted text[], after_time timestamptz, after_id uuid, most integer, enough integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
     SELECT jsonb_build_object(
         'entries', coalesce((
-            SELECT jsonb_agg(ledger.desk_entry(r) || jsonb_strip_nulls(jsonb_build_object(
-                'work', d.work, 'fetch_by', ledger.fetch_by(r),
+            SELECT jsonb_agg(r.entry || jsonb_strip_nulls(jsonb_build_object(
+                'work', d.work, 'work_due', d.deadline, 'fetch_by', r.fetch_by,
                 'targets', CASE d.work WHEN 'file-again' THEN (
                     SELECT jsonb_agg(DISTINCT l.target) FROM ledger.step s JOIN ledger.lane l ON l.id = s.lane
-                    WHERE s.request = r.id AND s.last_failure = 'identifier' AND s.state <> 'done' AND NOT s.settling) END))
+                    WHERE s.request = d.id AND s.last_failure = 'identifier' AND s.state <> 'done' AND NOT s.settling) END))
                 ORDER BY d.deadline, d.id)
             FROM (SELECT x.* FROM ledger.work(wanted, after_time, after_id, most) x ORDER BY x.deadline, x.id LIMIT most) d
-            JOIN ledger.request r ON r.id = d.id), '[]'),
+            CROSS JOIN LATERAL (
+                SELECT ledger.desk_entry(q), ledger.fetch_by(q) FROM ledger.request q WHERE d.work <> 'respond' AND q.id = d.id
+                UNION ALL
+                SELECT ledger.ended_entry(c), NULL FROM ledger.closed c WHERE d.work = 'respond' AND c.id = d.id) r (entry, fetch_by)), '[]'),
         'counts', (
             SELECT jsonb_object_agg(w.work, (
                 SELECT least(count(*), enough) FROM ledger.work(ARRAY[w.work], '-infinity', '00000000-0000-0000-0000-000000000000', enough)))
-            FROM unnest(ARRAY['approve', 'nobody-found', 'carry-out', 'hand-over', 'file-again']) w (work)),
+            FROM unnest(ARRAY['approve', 'nobody-found', 'carry-out', 'hand-over', 'file-again', 'acknowledge', 'respond']) w (work)),
         'troubles', ledger.troubles(enough))
 $$;
 
@@ -30,6 +33,8 @@ $$;
 --   carry-out     a correction or an opt-out
 --   hand-over     the copy of their data is ready
 --   file-again    a target needs an identifier that the request doesn't have
+--   acknowledge   a law requires an acknowledgment of the open request; `deadline` is that of the acknowledgment
+--   respond       the request is closed, and its final response is pending
 CREATE OR REPLACE FUNCTION ledger.work(wanted text[], after_time timestamptz, after_id uuid, most integer)
 RETURNS TABLE (work text, id uuid, deadline timestamptz)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
@@ -56,6 +61,15 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
             AND (s.deadline, s.request) > (after_time, after_id)
         ORDER BY s.deadline, s.request LIMIT most) x
     WHERE 'file-again' = ANY (wanted)
+    UNION ALL
+    (SELECT 'acknowledge', r.id, r.acknowledge_by FROM ledger.request r
+     WHERE 'acknowledge' = ANY (wanted) AND r.acknowledge_by IS NOT NULL AND r.acknowledged_at IS NULL
+         AND (r.acknowledge_by, r.id) > (after_time, after_id)
+     ORDER BY r.acknowledge_by, r.id LIMIT most)
+    UNION ALL
+    (SELECT 'respond', c.request, c.due_at FROM ledger.contact c
+     WHERE 'respond' = ANY (wanted) AND c.expires_at > now() AND (c.due_at, c.request) > (after_time, after_id)
+     ORDER BY c.due_at, c.request LIMIT most)
 $$;
 
 -- What keeps requests from ending that only an administrator can mend, once for each target and reason: how many wait, and until when
@@ -169,7 +183,11 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         'deeds', coalesce((SELECT jsonb_agg(x.entry::jsonb ORDER BY x.id DESC) FROM (
             SELECT r.id, r.entry FROM ledger.record r
             WHERE r.request = wanted AND r.entry::jsonb ->> 'act' <> 'look' ORDER BY r.id DESC LIMIT 50) x), '[]'),
-        'last_entry', coalesce((SELECT max(c.id) FROM ledger.changes(wanted, 0) c), 0))
+        'last_entry', coalesce((SELECT max(c.id) FROM ledger.changes(wanted, 0) c), 0),
+        'response', (
+            SELECT jsonb_build_object('sent_at', c.responded_at, 'contact_expires_at', k.expires_at)
+            FROM ledger.closed c LEFT JOIN ledger.contact k ON k.request = c.id AND k.expires_at > now()
+            WHERE c.id = wanted AND c.response_required))
 $$;
 
 -- Somebody does something with a request, who saw it in this state, and after this entry of the record (0: none). If it isn't so any more,
@@ -181,6 +199,8 @@ DECLARE
     since jsonb;
 BEGIN
     PERFORM ledger.durably();
+    -- Workers normally enable this, but a workflow that scales to zero may not have run one since it got its desk.
+    INSERT INTO ledger.response_tracking DEFAULT VALUES ON CONFLICT DO NOTHING;
     SELECT state INTO now_is FROM ledger.request WHERE id = wanted FOR UPDATE;
     IF NOT FOUND THEN
         SELECT state INTO now_is FROM ledger.closed WHERE id = wanted;
@@ -294,11 +314,13 @@ $$;
 
 -- Somebody wants to see who made a request that is open. That stands in the record from now on, and its entry is their ticket for
 -- desk.person; -1: they have seen five hundred people within an hour, and are to wait; null: nobody knows any more who it was.
+-- The same applies to the contact address of a closed request.
 CREATE OR REPLACE FUNCTION desk.look(wanted uuid, who text) RETURNS bigint
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM ledger.durably();
-    IF NOT EXISTS (SELECT FROM ledger.request WHERE id = wanted) THEN
+    IF NOT EXISTS (SELECT FROM ledger.request WHERE id = wanted)
+        AND NOT EXISTS (SELECT FROM ledger.contact WHERE request = wanted AND expires_at > now() AND epoch IS NOT NULL) THEN
         RETURN NULL;
     ELSIF ledger.has_seen_many(who) THEN
         RETURN -1;
@@ -321,6 +343,9 @@ CREATE OR REPLACE FUNCTION desk.person(ticket bigint) RETURNS TABLE (epoch date,
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT r.epoch, r.wrapped_key, r.sealed, m.sealed
     FROM ledger.request r LEFT JOIN ledger.message m ON m.request = r.id WHERE r.id = ledger.admitted(ticket, 'look')
+    UNION ALL
+    SELECT c.epoch, c.wrapped_key, c.sealed, NULL
+    FROM ledger.contact c WHERE c.request = ledger.admitted(ticket, 'look') AND c.expires_at > now() AND c.epoch IS NOT NULL
 $$;
 
 -- Somebody wants the copy of a person's data. As desk.look, a ticket for desk.archive; null: there is none.

@@ -103,19 +103,32 @@ $$;
 
 -- The end of requests, all of whose steps are done, or none. What identified the person goes with the row, and so does what was exported
 -- for them, and what they wrote. Also somebody who was found nowhere is remembered as erased: a backup may have them.
+--
+-- In a workflow with a desk, the identifiers move to ledger.contact if a final response is owed. None is owed for a withdrawn or unreadable
+-- request, one that another request replaces, or one from a government registry. `how` is the final state, or 'refused', which is stored
+-- as 'withdrawn'.
 CREATE OR REPLACE FUNCTION ledger.end_requests(ids uuid[], how text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
-DECLARE incomplete boolean := EXISTS (SELECT FROM ledger.omission);
+DECLARE
+    incomplete boolean := EXISTS (SELECT FROM ledger.omission);
+    tracked boolean := how NOT IN ('withdrawn', 'unreadable') AND EXISTS (SELECT FROM ledger.response_tracking t WHERE t.enabled);
 BEGIN
     INSERT INTO ledger.closed (id, kind, regimes, channel, state, received_at, filed_at, acknowledge_by, answer_by,
-                               extended_to, extension_reason, subject, idempotency, content, steps)
-    SELECT r.id, r.kind, r.regimes, r.channel, how, r.received_at, r.filed_at, r.acknowledge_by, r.answer_by,
-           r.extended_to, r.extension_reason, r.subject, r.idempotency, r.content,
-           CASE WHEN incomplete THEN ledger.with_omissions(v.steps) ELSE v.steps END
+                               extended_to, extension_reason, subject, idempotency, content, steps, response_required)
+    SELECT r.id, r.kind, r.regimes, r.channel, CASE how WHEN 'refused' THEN 'withdrawn' ELSE how END, r.received_at, r.filed_at,
+           r.acknowledge_by, r.answer_by, r.extended_to, r.extension_reason, r.subject, r.idempotency, r.content,
+           CASE WHEN incomplete THEN ledger.with_omissions(v.steps) ELSE v.steps END,
+           tracked AND r.channel <> 'registry' AND NOT v.steps @> '[{"evidence": {"reason": "filed-anew"}}]'
     FROM ledger.request r CROSS JOIN LATERAL (
         SELECT coalesce(jsonb_agg(ledger.step_view(s) ORDER BY abs(s.lane)), '[]') FROM ledger.step s WHERE s.request = r.id) v (steps)
     WHERE r.id = ANY (ids);
+    IF tracked THEN
+        INSERT INTO ledger.contact (request, due_at, expires_at, epoch, wrapped_key, sealed, encrypted_at)
+        SELECT r.id, least(r.deadline, now() + ledger.contact_retention()), now() + ledger.contact_retention(),
+               r.epoch, r.wrapped_key, r.sealed, r.filed_at
+        FROM ledger.request r JOIN ledger.closed c ON c.id = r.id WHERE r.id = ANY (ids) AND c.response_required;
+    END IF;
     IF how IN ('closed', 'nobody-found') THEN
         INSERT INTO ledger.erased (name, hash, request)
         SELECT r.names[i], substring(r.hashes FROM 32 * i - 31 FOR 32), r.id

@@ -8,8 +8,12 @@
 --   withdrawn    the person took it back
 --   lapsed       its key was lost, or nobody fetched the copy: the person has no answer
 --   again        the person was filed anew, and that request has the answer
+--   open         the final response is pending. Once the contact address has expired, the outcome counts instead, with null `days`
+-- `late` refers to the earliest deadline of the request's laws. For a late request under several laws, `answered` (the hour of the
+-- response, or the current hour without one) and `extended` let the caller decide under which of them it is late.
 CREATE OR REPLACE FUNCTION ledger.tallied(wanted uuid[], begins timestamptz, ends timestamptz)
-RETURNS TABLE (id uuid, received timestamptz, kind text, regimes text[], answer text, reason text, grounds text[], days integer, late boolean)
+RETURNS TABLE (id uuid, received timestamptz, kind text, regimes text[], answer text, reason text, grounds text[], days integer, late boolean,
+               answered timestamptz, extended boolean)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     SELECT c.id, date_trunc('hour', c.received_at, 'UTC'), c.kind, c.regimes, c.answer,
            CASE c.answer WHEN 'refused' THEN coalesce(c.decision ->> 'reason', 'other') END,
@@ -22,10 +26,13 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
                    FROM jsonb_path_query(c.steps, '$[*].omissions[*].accepted ? (@.reason == "KeptKnowingly").because') g
                    ORDER BY 1)
                ELSE '{}' END,
-           greatest(ceil(extract(epoch FROM c.closed_at - c.received_at) / 86400), 1)::integer,
-           c.closed_at > coalesce(c.extended_to, c.answer_by)
+           CASE WHEN c.answered_at IS NOT NULL THEN greatest(ceil(extract(epoch FROM c.answered_at - c.received_at) / 86400), 1)::integer END,
+           c.late,
+           CASE WHEN c.late AND cardinality(c.regimes) > 1 THEN date_trunc('hour', coalesce(c.answered_at, now()), 'UTC') END,
+           CASE WHEN c.late THEN c.extended_to IS NOT NULL END
     FROM (
-        SELECT x.*, CASE
+        SELECT x.*, a.answered_at, coalesce(a.answered_at, now()) > coalesce(x.extended_to, x.answer_by) AS late, CASE
+            WHEN a.answered_at IS NULL AND x.closed_at > now() - ledger.contact_retention() THEN 'open'
             WHEN x.decision ->> 'outcome' = 'refused' THEN 'refused'
             WHEN x.state = 'withdrawn' THEN 'withdrawn'
             WHEN x.state IN ('unreadable', 'expired') THEN 'lapsed'
@@ -37,6 +44,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
             SELECT * FROM ledger.closed q WHERE q.id = ANY (wanted)
             UNION ALL
             SELECT * FROM ledger.closed q WHERE wanted IS NULL AND q.received_at >= begins AND q.received_at < ends) x
+        CROSS JOIN LATERAL (SELECT CASE WHEN x.response_required THEN x.responded_at ELSE x.closed_at END) a (answered_at)
         -- Each answer is found once, however often it is used.
         OFFSET 0) c
 $$;
@@ -49,21 +57,28 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
     years AS MATERIALIZED (SELECT * FROM unnest(laws, begins, ends) AS y (law, begins, ends)),
     span AS MATERIALIZED (SELECT min(y.begins) AS begins, max(y.ends) AS ends FROM years y),
     counted AS (
-        SELECT t.received, t.kind, t.regimes, t.answer, t.reason, t.grounds, t.days, t.late, 1 AS n
+        SELECT t.received, t.kind, t.regimes, t.answer, t.reason, t.grounds, t.days, t.late, 1 AS n, t.answered, t.extended
         FROM span s CROSS JOIN LATERAL ledger.tallied(NULL, s.begins, s.ends) t
         UNION ALL
-        SELECT t.* FROM ledger.tally t
+        SELECT t.received, t.kind, t.regimes, t.answer, t.reason, t.grounds, t.days, t.late, t.n,
+               -- Rows from earlier releases have only `days`, which gives the latest possible hour.
+               coalesce(t.answered, t.received + make_interval(hours => 24 * t.days)), coalesce(t.extended, false)
+        FROM ledger.tally t
         WHERE t.received >= (SELECT s.begins FROM span s) AND t.received < (SELECT s.ends FROM span s)
         UNION ALL
-        SELECT date_trunc('hour', r.received_at, 'UTC'), r.kind, r.regimes, 'open', NULL, '{}', NULL, r.deadline < now(), 1
+        SELECT date_trunc('hour', r.received_at, 'UTC'), r.kind, r.regimes, 'open', NULL, '{}', NULL, r.deadline < now(), 1,
+               date_trunc('hour', now(), 'UTC'), r.extended_to IS NOT NULL
         FROM ledger.request r
         WHERE r.received_at >= (SELECT s.begins FROM span s) AND r.received_at < (SELECT s.ends FROM span s))
     SELECT coalesce(jsonb_agg(jsonb_strip_nulls(to_jsonb(x))), '[]')
     FROM (
-        SELECT y.law, c.kind, c.answer, c.reason, c.grounds, c.days, c.late, sum(c.n) AS n
+        SELECT y.law, c.kind, c.answer, c.reason, c.grounds, c.days, c.late,
+               CASE WHEN c.late AND cardinality(c.regimes) > 1 AND y.law <> '' THEN
+                   jsonb_build_object('received', c.received, 'answered', c.answered, 'extended', c.extended) END AS timing,
+               sum(c.n) AS n
         FROM counted c CROSS JOIN LATERAL unnest(array_append(c.regimes, '')) AS l (law)
         JOIN years y ON y.law = l.law AND c.received >= y.begins AND c.received < y.ends
-        GROUP BY 1, 2, 3, 4, 5, 6, 7) x
+        GROUP BY 1, 2, 3, 4, 5, 6, 7, 8) x
 $$;
 
 -- Requests as a register has them, in the order of their ids.
@@ -82,6 +97,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
         SELECT c.id, jsonb_build_object(
             'id', c.id, 'kind', c.kind, 'regimes', to_jsonb(c.regimes), 'channel', c.channel, 'received_at', c.received_at,
             'deadline', coalesce(c.extended_to, c.answer_by), 'extension_reason', c.extension_reason, 'closed_at', c.closed_at,
+            'responded_at', c.responded_at,
             'answer', t.answer, 'reason', t.reason, 'grounds', to_jsonb(t.grounds), 'days', t.days, 'late', t.late,
             'systems', jsonb_path_query_array(c.steps, '$[*] ? (@.outcome.outcome != "retired").target'))
         FROM ledger.tallied(wanted, NULL, NULL) t JOIN ledger.closed c ON c.id = t.id) x

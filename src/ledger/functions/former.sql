@@ -1,6 +1,12 @@
 -- What only programs of earlier releases call: they go on while this schema is there, and refuse words that they don't know. Each function
 -- says for which versions of the schema these programs were made. It can go once `compatible_since` is above them.
 
+-- For versions 13 to 22, which reject a count of an unknown kind of work: the to-do list. Now desk.tasks.
+CREATE OR REPLACE FUNCTION desk.to_do(wanted text[], after_time timestamptz, after_id uuid, most integer, enough integer) RETURNS jsonb
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT desk.tasks(wanted, after_time, after_id, most, enough) #- '{counts,acknowledge}' #- '{counts,respond}'
+$$;
+
 -- For versions 7 to 14: takes requests in without what people wrote. Now gateway.take_in.
 CREATE OR REPLACE FUNCTION gateway.accept(
     ids uuid[], kinds text[], regimes text[], channels text[], approvals boolean[], received timestamptz[],

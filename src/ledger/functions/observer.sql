@@ -68,7 +68,10 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
                                                ORDER BY f.target, f.region)
             FROM ledger.finding f CROSS JOIN LATERAL jsonb_array_elements(f.findings) AS x (one)
             WHERE NOT ledger.is_retired(f.target)), '[]'),
-        'epochs', coalesce((SELECT jsonb_agg(e.epoch ORDER BY e.epoch) FROM epochs e WHERE e.epoch IS NOT NULL), '[]'))
+        -- An expired contact does not count, so its key is destroyed even if no worker runs to delete the row.
+        'epochs', coalesce((SELECT jsonb_agg(e.epoch ORDER BY e.epoch)
+            FROM (SELECT epoch FROM epochs UNION SELECT c.epoch FROM ledger.contact c WHERE c.expires_at > now() GROUP BY 1) e
+            WHERE e.epoch IS NOT NULL), '[]'))
 $$;
 
 -- How many requests ended within a day, by how: along the index, however many ended before.

@@ -286,6 +286,9 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE unreadable uuid[];
 BEGIN
     PERFORM ledger.durably();
+    -- The response stays pending without its contact address.
+    UPDATE ledger.contact c SET epoch = NULL, wrapped_key = NULL, sealed = NULL, rotate_at = c.expires_at
+    WHERE c.epoch = coalesce(day, c.epoch) AND c.encrypted_at < before;
     -- By the day of their key, which has an index: what was filed since may be much. A gateway's clock may be a day off.
     SELECT array_agg(x.id) INTO unreadable FROM (
         SELECT r.id FROM ledger.request r
@@ -335,12 +338,14 @@ BEGIN
     FROM unnest(ARRAY['closed', 'nobody-found', 'withdrawn', 'unreadable', 'expired']) AS t (state) CROSS JOIN LATERAL (
         SELECT c.id FROM ledger.closed c
         WHERE c.state = t.state AND c.closed_at < now() - make_interval(months => months)
+            -- A month can be shorter than the retention of a contact address.
+            AND NOT EXISTS (SELECT FROM ledger.contact k WHERE k.request = c.id AND k.expires_at > now())
         ORDER BY c.closed_at, c.id LIMIT most
         FOR UPDATE SKIP LOCKED) o;
     IF old IS NOT NULL THEN
         INSERT INTO ledger.tally
-        SELECT t.received, t.kind, t.regimes, t.answer, t.reason, t.grounds, t.days, t.late, count(*)
-        FROM ledger.tallied(old, NULL, NULL) t GROUP BY 1, 2, 3, 4, 5, 6, 7, 8;
+        SELECT t.received, t.kind, t.regimes, t.answer, t.reason, t.grounds, t.days, t.late, count(*), t.answered, t.extended
+        FROM ledger.tallied(old, NULL, NULL) t GROUP BY 1, 2, 3, 4, 5, 6, 7, 8, 10, 11;
         DELETE FROM ledger.closed WHERE id = ANY (old);
         DELETE FROM ledger.mention WHERE request = ANY (old);
     END IF;

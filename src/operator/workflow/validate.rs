@@ -179,6 +179,7 @@ fn resolve(
                 .iter()
                 .flat_map(|desk| desk.second_person.clone())
                 .collect(),
+            has_desk: spec.desk.is_some(),
             ledger,
             targets,
         }),

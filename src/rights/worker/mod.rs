@@ -244,7 +244,7 @@ impl Worker {
             .as_ref()
             .is_some_and(|p| have_same_ledger(&p.workflow, &workflow));
         if !same_ledger {
-            match self.connect(workflow.clone(), tasks) {
+            match self.connect(workflow.clone(), keys, tasks) {
                 Ok(new) => {
                     if let Some(old) = active.replace(new) {
                         // Its loops finish what they have with the ledger they had it from.
@@ -285,6 +285,7 @@ impl Worker {
     fn connect(
         &self,
         workflow: Workflow,
+        keys: &Keyring,
         tasks: &mut JoinSet<()>,
     ) -> anyhow::Result<ActiveWorkflow> {
         name_process("namespace", &workflow.namespace);
@@ -302,7 +303,12 @@ impl Worker {
         let (sender, wakeups) = wakeups::channel();
         tasks.spawn(sender.pass_on(ledger.listener(), stop.clone()));
         let (announced, hears) = watch::channel(workflow.clone());
-        tasks.spawn(upkeep::keep_up(ledger.clone(), hears, stop.clone()));
+        tasks.spawn(upkeep::keep_up(
+            ledger.clone(),
+            keys.clone(),
+            hears,
+            stop.clone(),
+        ));
         Ok(ActiveWorkflow {
             workflow: Workflow {
                 targets: Vec::new(),

@@ -1,6 +1,6 @@
 //! What a worker does for the ledger beside carrying out steps: says which targets the workflow has and what may be left out there, lets
 //! requests go on that waited for that, ends those that nobody can read any more or whose archive nobody has fetched in time, removes
-//! old records.
+//! old records, and re-encrypts contact addresses.
 //!
 //! Owns these calls and their repetitions. Every worker makes them, and each can be made by many at once. Never: decides
 //! that keys are lost; a person does, and the configuration says so.
@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
+use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::{LostKeys, Workflow};
 use domicile_ledger::{Ledger, LedgerError};
 
@@ -22,14 +23,22 @@ const UNREADABLE: Duration = Duration::from_secs(60);
 const REPEAT: Duration = Duration::from_secs(30);
 /// Between two attempts, and between two calls where there is more to do.
 const AGAIN: Duration = Duration::from_secs(1);
+/// How often the worker polls for contact addresses to re-encrypt or delete.
+const CONTACT_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Does all of it until `stop`, as the workflow is at any time.
-pub async fn keep_up(ledger: Ledger, workflow: watch::Receiver<Workflow>, stop: CancellationToken) {
+pub async fn keep_up(
+    ledger: Ledger,
+    keys: Keyring,
+    workflow: watch::Receiver<Workflow>,
+    stop: CancellationToken,
+) {
     let all = async {
         tokio::join!(
             adopt(&ledger, workflow.clone()),
             give_up(&ledger, workflow.clone()),
             forget(&ledger, workflow),
+            rotate_contacts(&ledger, &keys),
         )
     };
     tokio::select! {
@@ -90,6 +99,8 @@ async fn adopt(ledger: &Ledger, mut workflow: watch::Receiver<Workflow>) {
 
 async fn tell(ledger: &Ledger, workflow: &Workflow) -> Result<(), LedgerError> {
     let revision = workflow.revision;
+    // First, because steps are claimed and requests can close as soon as the ledger knows the targets.
+    ledger.track_responses(revision, workflow.has_desk).await?;
     ledger.adopt(revision, &workflow.targets).await?;
     ledger.accept(revision, &workflow.accepted_omissions).await
 }
@@ -155,5 +166,21 @@ async fn forget(ledger: &Ledger, workflow: watch::Receiver<Workflow>) {
                 FORGET
             }
         };
+    }
+}
+
+/// Re-encrypts and expires contact addresses. Also runs without a desk, because addresses remain when the desk is removed.
+async fn rotate_contacts(ledger: &Ledger, keys: &Keyring) {
+    loop {
+        let pause = match ledger.rotate_contacts(keys).await {
+            Ok(0) => CONTACT_POLL_INTERVAL,
+            // The pause between batches leaves the ledger's capacity to erasures.
+            Ok(_) => AGAIN,
+            Err(error) => {
+                debug!(%error, "failed to re-encrypt contact addresses");
+                CONTACT_POLL_INTERVAL
+            }
+        };
+        tokio::time::sleep(pause).await;
     }
 }

@@ -16,6 +16,7 @@ mod former;
 mod omissions;
 mod reach;
 pub mod record;
+mod responses;
 mod roles;
 mod scale;
 mod schema;

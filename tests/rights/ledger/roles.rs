@@ -39,7 +39,7 @@ async fn a_role_can_call_its_own_functions_and_touch_nothing_else() {
              WHERE relkind IN ('r', 'v', 'm', 'p') AND nspname NOT IN ('pg_catalog', 'information_schema', 'pg_toast')",
         )
         .await;
-        assert_eq!(tables.len(), 17, "{tables:?}");
+        assert_eq!(tables.len(), 19, "{tables:?}");
         let functions = text(
             "SELECT p.oid::regprocedure::text FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
              WHERE nspname NOT IN ('pg_catalog', 'information_schema')",

@@ -80,6 +80,7 @@ async fn nothing_walks_over_what_is_closed_leased_or_backing_off() {
         let mut root = bed.workflow("w").await;
         fill(&root, 20_000, 20_000, 10_000, 50_000).await;
         root.batch_execute(MENTION).await.unwrap();
+        root.batch_execute("SELECT worker.track_responses(1, true)").await.unwrap();
         let one = "'00000000-0000-7000-8000-000000000001'";
         let file = format!(
             "SELECT * FROM gateway.file(ARRAY['00000000-0000-7000-8000-ffffffffffff', {one}]::uuid[], \
@@ -129,7 +130,7 @@ async fn nothing_walks_over_what_is_closed_leased_or_backing_off() {
                 ),
                 (
                     "what there is to do",
-                    "SELECT desk.to_do('{approve,nobody-found,carry-out,hand-over,file-again}', '-infinity', \
+                    "SELECT desk.tasks('{approve,nobody-found,carry-out,hand-over,file-again,acknowledge,respond}', '-infinity', \
                      '00000000-0000-0000-0000-000000000000', 50, 1000)",
                     0,
                     0,

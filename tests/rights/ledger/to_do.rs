@@ -82,11 +82,9 @@ async fn what_waits_for_a_person_is_listed_by_its_legal_date() {
             (nobody, Work::NobodyFound),
         ];
         assert_eq!(listed, expected);
-        assert!(
-            all.what.counts.values().all(|n| *n == 1),
-            "{:?}",
-            all.what.counts
-        );
+        for (_, work) in expected {
+            assert_eq!(all.what.counts[&work], 1, "{work:?}");
+        }
         assert_eq!(all.what.counts.len(), Work::ALL.len());
         assert_eq!(all.what.entries[0].targets, ["a", "b"]);
         assert!(all.what.entries[2].fetch_by.is_some());

@@ -33,6 +33,12 @@ fn child(world: &World, kind: ChildKind, name: String) -> Value {
 }
 
 #[test]
+fn the_workers_configuration_shows_whether_there_is_a_desk() {
+    assert!(!config_of(&settled()).has_desk);
+    assert!(config_of(&with_desk(&spec())).has_desk);
+}
+
+#[test]
 fn a_desk_is_there_when_it_is_asked_for_and_gone_when_it_is_not() {
     let before = settled().digest();
     let mut world = with_desk(&spec());

@@ -1,0 +1,86 @@
+//! Contact addresses of closed requests whose final response is pending.
+//!
+//! `functions/responses.sql` decides which addresses are kept and for how long. This module re-encrypts them for the workers.
+
+use std::time::Duration;
+
+use jiff::civil::Date;
+use tokio_postgres::types::{ToSql, Type};
+use uuid::Uuid;
+
+use super::Ledger;
+use super::error::LedgerError;
+use super::pool::Call;
+use crate::sealing::Keyring;
+
+/// Contacts per transaction.
+const BATCH_SIZE: i32 = 500;
+
+const TRACK_RESPONSES: Call = Call {
+    sql: "SELECT worker.track_responses($1, $2)",
+    types: &[Type::INT8, Type::BOOL],
+    limit: Duration::from_secs(5),
+};
+const CLAIM_CONTACTS: Call = Call {
+    sql: "SELECT request, epoch, wrapped_key, sealed, today FROM worker.claim_contacts($1)",
+    types: &[Type::INT4],
+    limit: Duration::from_secs(20),
+};
+const REPLACE_CONTACTS: Call = Call {
+    sql: "SELECT worker.replace_contacts($1, $2, $3, $4)",
+    types: &[
+        Type::UUID_ARRAY,
+        Type::DATE_ARRAY,
+        Type::BYTEA_ARRAY,
+        Type::BYTEA_ARRAY,
+    ],
+    limit: Duration::from_secs(20),
+};
+
+impl Ledger {
+    /// Sets whether the workflow has a desk, and so whether requests that close from now on keep a contact address. Ignored if the
+    /// ledger knows a later revision of the workflow.
+    ///
+    /// # Errors
+    /// See [`LedgerError`].
+    pub async fn track_responses(&self, revision: i64, has_desk: bool) -> Result<(), LedgerError> {
+        let params: [&(dyn ToSql + Sync); 2] = [&revision, &has_desk];
+        self.pool.rows(&TRACK_RESPONSES, &params).await?;
+        Ok(())
+    }
+
+    /// Deletes expired contacts and re-encrypts one batch of those that are due. Returns the number of contacts claimed, including
+    /// unreadable ones; call it again until that is 0.
+    ///
+    /// # Errors
+    /// See [`LedgerError`].
+    pub async fn rotate_contacts(&self, keyring: &Keyring) -> Result<usize, LedgerError> {
+        let rows = self.pool.rows(&CLAIM_CONTACTS, &[&BATCH_SIZE]).await?;
+        let (mut requests, mut epochs) = (Vec::new(), Vec::new());
+        let (mut wrapped_keys, mut ciphertexts) = (Vec::new(), Vec::new());
+        let mut last_error = None;
+        for row in &rows {
+            let (request, today): (Uuid, Date) = (row.try_get(0)?, row.try_get(4)?);
+            let stored = keyring.open(request, row.try_get(1)?, row.try_get(2)?, row.try_get(3)?);
+            match stored.and_then(|stored| keyring.encrypt_contact(request, &stored, today)) {
+                Ok(contact) => {
+                    requests.push(request);
+                    epochs.push(contact.key_epoch);
+                    wrapped_keys.push(contact.wrapped_key);
+                    ciphertexts.push(contact.ciphertext);
+                }
+                Err(error) => last_error = Some(error),
+            }
+        }
+        if let Some(error) = last_error {
+            let contacts = rows.len() - requests.len();
+            tracing::warn!(contacts, %error, "failed to re-encrypt contact addresses; retrying in ten minutes");
+        }
+        if !requests.is_empty() {
+            let params: [&(dyn ToSql + Sync); 4] =
+                [&requests, &epochs, &wrapped_keys, &ciphertexts];
+            self.pool.rows(&REPLACE_CONTACTS, &params).await?;
+        }
+        Ok(rows.len())
+    }
+}

@@ -1,0 +1,72 @@
+-- Letters to the data subject, and the contact address that is kept for the final response.
+
+-- How long a contact address is kept after closing: 30 days, in hours so that the session's time zone has no effect.
+CREATE OR REPLACE FUNCTION ledger.contact_retention() RETURNS interval
+LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT interval '720 hours'
+$$;
+
+-- Records that a letter was sent. A receipt acknowledges an open request. A refusal or an answer is the final response to a closed
+-- request, and deletes its contact address.
+CREATE OR REPLACE FUNCTION ledger.record_letter(wanted uuid, letter text) RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM FROM ledger.request WHERE id = wanted FOR UPDATE;
+    IF FOUND THEN
+        UPDATE ledger.request SET acknowledged_at = now() WHERE id = wanted AND letter = 'receipt' AND acknowledged_at IS NULL;
+    ELSIF NOT EXISTS (SELECT FROM ledger.closed WHERE id = wanted) THEN
+        RETURN 'unknown';
+    ELSIF letter IN ('refusal', 'answer') THEN
+        UPDATE ledger.closed SET responded_at = now() WHERE id = wanted AND responded_at IS NULL;
+        DELETE FROM ledger.contact WHERE request = wanted;
+    END IF;
+    RETURN 'changed';
+END
+$$;
+
+-- Sets whether the workflow has a desk. Ignored if the ledger knows a later revision of the workflow.
+CREATE OR REPLACE FUNCTION worker.track_responses(revision bigint, has_desk boolean) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (SELECT FROM ledger.revision r WHERE r.revision > track_responses.revision) THEN
+        RETURN;
+    ELSIF has_desk THEN
+        INSERT INTO ledger.response_tracking DEFAULT VALUES ON CONFLICT DO NOTHING;
+    ELSE
+        DELETE FROM ledger.response_tracking;
+    END IF;
+END
+$$;
+
+-- Deletes expired contacts, and returns those that are due for re-encryption together with the ledger's date. A returned contact is not
+-- due again for ten minutes, so workers do not duplicate work and an unreadable contact does not block the others.
+CREATE OR REPLACE FUNCTION worker.claim_contacts(most integer)
+RETURNS TABLE (request uuid, epoch date, wrapped_key bytea, sealed bytea, today date)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off AS $$
+#variable_conflict use_column
+DECLARE due uuid[];
+BEGIN
+    PERFORM set_config('synchronous_commit', 'local', true);
+    due := ARRAY(SELECT c.request FROM ledger.contact c WHERE c.rotate_at <= now() ORDER BY c.rotate_at LIMIT most FOR UPDATE SKIP LOCKED);
+    DELETE FROM ledger.contact c WHERE c.request = ANY (due) AND c.expires_at <= now();
+    RETURN QUERY
+    UPDATE ledger.contact c SET rotate_at = now() + interval '10 minutes' WHERE c.request = ANY (due)
+    RETURNING c.request, c.epoch, c.wrapped_key, c.sealed, (now() AT TIME ZONE 'UTC')::date;
+END
+$$;
+
+-- Stores re-encrypted contacts. Waits for the quorum, because the operator destroys the previous day's key once no row refers to it.
+CREATE OR REPLACE FUNCTION worker.replace_contacts(requests uuid[], epochs date[], wrapped_keys bytea[], sealeds bytea[]) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
+BEGIN
+    PERFORM ledger.durably();
+    UPDATE ledger.contact c
+    SET epoch = g.epoch, wrapped_key = g.wrapped_key, sealed = g.sealed, encrypted_at = now(),
+        -- A worker that lacks today's key uses yesterday's. The claim's delay then prevents a busy loop.
+        rotate_at = least(greatest((g.epoch + 1)::timestamp AT TIME ZONE 'UTC', c.rotate_at), c.expires_at)
+    FROM unnest(requests, epochs, wrapped_keys, sealeds) AS g (request, epoch, wrapped_key, sealed)
+    WHERE c.request = g.request;
+END
+$$;

@@ -1,0 +1,283 @@
+//! Contact addresses of closed requests: which are kept, under which key, and for how long.
+
+use domicile::api::names::rights::Role;
+use domicile::api::rights_workflow::Regime;
+use domicile::ledger::acts::{Letter, Refusal, RefusalReason};
+use domicile::ledger::desk::Work;
+use domicile::ledger::figures::{Answered, Year, this_year};
+use domicile::ledger::looks::{Looked, SealedPerson};
+use domicile::ledger::model::{Channel, Filing, Identifiers, Kind};
+use domicile::ledger::sealing::Keyring;
+use domicile::ledger::workflow_file::LostKeys;
+use domicile::ledger::{Act, Changed, How};
+use jiff::Timestamp;
+use jiff::civil::Date;
+use jiff::tz::TimeZone;
+use serde_json::Value;
+use uuid::Uuid;
+
+use super::HERE;
+use super::bed::{filing, sealed};
+use super::desk::{Desk, both, reviewed};
+use crate::bounded;
+use crate::servers::folder;
+
+const ADDRESS: &str = "ada@mail.example";
+const REFUSE: Act = Act::Refuse(Refusal {
+    reason: RefusalReason::Other,
+    section: None,
+});
+
+fn today() -> Date {
+    Timestamp::now().to_zoned(TimeZone::UTC).date()
+}
+
+impl Desk {
+    async fn tracking_responses() -> Self {
+        let desk = Self::with(&both()).await;
+        desk.worker.track_responses(1, true).await.unwrap();
+        desk
+    }
+
+    async fn apply(&self, id: Uuid, act: &Act) {
+        assert_eq!(self.gateway.act(id, "ben", act).await, Ok(Changed::Yes));
+    }
+
+    async fn submit_and_apply(&self, filing: &Filing, act: &Act) -> Uuid {
+        let id = self.file(filing, &both()).await;
+        self.apply(id, act).await;
+        id
+    }
+
+    async fn submit_and_erase(&self, filing: &Filing, found: bool) -> Uuid {
+        let id = self.file(filing, &both()).await;
+        for target in ["a", "b"] {
+            self.finish(target, Some(found)).await;
+        }
+        id
+    }
+
+    /// The requests on the to-do list for this work, in the order of submission.
+    async fn pending(&self, work: Work) -> Vec<Uuid> {
+        let instances = self.bed.instances("w", &[&self.bed.address]);
+        let list = instances.to_do(&[work], None, 100).await.unwrap().what;
+        let mut ids: Vec<Uuid> = list.entries.iter().map(|entry| entry.id).collect();
+        assert_eq!(list.counts[&work], u32::try_from(ids.len()).unwrap());
+        ids.sort();
+        ids
+    }
+
+    async fn stored_contact(&self, id: Uuid) -> Option<SealedPerson> {
+        let console = self.bed.ledger("w", Role::Desk);
+        match console.look(id, "ada").await.unwrap() {
+            Looked::At(stored) => Some(stored),
+            _ => None,
+        }
+    }
+
+    async fn contact_rows(&self) -> i64 {
+        let row = self
+            .root
+            .query_one("SELECT count(*) FROM ledger.contact", &[]);
+        row.await.unwrap().get(0)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_contact_is_kept_only_while_a_response_is_owed() {
+    bounded(async {
+        let desk = Desk::with(&both()).await;
+        desk.submit_and_erase(&filing(ADDRESS), true).await;
+        assert_eq!(desk.contact_rows().await, 0, "the workflow has no desk yet");
+        desk.worker.track_responses(1, true).await.unwrap();
+        // A worker with an outdated configuration has no effect.
+        desk.worker.track_responses(0, false).await.unwrap();
+
+        let done = Act::Close {
+            outcome: Some("done".to_owned()),
+        };
+        let owed = [
+            desk.submit_and_erase(&filing(ADDRESS), true).await,
+            desk.submit_and_erase(&reviewed(false), false).await,
+            desk.submit_and_apply(&filing(ADDRESS), &REFUSE).await,
+            desk.submit_and_apply(
+                &Filing {
+                    kind: Kind::OptOut,
+                    ..filing(ADDRESS)
+                },
+                &done,
+            )
+            .await,
+        ];
+        desk.submit_and_apply(&filing(ADDRESS), &Act::Withdraw)
+            .await;
+        desk.submit_and_erase(
+            &Filing {
+                channel: Channel::Registry,
+                ..filing(ADDRESS)
+            },
+            true,
+        )
+        .await;
+        let replaced = desk.file(&filing(ADDRESS), &both()).await;
+        let retry = How::Retry {
+            after: std::time::Duration::ZERO,
+            reason: "identifier",
+            detail: String::new(),
+        };
+        desk.end_first("a", retry).await;
+        desk.finish("b", Some(true)).await;
+        desk.apply(replaced, &Act::Supersede).await;
+        assert!(desk.state(replaced).await.has_ended());
+        assert_eq!(desk.pending(Work::Respond).await, owed);
+
+        desk.apply(
+            owed[0],
+            &Act::Letter {
+                letter: Letter::Receipt,
+            },
+        )
+        .await;
+        desk.apply(
+            owed[1],
+            &Act::Letter {
+                letter: Letter::Answer,
+            },
+        )
+        .await;
+        desk.apply(
+            owed[2],
+            &Act::Letter {
+                letter: Letter::Refusal,
+            },
+        )
+        .await;
+        assert_eq!(desk.pending(Work::Respond).await, [owed[0], owed[3]]);
+        assert_eq!(desk.contact_rows().await, 2);
+
+        desk.worker.track_responses(2, false).await.unwrap();
+        desk.submit_and_erase(&filing(ADDRESS), true).await;
+        assert_eq!(desk.contact_rows().await, 2, "the desk was removed");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_contact_gets_its_own_key_and_releases_the_old_days_key() {
+    bounded(async {
+        let desk = Desk::tracking_responses().await;
+        // With only tomorrow's key, the request is encrypted under another day's key than the one that the worker uses.
+        let submission_day = today().tomorrow().unwrap();
+        let single_day = folder();
+        for name in ["hash".to_owned(), format!("epoch-{submission_day}")] {
+            std::fs::copy(desk.keys.path().join(&name), single_day.path().join(&name)).unwrap();
+        }
+        let request = sealed(&Keyring::read(single_day.path()).unwrap(), &filing(ADDRESS), 30);
+        let id = request.id;
+        desk.gateway.file(std::slice::from_ref(&request), &both()).await.unwrap();
+        desk.apply(id, &REFUSE).await;
+        assert_eq!(desk.counts().await.epochs, [submission_day]);
+
+        assert_eq!(desk.worker.rotate_contacts(&desk.keyring).await, Ok(1));
+        assert_eq!(desk.worker.rotate_contacts(&desk.keyring).await, Ok(0));
+        let stored = desk.stored_contact(id).await.unwrap();
+        assert_eq!(stored.key_epoch, today());
+        assert_eq!(desk.counts().await.epochs, [today()]);
+        let contact = desk.keyring.open(id, stored.key_epoch, &stored.wrapped_key, &stored.sealed);
+        assert_eq!(contact, Ok(Identifiers::from_iter([("email", ADDRESS)])));
+        let old = desk.keyring.open(id, stored.key_epoch, &stored.wrapped_key, &request.sealed);
+        assert!(old.is_err(), "the contact's key must not decrypt the request in a backup");
+        let next = "SELECT rotate_at - ((epoch + 1)::timestamp AT TIME ZONE 'UTC') BETWEEN '0' AND '10 minutes' FROM ledger.contact";
+        assert!(desk.root.query_one(next, &[]).await.unwrap().get::<_, bool>(0));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_contact_expires_after_30_days_even_without_a_worker() {
+    bounded(async {
+        let desk = Desk::tracking_responses().await;
+        let id = desk.submit_and_apply(&filing(ADDRESS), &REFUSE).await;
+        let age = async |interval: &str| {
+            let sql = format!(
+                "UPDATE ledger.contact SET expires_at = expires_at - interval '{interval}', rotate_at = rotate_at - interval '{interval}'"
+            );
+            desk.root.batch_execute(&sql).await.unwrap();
+        };
+        age("719 hours").await;
+        assert!(desk.stored_contact(id).await.is_some());
+        age("1 hour").await;
+        assert_eq!(desk.stored_contact(id).await, None);
+        assert!(desk.pending(Work::Respond).await.is_empty());
+        assert!(desk.counts().await.epochs.is_empty());
+        assert_eq!(desk.worker.rotate_contacts(&desk.keyring).await, Ok(0));
+        assert_eq!(desk.contact_rows().await, 0);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unreadable_contact_blocks_no_other_and_its_response_stays_pending() {
+    bounded(async {
+        let desk = Desk::tracking_responses().await;
+        let lost = desk.submit_and_apply(&filing(ADDRESS), &REFUSE).await;
+        let intact = desk.submit_and_apply(&filing(ADDRESS), &REFUSE).await;
+        let day = Date::constant(2020, 1, 1);
+        let lose = "UPDATE ledger.contact SET epoch = $1 WHERE request = $2";
+        desk.root.execute(lose, &[&day, &lost]).await.unwrap();
+        let before = desk.stored_contact(intact).await;
+        assert_eq!(desk.worker.rotate_contacts(&desk.keyring).await, Ok(2));
+        assert_eq!(desk.worker.rotate_contacts(&desk.keyring).await, Ok(0));
+        assert_ne!(desk.stored_contact(intact).await, before);
+
+        let keys = LostKeys {
+            day: Some(day),
+            accepted_at: Timestamp::now(),
+        };
+        desk.worker.give_up(&keys).await.unwrap();
+        assert_eq!(desk.counts().await.epochs, [today()]);
+        assert_eq!(desk.stored_contact(lost).await, None);
+        assert_eq!(desk.pending(Work::Respond).await, [lost, intact]);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upgrade_from_version_22_tracks_open_requests_and_not_closed_ones() {
+    bounded(async {
+        let mut desk = Desk::of_schema(22).await;
+        let [closed, acknowledged, unacknowledged] = [(); 3].map(|()| Uuid::now_v7());
+        for id in [closed, acknowledged, unacknowledged] {
+            let sql = format!(
+                "SELECT gateway.take_in('{{{id}}}', '{{correction}}', '{{us-ca-ccpa}}', '{{api}}', '{{f}}', ARRAY[now()], \
+                 ARRAY[now() + interval '14 days'], ARRAY[now() + interval '45 days'], ARRAY[sha256('a')], '{{NULL}}', \
+                 ARRAY[sha256('x')], ARRAY[current_date], ARRAY[repeat('k', 61)::bytea], ARRAY[repeat('s', 93)::bytea], \
+                 '{{email}}', ARRAY[sha256('a')], '{{t}}', NULL, '{{a}}', '{{{HERE}}}')"
+            );
+            desk.root.batch_execute(&sql).await.unwrap();
+        }
+        let sql = format!(
+            r#"SELECT gateway.act('{closed}', 'ben', '{{"act": "close", "details": {{"outcome": "done"}}}}');
+               SELECT gateway.act('{acknowledged}', 'ben', '{{"act": "letter", "details": {{"letter": "receipt"}}}}')"#
+        );
+        desk.root.batch_execute(&sql).await.unwrap();
+
+        desk.bed.upgrade(&mut desk.root, "w", 22).await;
+        desk.worker.track_responses(1, true).await.unwrap();
+        assert_eq!(desk.pending(Work::Acknowledge).await, [unacknowledged]);
+        desk.apply(acknowledged, &REFUSE).await;
+        assert_eq!(desk.pending(Work::Respond).await, [acknowledged]);
+        let laws = [Regime::UsCaCcpa];
+        let year = Year::new(this_year(&laws, Timestamp::now()), &laws).unwrap();
+        let register = desk.bed.ledger("w", Role::Desk).register(&year, None, 10).await.unwrap();
+        let answers: Vec<_> = register.entries.iter().map(|entry| entry.answer).collect();
+        assert_eq!(answers, [Answered::Whole, Answered::Open, Answered::Open]);
+
+        // A desk of version 22 fails to parse a count of work that it does not know.
+        let old_call = "SELECT desk.to_do('{carry-out}', '-infinity', $1, 10, 10) -> 'counts'";
+        let counts: Value = desk.root.query_one(old_call, &[&Uuid::nil()]).await.unwrap().get(0);
+        let expected = serde_json::json!({"approve": 0, "nobody-found": 0, "carry-out": 1, "hand-over": 0, "file-again": 0});
+        assert_eq!(counts, expected);
+    })
+    .await;
+}
