@@ -4,7 +4,7 @@
 //! or computes a deadline.
 
 use domicile_api::rights_workflow::Regime;
-use domicile_rules::deadlines::{Kind, Rules, clocks, received_on, rules};
+use domicile_rules::deadlines::{Clocks, Kind, Rules, clocks, received_on, rules};
 use jiff::civil::Date;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ToSpan as _, Unit};
@@ -63,20 +63,28 @@ pub struct Claim<'a> {
 }
 
 impl Claim<'_> {
-    /// The law by which a request is due then.
-    fn law(&self, deadline: Timestamp) -> Option<&'static Rules> {
+    /// The request's laws that this release knows.
+    fn known_regimes(&self) -> Vec<Regime> {
         let known = self.regimes.iter().filter_map(|id| {
             // Of a newer release's laws nothing is known here.
             Regime::deserialize(StrDeserializer::<Error>::new(id)).ok()
         });
-        let regimes: Vec<Regime> = known.collect();
-        let clocks = clocks(&regimes, self.kind, self.received).ok()?;
+        known.collect()
+    }
+
+    fn clocks(&self) -> Option<Clocks> {
+        clocks(&self.known_regimes(), self.kind, self.received).ok()
+    }
+
+    /// The law by which a request is due then.
+    fn law(&self, deadline: Timestamp) -> Option<&'static Rules> {
+        let clocks = self.clocks()?;
         let governing = match clocks.extension {
             Some(extension) if self.extended => extension.governing,
             _ => clocks.governing,
         };
         // It may have been filed by the rules of another release, under which another law's day ended first.
-        Some(rules(governing)).filter(|law| ends_a_day(deadline, law))
+        Some(rules(governing)).filter(|law| ends_a_day(deadline, law.zones.ends_in))
     }
 
     /// The day of a moment where the law holds by which the request is due then.
@@ -93,10 +101,33 @@ impl Claim<'_> {
         received_on(self.regimes, self.kind, self.received)
     }
 
+    /// Whether only the day of receipt was entered. Such a request is stored as received in that day's last second under one of its laws.
+    #[must_use]
+    pub fn is_received_by_day(&self) -> bool {
+        let mut laws = self.known_regimes().into_iter().map(rules);
+        laws.any(|law| ends_a_day(self.received, law.zones.received_in))
+    }
+
     /// The date as people read it.
     #[must_use]
     pub fn due(&self, deadline: Timestamp, now: Timestamp) -> Due {
-        let law = self.law(deadline);
+        Due::new(self.law(deadline), deadline, now)
+    }
+
+    /// The acknowledgment deadline, which another law can set than the response deadline.
+    #[must_use]
+    pub fn acknowledgment_due(&self, deadline: Timestamp, now: Timestamp) -> Due {
+        let law = self
+            .clocks()
+            .and_then(|c| c.acknowledge_governing)
+            .map(rules);
+        let law = law.filter(|law| ends_a_day(deadline, law.zones.ends_in));
+        Due::new(law.or_else(|| self.law(deadline)), deadline, now)
+    }
+}
+
+impl Due {
+    fn new(law: Option<&'static Rules>, deadline: Timestamp, now: Timestamp) -> Self {
         let zone = law.and_then(|law| zone(law.zones.ends_in));
         let zone = zone.unwrap_or(TimeZone::UTC);
         let (last, today) = (day_in(deadline, &zone), day_in(now, &zone));
@@ -111,7 +142,7 @@ impl Claim<'_> {
             1 => "tomorrow".to_owned(),
             _ => format!("{days} days left"),
         };
-        Due {
+        Self {
             day: match law {
                 Some(_) => day(last, today),
                 None => moment(deadline),
@@ -128,8 +159,8 @@ impl Claim<'_> {
     }
 }
 
-fn ends_a_day(at: Timestamp, law: &Rules) -> bool {
-    let Some(zone) = zone(law.zones.ends_in) else {
+fn ends_a_day(at: Timestamp, zone_name: &str) -> bool {
+    let Some(zone) = zone(zone_name) else {
         return false;
     };
     let next = at.checked_add(1.second());
@@ -163,6 +194,12 @@ fn day(day: Date, today: Date) -> String {
         "%a %-d %b %Y"
     };
     day.strftime(form).to_string()
+}
+
+/// A calendar day with its year, such as `Wed 2 Dec 2026`.
+#[must_use]
+pub fn full_day(day: Date) -> String {
+    day.strftime("%a %-d %b %Y").to_string()
 }
 
 /// A moment, for whoever has no script that says it in their own time.

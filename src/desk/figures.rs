@@ -78,6 +78,9 @@ impl Requests<'_> {
         lines.extend([came(Answered::Nothing), came(Answered::Refused)]);
         lines.extend(self.refusals());
         lines.extend([Answered::Withdrawn, Answered::Lapsed, Answered::Open].map(came));
+        lines.push(self.count("closed without a recorded response", |t| {
+            ANSWERS.contains(&t.answer) && t.days.is_none()
+        }));
         lines.push(self.days("days until the answer: median", median));
         lines.push(self.days("days until the answer: mean", mean));
         let due = |t: &Tally| ANSWERS.contains(&t.answer) || t.answer == Answered::Open;
@@ -123,7 +126,9 @@ impl Requests<'_> {
             let mut days = Days::new();
             let some = self.0.iter().filter(|t| t.kind == kind);
             for tally in some.filter(|t| ANSWERS.contains(&t.answer)) {
-                *days.entry(tally.days.unwrap_or_default()).or_default() += tally.requests;
+                if let Some(taken) = tally.days {
+                    *days.entry(taken).or_default() += tally.requests;
+                }
             }
             of(&days).map(|days| days.to_string()).unwrap_or_default()
         })

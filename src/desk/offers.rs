@@ -33,6 +33,8 @@ pub struct Offers {
     pub copy: bool,
     /// End it.
     pub ends: Vec<End>,
+    /// Submit a replacement request with the identifier that a target needs.
+    pub resubmit: bool,
     /// Say that the person was filed again.
     pub supersede: bool,
     /// Try again what failed; what the button says.
@@ -58,6 +60,7 @@ impl Offers {
             approve: may.approve && work == Some(Work::Approve),
             copy: may.fetch && work == Some(Work::HandOver),
             ends: ends(view.kind, work, may),
+            resubmit: may.create && work == Some(Work::FileAgain),
             supersede: may.update && work == Some(Work::FileAgain),
             retry: retry(view, work).filter(|_| may.update),
             extend: extension(case, now).filter(|_| may.update),

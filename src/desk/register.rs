@@ -5,17 +5,18 @@
 use domicile_ledger::figures::{Answered, Registered};
 use jiff::Timestamp;
 
+use crate::dates::Claim;
 use crate::deeds;
 use crate::words;
 
 /// What the columns are called.
-pub const COLUMNS: [&str; 14] = [
+pub const COLUMNS: [&str; 17] = [
     "reference",
-    "received (UTC)",
+    "received",
     "channel",
     "asks for",
     "laws",
-    "due (UTC)",
+    "due",
     "extended for",
     "ended (UTC)",
     "answer",
@@ -24,7 +25,21 @@ pub const COLUMNS: [&str; 14] = [
     "days",
     "late",
     "systems searched",
+    "responded (UTC)",
+    "received (UTC)",
+    "due (UTC)",
 ];
+
+/// The facts that determine a request's dates.
+#[must_use]
+pub fn claim(request: &Registered) -> Claim<'_> {
+    Claim {
+        kind: request.kind,
+        regimes: &request.regimes,
+        received: request.received_at,
+        extended: request.extension_reason.is_some(),
+    }
+}
 
 /// A request's row.
 #[must_use]
@@ -32,13 +47,15 @@ pub fn row(request: &Registered) -> [String; COLUMNS.len()] {
     let laws = request.regimes.iter().map(|id| words::law(id));
     let laws: Vec<String> = laws.collect();
     let extension = request.extension_reason.as_ref();
+    let claim = claim(request);
+    let received_at = (!claim.is_received_by_day()).then_some(request.received_at);
     [
         request.id.to_string(),
-        time(request.received_at),
+        claim.received_on().to_string(),
         words::channel(request.channel).to_owned(),
         words::kind(request.kind).to_owned(),
         laws.join("; "),
-        time(request.deadline),
+        claim.day_of(request.deadline, request.deadline).to_string(),
         extension.map(|r| r.replace('-', " ")).unwrap_or_default(),
         request.closed_at.map(time).unwrap_or_default(),
         words::answered(request.answer).to_owned(),
@@ -47,6 +64,9 @@ pub fn row(request: &Registered) -> [String; COLUMNS.len()] {
         request.days.map(|d| d.to_string()).unwrap_or_default(),
         if request.late { "late" } else { "" }.to_owned(),
         request.systems.join("; "),
+        request.responded_at.map(time).unwrap_or_default(),
+        received_at.map(time).unwrap_or_default(),
+        time(request.deadline),
     ]
 }
 

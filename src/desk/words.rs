@@ -120,6 +120,8 @@ pub fn work(work: Work) -> &'static str {
         Work::CarryOut => "Carry out",
         Work::HandOver => "Hand over",
         Work::FileAgain => "File again",
+        Work::Acknowledge => "Acknowledge",
+        Work::Respond => "Send the response",
     }
 }
 
@@ -151,6 +153,12 @@ pub fn remedy(work: Work, kind: Kind, targets: &[String]) -> String {
              and let that request take the place of this one.",
             list(targets)
         ),
+        Work::Acknowledge => {
+            "Confirm to the data subject that you received the request, then record the letter as sent.".to_owned()
+        }
+        Work::Respond => {
+            "Send the data subject the final response, then record the letter as sent. Recording it deletes the contact address.".to_owned()
+        }
     }
 }
 
@@ -169,6 +177,11 @@ pub fn brief(entry: &Entry) -> String {
         Some(Work::FileAgain) => {
             format!("{} needs another number or address", list(&entry.targets))
         }
+        Some(Work::Acknowledge) => "confirm receipt to the data subject".to_owned(),
+        Some(Work::Respond) if entry.work_due < Some(entry.deadline) => {
+            "before the contact address expires".to_owned()
+        }
+        Some(Work::Respond) => "the request is closed".to_owned(),
         None => String::new(),
     }
 }

@@ -14,6 +14,7 @@ use axum::{Extension, Form};
 use domicile_ledger::acts::{Acted, Deed, Refusal, RefusalReason, Seen, is_section};
 use domicile_ledger::desk::{Case, Work};
 use domicile_ledger::extension::extendable_to;
+use domicile_ledger::model::State as Stand;
 use domicile_ledger::{Act, Changed, Cursor, LedgerError, patiently};
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -22,7 +23,7 @@ use tracing::warn;
 use uuid::Uuid;
 
 use super::notice::Notice;
-use super::{Guest, away, forbidden, nowhere, place, place_of, request};
+use super::{Guest, away, closing_checks, forbidden, nowhere, place, place_of, request};
 use crate::deeds;
 use crate::letters::told_of_extension;
 use crate::state::Desk;
@@ -43,6 +44,10 @@ pub(super) struct Sent {
     section: Option<String>,
     outcome: Option<String>,
     letter: Option<String>,
+    /// The reference of the request that replaces this one.
+    replacement: Option<String>,
+    /// Present if the user confirmed the deletion of an export that was never downloaded.
+    confirmed: Option<String>,
 }
 
 /// How a page showed a request, for its forms.
@@ -124,6 +129,19 @@ pub(super) async fn act(
             Err(why) => return incomplete(id, why),
         },
     };
+    let checked = match act {
+        Act::Supersede => {
+            closing_checks::check_replacement(&desk, id, sent.replacement.as_deref()).await
+        }
+        // The `close` route also closes a request whose export is ready.
+        Act::Close { .. } if seen.state == Stand::Ready && sent.confirmed.is_none() => {
+            closing_checks::check_downloaded(&desk, id, &sent.seen, sent.among.as_deref()).await
+        }
+        _ => Ok(()),
+    };
+    if let Err(instead) = checked {
+        return *instead;
+    }
     let who = deeds::recorded(&visitor.user);
     let (ledger, who, act) = (&desk.writing, &*who, &act);
     let acted = patiently(LEDGER, || ledger.act_on_seen(id, who, act, seen)).await;
@@ -266,7 +284,7 @@ fn too_late(id: Uuid) -> Response {
     undone(id, why)
 }
 
-fn incomplete(id: Uuid, why: &str) -> Response {
+pub(super) fn incomplete(id: Uuid, why: &str) -> Response {
     back_to(id, Notice::new("Nothing was done").says(why)).answer(StatusCode::BAD_REQUEST)
 }
 
@@ -291,7 +309,6 @@ fn back_to(id: Uuid, notice: Notice) -> Notice {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_ledger::model::State as Stand;
 
     fn sent(reason: &str, section: &str) -> Sent {
         Sent {
@@ -301,6 +318,8 @@ mod tests {
             section: Some(section.to_owned()),
             outcome: None,
             letter: None,
+            replacement: None,
+            confirmed: None,
         }
     }
 

@@ -20,8 +20,9 @@ use uuid::Uuid;
 
 use super::act::{LEDGER, see};
 use super::person::keyring;
-use super::request::Moment;
+use super::to_do::claim;
 use super::{Guest, Page, Tab, Truth, away, forbidden, looks, short};
+use crate::dates::full_day;
 use crate::deeds;
 use crate::state::Desk;
 use crate::words;
@@ -30,7 +31,7 @@ use crate::words;
 struct Line {
     id: Uuid,
     short: String,
-    received: Moment,
+    received: String,
     kind: &'static str,
     state: &'static str,
 }
@@ -40,7 +41,7 @@ impl From<&Entry> for Line {
         Self {
             id: entry.id,
             short: short(entry.id),
-            received: entry.received_at.into(),
+            received: full_day(claim(entry).received_on()),
             kind: words::kind(entry.kind),
             state: words::state_of(entry.state, entry.outcome.as_deref()),
         }

@@ -8,15 +8,18 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, header};
 use axum::response::Response;
+use domicile_ledger::desk::Work;
+use domicile_ledger::model::Identifiers;
 use jiff::Timestamp;
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::request::{Moment, read};
-use super::{Guest, Page, act, short};
+use super::request::{Moment, read, unknown};
+use super::{Guest, Page, act, forbidden, person, short};
 use crate::deeds;
 use crate::letters::{Draft, ENGLISH, Own, drafts, sent};
 use crate::state::Desk;
+use crate::visitor::Visitor;
 
 /// A letter on the page.
 struct Line {
@@ -41,9 +44,11 @@ struct Body {
     language: String,
     letters: Vec<Line>,
     seen: String,
-    /// No list is gone on with after a letter.
+    /// Set for a final response, after which the next pending one opens.
     among: Option<String>,
     may_say: bool,
+    may_show_contact: bool,
+    contact: Option<Identifiers>,
     /// The request has its later date.
     extended: bool,
 }
@@ -60,15 +65,49 @@ pub(super) async fn page(
     wanted: Result<Query<Wanted>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
+    let language = wanted.ok().and_then(|Query(wanted)| wanted.language);
+    render(&desk, &visitor, &id, language, None, &headers).await
+}
+
+/// The same page with the contact address. A POST, because the access is written to the audit log.
+pub(super) async fn page_with_contact(
+    State(desk): State<Arc<Desk>>,
+    Extension(visitor): Guest,
+    Path(id): Path<String>,
+    wanted: Result<Query<Wanted>, QueryRejection>,
+    headers: HeaderMap,
+) -> Response {
+    if !visitor.may.identify {
+        return forbidden(&desk, &visitor, "identify");
+    }
+    let Ok(request) = id.parse() else {
+        return unknown();
+    };
+    let contact = match person::look(&desk, &visitor, request).await {
+        Ok(person) => person.identifiers.contact(),
+        Err(instead) => return *instead,
+    };
+    let language = wanted.ok().and_then(|Query(wanted)| wanted.language);
+    render(&desk, &visitor, &id, language, Some(contact), &headers).await
+}
+
+async fn render(
+    desk: &Desk,
+    visitor: &Visitor,
+    id: &str,
+    wanted: Option<String>,
+    contact: Option<Identifiers>,
+    headers: &HeaderMap,
+) -> Response {
     let now = Timestamp::now();
-    let (case, truth) = match read(&desk, &visitor, &id, now).await {
+    let (case, truth) = match read(desk, visitor, id, now).await {
         Ok(read) => read,
         Err(instead) => return *instead,
     };
     let id = case.view.id;
     let own = Own::read(&desk.letters);
-    let wanted = wanted.ok().and_then(|Query(wanted)| wanted.language);
-    let language = language(&own, wanted.as_deref(), &headers);
+    let language = language(&own, wanted.as_deref(), headers);
+    let response_pending = case.is_response_pending();
     let line = |draft: Draft| {
         let written = own.text(&language, &draft.names, &draft.facts);
         let unwritten = (written.is_none() && language != ENGLISH)
@@ -100,18 +139,21 @@ pub(super) async fn page(
         mistakes: own.mistakes,
         language,
         seen: act::shown(case.seen()),
-        among: None,
+        among: response_pending.then(|| act::among(Work::Respond, &case)),
         may_say: visitor.may.update,
+        may_show_contact: visitor.may.identify
+            && (response_pending || !case.view.state.has_ended()),
+        contact,
         extended: case.view.extended_to.is_some(),
     };
     let page = Page {
         title: &format!("Letters, request {}", short(id)),
         tab: None,
-        visitor: &visitor,
+        visitor,
         truth,
-        secret: false,
+        secret: body.contact.is_some(),
     };
-    page.answer(&desk, &headers, &body)
+    page.answer(desk, headers, &body)
 }
 
 /// The language that was chosen; or else the first that the browser prefers, or that a team has written in.

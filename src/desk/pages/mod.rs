@@ -4,6 +4,7 @@
 //! - `lists`: open requests, and those that have ended; `refusals`: the filter for refused ones
 //! - `request`: one request; `steps`: the proof of each target there
 //! - `act`: what is done by the forms there
+//! - `closing_checks`: checks before an action records a delivery or a replacement
 //! - `several`: the same with several requests
 //! - `letters`: what people are written
 //! - `file`: filing a request; `table`: filing a table of them
@@ -20,6 +21,7 @@
 pub mod notice;
 
 mod act;
+mod closing_checks;
 mod figures;
 mod file;
 mod files;
@@ -118,7 +120,10 @@ pub fn router(desk: Arc<Desk>) -> Router {
             get(request::page).post(request::page_with_person),
         )
         .route("/requests/{id}/copy", post(person::copy))
-        .route("/requests/{id}/letters", get(letters::page))
+        .route(
+            "/requests/{id}/letters",
+            get(letters::page).post(letters::page_with_contact),
+        )
         .route("/requests/{id}/{deed}", get(act::to_request).post(act::act))
         .layer(from_fn_with_state(desk.clone(), enter))
         .route("/desk.css", get(files::style))

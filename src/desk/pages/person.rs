@@ -48,7 +48,7 @@ pub(super) async fn look(
     let sealed = match looked.map_err(|e| away(&e))? {
         Looked::At(sealed) => sealed,
         Looked::Gone => {
-            let why = "The request has ended, and what identified the person was deleted with it.";
+            let why = "The request is closed, and its identifiers and contact address are no longer stored.";
             return Err(refused(id, why, StatusCode::GONE));
         }
         Looked::TooMany => {

@@ -22,10 +22,10 @@ use uuid::Uuid;
 
 use super::act::LEDGER;
 use super::figures::{download, year};
-use super::request::Moment;
 use super::{Guest, Page, Tab, Truth, away, forbidden, misread, short};
+use crate::dates::full_day;
 use crate::figures::refusal;
-use crate::register::{COLUMNS, row};
+use crate::register::{COLUMNS, claim, row};
 use crate::state::Desk;
 use crate::words;
 
@@ -44,7 +44,7 @@ struct Asked {
 struct Line {
     id: Uuid,
     short: String,
-    received: Moment,
+    received: String,
     kind: &'static str,
     answer: String,
     late: bool,
@@ -55,7 +55,7 @@ impl From<&Registered> for Line {
         Self {
             id: request.id,
             short: short(request.id),
-            received: request.received_at.into(),
+            received: full_day(claim(request).received_on()),
             kind: words::kind(request.kind),
             answer: match &request.reason {
                 Some(reason) => refusal(Some(reason), &request.grounds),

@@ -21,7 +21,7 @@ use super::notice::Notice;
 use super::person::Person;
 use super::steps::Step;
 use super::{Guest, Page, Truth, act, away, forbidden, person};
-use crate::dates::{Claim, Due, moment};
+use crate::dates::{Claim, Due, full_day, moment};
 use crate::deeds;
 use crate::letters::{is_filed_anew, sent};
 use crate::offers::Offers;
@@ -50,6 +50,13 @@ struct Task {
     remedy: String,
 }
 
+/// The final response to a closed request.
+struct ResponseStatus {
+    sent: Option<Moment>,
+    late: bool,
+    contact_expires: Option<Moment>,
+}
+
 /// What somebody did.
 struct Done {
     who: String,
@@ -72,6 +79,7 @@ struct Before {
     id: Uuid,
     short: String,
     what: String,
+    response_pending: bool,
 }
 
 #[derive(Template)]
@@ -85,11 +93,13 @@ struct Body {
     extension: Option<String>,
     received: String,
     channel: &'static str,
-    acknowledge_by: Option<Moment>,
+    /// The deadline of a pending acknowledgment.
+    acknowledgment: Option<Due>,
     acknowledged: Option<Moment>,
     fetch_by: Option<Moment>,
     closed: Option<Moment>,
     late: bool,
+    response: Option<ResponseStatus>,
     decided_by: Option<String>,
     laws: Vec<String>,
     task: Option<Task>,
@@ -220,8 +230,13 @@ async fn answer(
         truth,
         secret: person.is_some(),
     };
+    let closed = case.view.state.has_ended();
     let mut body = body(case, before, visitor, now);
-    if let Some(person) = person {
+    if let Some(mut person) = person {
+        if closed {
+            // The other identifiers remain stored until a worker re-encrypts the contact.
+            person.identifiers = person.identifiers.contact();
+        }
         body.who = Who::Shown(person);
     }
     page.answer(desk, headers, &body)
@@ -236,6 +251,7 @@ async fn before_this(desk: &Desk, id: Uuid, visitor: &Visitor) -> Option<Before>
         id,
         short: super::short(id),
         what: deeds::what(deed),
+        response_pending: case.is_response_pending(),
     })
 }
 
@@ -270,13 +286,19 @@ fn unidentified(view: &RequestView) -> Vec<String> {
 }
 
 fn body(case: Case, before: Option<Before>, visitor: &Visitor, now: Timestamp) -> Body {
-    let work = work(&case.view);
+    let response_pending = case.is_response_pending();
+    let work = work(&case.view).or(response_pending.then_some(Work::Respond));
     let takes_another = work == Some(Work::Approve) && deeds::filed_by(&visitor.user, &case.deeds);
     let mut offers = Offers::of(&case, work, visitor.may, now);
     offers.approve &= !takes_another;
     let seen = act::shown(case.seen());
     let among = work.map(|work| act::among(work, &case));
-    let Case { view, deeds, .. } = case;
+    let Case {
+        view,
+        deeds,
+        response,
+        ..
+    } = case;
     let acknowledged = sent(&deeds, Letter::Receipt).map(|deed| deed.at);
     let claim = Claim {
         kind: view.kind,
@@ -308,16 +330,21 @@ fn body(case: Case, before: Option<Before>, visitor: &Visitor, now: Timestamp) -
             },
         }),
         waits: waits(&view),
-        received: claim.received_on().strftime("%a %-d %b %Y").to_string(),
+        received: full_day(claim.received_on()),
         channel: words::channel(view.channel),
-        acknowledge_by: view
+        acknowledgment: view
             .acknowledge_by
             .filter(|_| !ended && acknowledged.is_none())
-            .map(Moment::from),
+            .map(|deadline| claim.acknowledgment_due(deadline, now)),
         acknowledged: acknowledged.map(Moment::from),
         fetch_by: view.fetch_by.map(Moment::from),
         late: view.closed_at.is_some_and(|at| at > deadline),
         closed: view.closed_at.map(Moment::from),
+        response: response.map(|response| ResponseStatus {
+            sent: response.sent_at.map(Moment::from),
+            late: response.sent_at > Some(deadline),
+            contact_expires: response.contact_expires_at.map(Moment::from),
+        }),
         decided_by: view
             .decision
             .filter(|_| deeds.is_empty())
@@ -329,7 +356,7 @@ fn body(case: Case, before: Option<Before>, visitor: &Visitor, now: Timestamp) -
             .map(|step| Step::of(step, ended, now))
             .collect(),
         before,
-        who: if visitor.may.identify && !ended {
+        who: if visitor.may.identify && (!ended || response_pending) {
             Who::Hidden
         } else {
             Who::Nobody

@@ -28,6 +28,8 @@ struct Wanted {
 /// A line of the list.
 struct Line {
     id: uuid::Uuid,
+    /// Distinguishes the rows of a request that has an acknowledgment and other work pending.
+    row_prefix: &'static str,
     short: String,
     due: Due,
     kind: &'static str,
@@ -38,10 +40,16 @@ struct Line {
 impl Line {
     fn of(entry: &Entry, now: Timestamp) -> Self {
         let claim = claim(entry);
+        let due_at = entry.work_due.unwrap_or(entry.deadline);
+        let (row_prefix, due) = match entry.work {
+            Some(Work::Acknowledge) => ("a", claim.acknowledgment_due(due_at, now)),
+            _ => ("r", claim.due(due_at, now)),
+        };
         Self {
             id: entry.id,
+            row_prefix,
             short: short(entry.id),
-            due: claim.due(entry.deadline, now),
+            due,
             kind: words::kind(entry.kind),
             work: entry.work.map_or("", words::work),
             brief: words::brief(entry),

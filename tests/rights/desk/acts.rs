@@ -122,11 +122,7 @@ async fn everything_that_waits_for_a_person_can_be_ended_here() {
         assert_eq!(view.decision.unwrap().outcome.as_deref(), Some("done"));
         // Once it has ended, nothing is offered.
         let page = bed.get(&format!("/requests/{correction}")).await;
-        assert!(
-            !page.text.contains("<form method=\"post\""),
-            "{}",
-            page.text
-        );
+        assert!(!page.text.contains("id=\"acts\""), "{}", page.text);
     })
     .await;
 }
@@ -247,6 +243,8 @@ async fn who_asked_is_shown_to_whoever_is_on_record_for_it() {
         // To have looked changes nothing for those who act.
         let closed = bed.press(&page, &format!("{address}/close"), "").await;
         assert_eq!(closed.status, 303, "{closed:?}");
+        let letters = bed.get(&format!("{address}/letters")).await;
+        bed.press(&letters, &format!("{address}/letter"), "").await;
         let gone = bed.press(&page, &address, "").await;
         assert_eq!((gone.status, looks(&bed).await), (410, 1));
         let left = bed
@@ -344,6 +342,7 @@ async fn a_copy_is_looked_through_before_it_is_handed_over() {
         let handed = bed.press(&page, &format!("{address}/hand-over"), "").await;
         assert_eq!(handed.status, 303, "{handed:?}");
         assert_eq!(bed.ledger.state(id).await, State::Closed);
+        assert!(bed.get(&address).await.text.contains("Response sent"));
         let gone = bed.press(&page, &format!("{address}/copy"), "").await;
         assert_eq!(gone.status, 410);
     })

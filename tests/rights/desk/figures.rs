@@ -164,7 +164,7 @@ async fn the_register_has_each_request_and_nobody_who_asked() {
         assert_eq!(table.status, 200, "{table:?}");
         let rows: Vec<&str> = table.text.lines().collect();
         assert_eq!(rows.len(), 4, "{}", table.text);
-        assert!(rows[0].starts_with("\u{feff}reference,received (UTC),channel,"));
+        assert!(rows[0].starts_with("\u{feff}reference,received,channel,"));
         for (id, said) in [
             (deleted, "complied with in whole,,,1,,a; b"),
             (refused, "refused,the law permits it,'-2 Civ. Code,1,,"),

@@ -8,6 +8,7 @@ mod figures;
 mod file;
 mod record;
 mod refusals;
+mod responses;
 mod search;
 mod table;
 

@@ -1,0 +1,78 @@
+//! Checks that a delivery or a replacement has happened before the desk records it. Neither action can be undone.
+
+use askama::Template;
+use axum::http::StatusCode;
+use axum::response::{Html, IntoResponse as _, Response};
+use domicile_ledger::RequestView;
+use domicile_ledger::desk::Case;
+use domicile_ledger::model::State;
+use uuid::Uuid;
+
+use super::act::incomplete;
+use super::{away, failed, request};
+use crate::state::Desk;
+
+#[derive(Template)]
+#[template(path = "confirm_delivery.html")]
+struct DeliveryConfirmation<'a> {
+    id: Uuid,
+    seen: &'a str,
+    among: Option<&'a str>,
+}
+
+async fn read_case(desk: &Desk, id: Uuid) -> Result<Option<Case>, Box<Response>> {
+    Ok(desk.ledger.request(id).await.map_err(|e| away(&e))?.what)
+}
+
+/// Returns a confirmation page as the error if the request's export is ready and was never downloaded. `seen` and `among` are the
+/// hidden fields of the submitted form.
+pub(super) async fn check_downloaded(
+    desk: &Desk,
+    id: Uuid,
+    seen: &str,
+    among: Option<&str>,
+) -> Result<(), Box<Response>> {
+    let case = read_case(desk, id).await?.ok_or_else(request::unknown)?;
+    if case.view.state.has_ended() || case.deeds.iter().any(|deed| deed.act == "fetch") {
+        return Ok(());
+    }
+    let page = DeliveryConfirmation { id, seen, among }.render();
+    let page = page.map_err(|e| failed(&e))?;
+    Err(Box::new((StatusCode::CONFLICT, Html(page)).into_response()))
+}
+
+/// Returns an error page unless `reference` names a request that can replace the request `id`.
+pub(super) async fn check_replacement(
+    desk: &Desk,
+    id: Uuid,
+    reference: Option<&str>,
+) -> Result<(), Box<Response>> {
+    let reject = |message: &str| Box::new(incomplete(id, message));
+    let reference = reference.and_then(|text| text.trim().parse().ok());
+    let reference = reference.ok_or_else(|| {
+        reject(
+            "Enter the full reference of the replacement request, as shown when it was submitted.",
+        )
+    })?;
+    let original = read_case(desk, id).await?.ok_or_else(request::unknown)?;
+    let replacement = read_case(desk, reference).await?.ok_or_else(|| {
+        reject("No request has this reference. Submit the replacement request first.")
+    })?;
+    validate_replacement(&original.view, &replacement.view).map_err(reject)
+}
+
+fn validate_replacement(
+    original: &RequestView,
+    replacement: &RequestView,
+) -> Result<(), &'static str> {
+    // Request IDs are UUIDv7, so they sort by the time of submission.
+    if replacement.id <= original.id {
+        Err("The replacement must be another request, submitted after this one.")
+    } else if replacement.kind != original.kind {
+        Err("The replacement must be the same type of request as this one.")
+    } else if matches!(replacement.state, State::Withdrawn | State::Unreadable) {
+        Err("That request was closed without being fulfilled. Submit a new replacement request.")
+    } else {
+        Ok(())
+    }
+}
