@@ -4,7 +4,7 @@
 //! - [`needs`]: which identifiers can be asked for
 //! - [`export`]: what connectors hand on for an access request; [`plain`]: how values look there
 //! - [`credentials`]: a target's files
-//! - [`along`], [`halving`], [`kinds`], [`written`]: what those with tables need
+//! - [`along`], [`enums`], [`halving`], [`kinds`], [`written`]: what those with tables need
 //! - [`rule_graph`]: table rules with the database's keys, from which follow [`joins`], [`coverage`] and [`cascade_export`]
 //!
 //! The connectors of all other systems are in the room `connectors`, which says how to write one.
@@ -14,6 +14,7 @@ pub mod cascade_export;
 pub mod connector;
 pub mod coverage;
 pub mod credentials;
+pub mod enums;
 pub mod export;
 pub mod halving;
 pub mod joins;

@@ -43,6 +43,28 @@ pub struct Column {
     pub indexed: bool,
 }
 
+impl Column {
+    /// The labels of an `ENUM` column, parsed from a type such as `enum('a','it''s')`.
+    #[must_use]
+    pub fn enum_labels(&self) -> Option<Vec<String>> {
+        let mut characters = self.type_name.strip_prefix("enum('")?.chars().peekable();
+        let (mut labels, mut label) = (Vec::new(), String::new());
+        while let Some(character) = characters.next() {
+            match character {
+                '\'' if characters.next_if_eq(&'\'').is_some() => label.push('\''),
+                '\'' => {
+                    labels.push(std::mem::take(&mut label));
+                    // Skips the comma and the next opening quote.
+                    characters.find(|next| *next == '\'');
+                }
+                '\\' => label.extend(characters.next()),
+                other => label.push(other),
+            }
+        }
+        Some(labels)
+    }
+}
+
 /// A table's name, with its database.
 pub type Name = (String, String);
 

@@ -12,6 +12,7 @@ use super::{in_statement, quote};
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name::split_or;
 use domicile_erasure::cascade_export::CascadeRule;
+use domicile_erasure::enums::check_enum_label;
 use domicile_erasure::joins::{self, Exclusions, Join, RuleJoins};
 use domicile_erasure::rule_graph::{Listed, RuleGraph};
 use domicile_ledger::failure::{Failure, Reason};
@@ -370,6 +371,9 @@ fn clear(rule: &TableErasure, table: &Table, column: &str) -> Result<Clear, Fail
             )))
         };
     };
+    if let Some(labels) = facts.enum_labels() {
+        check_enum_label(name, column, with, &labels)?;
+    }
     let clear = Clear::with(column, facts.kind.clone(), with).ok_or_else(|| {
         refused(format!(
             "clearWith can't write this into {name}.{column}, which is of type {}: {{random}} is for texts only, and other values \

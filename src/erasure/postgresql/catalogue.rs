@@ -39,6 +39,8 @@ pub struct ColumnType {
     pub type_schema: String,
     /// Its type; a domain's base type.
     pub type_name: String,
+    /// The labels of its type, if that is an enum.
+    pub labels: Option<Vec<String>>,
     /// How many characters it takes, if that is limited.
     pub longest: Option<usize>,
     /// Its collation, quoted, if it isn't the database's own.
@@ -115,7 +117,10 @@ pub const COLUMNS: &str = "WITH RECURSIVE seen AS ( \
          (SELECT d.datcollversion OPERATOR(pg_catalog.<>) pg_catalog.pg_database_collation_actual_version(d.oid) \
            FROM pg_catalog.pg_database AS d WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()) ELSE \
          (SELECT l.collversion OPERATOR(pg_catalog.<>) pg_catalog.pg_collation_actual_version(l.oid) \
-           FROM pg_catalog.pg_collation AS l WHERE l.oid OPERATOR(pg_catalog.=) c.attcollation) END, false) \
+           FROM pg_catalog.pg_collation AS l WHERE l.oid OPERATOR(pg_catalog.=) c.attcollation) END, false), \
+       CASE WHEN t.typtype::pg_catalog.text OPERATOR(pg_catalog.=) 'e' THEN \
+         ARRAY(SELECT e.enumlabel::pg_catalog.text FROM pg_catalog.pg_enum AS e \
+           WHERE e.enumtypid OPERATOR(pg_catalog.=) t.oid ORDER BY e.enumsortorder) END \
      FROM seen AS c JOIN base AS b ON b.domain OPERATOR(pg_catalog.=) c.atttypid \
      JOIN pg_catalog.pg_type AS t ON t.oid OPERATOR(pg_catalog.=) b.oid AND t.typtype::pg_catalog.text OPERATOR(pg_catalog.<>) 'd' \
      JOIN pg_catalog.pg_namespace AS n ON n.oid OPERATOR(pg_catalog.=) t.typnamespace";
@@ -150,6 +155,7 @@ impl Catalogue {
                     .and_then(|m| m.checked_sub(4)),
                 collation: row.try_get(9)?,
                 resorted: row.try_get(10)?,
+                labels: row.try_get(11)?,
             };
             let of = by_oid.entry(row.try_get(0)?).or_default();
             of.insert(row.try_get(1)?, facts);

@@ -61,6 +61,8 @@ enum Written {
     Text(String),
     /// Another value, and the type that reads it.
     Value(String, &'static str),
+    /// A label of the column's enum type.
+    Label(String),
 }
 
 impl Clear {
@@ -99,6 +101,15 @@ impl Clear {
         })
     }
 
+    /// An enum column that is set to one of its labels.
+    #[must_use]
+    pub fn label(column: &str, label: &str) -> Self {
+        Self {
+            column: column.to_owned(),
+            written: Written::Label(label.to_owned()),
+        }
+    }
+
     /// Whether it writes what the workflow says, rather than NULL.
     #[must_use]
     pub fn replaces(&self) -> bool {
@@ -111,6 +122,8 @@ impl Clear {
         match &self.written {
             Written::Null => "NULL".into(),
             Written::Value(text, ty) => format!("{}::pg_catalog.{ty}", escape_literal(text)),
+            // No cast: naming the type would require USAGE on its schema.
+            Written::Label(label) => escape_literal(label),
             Written::Text(text) => {
                 let random = format!(
                     " || pg_catalog.right(pg_catalog.replace(pg_catalog.gen_random_uuid()::pg_catalog.text, '-', ''), \
@@ -133,6 +146,8 @@ impl Clear {
             Written::Value(..) => {
                 format!("{column} OPERATOR(pg_catalog.<>) {}", self.new_value())
             }
+            // Compared as text, because PostgreSQL has no equality operator for a domain over an enum.
+            Written::Label(_) => format!("{text} OPERATOR(pg_catalog.<>) {}", self.new_value()),
             Written::Text(text_there) if text_there.contains(RANDOM) => {
                 let parts: Vec<String> = text_there.split(RANDOM).map(literally).collect();
                 let pattern = parts.join(&format!("[0-9a-f]{{{RANDOM_LENGTH}}}"));

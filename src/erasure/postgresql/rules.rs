@@ -11,6 +11,7 @@ use super::comparing::Comparing;
 use super::following::{Follow, Referrer, add_joins};
 use super::statements::quote;
 use super::values::Kind;
+use crate::enums::check_enum_label;
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::failure::{Failure, Reason};
 
@@ -327,6 +328,10 @@ fn clear(rule: &TableErasure, table: &Table, column: &str) -> Result<Clear, Fail
             Ok(Clear::null(column))
         };
     };
+    if let Some(labels) = &facts.labels {
+        check_enum_label(name, column, with, labels)?;
+        return Ok(Clear::label(column, with));
+    }
     let kind = Kind::of(&facts.type_schema, &facts.type_name);
     if kind.is_some_and(|kind| kind.is_text()) {
         return Clear::text(column, with, facts.longest).map_err(|length| {
@@ -349,7 +354,7 @@ fn clear(rule: &TableErasure, table: &Table, column: &str) -> Result<Clear, Fail
     known.ok_or_else(|| {
         refused(format!(
             "clearWith can't write this into {name}.{column}, which is of type {}: {{random}} is for texts only, and other \
-             values for numbers, dates, times, booleans, uuid and jsonb",
+             values for numbers, dates, times, booleans, enums, uuid and jsonb",
             facts.type_name
         ))
     })

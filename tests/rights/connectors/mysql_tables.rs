@@ -167,6 +167,35 @@ async fn kept_rows_lose_what_was_the_persons() {
     assert_eq!(again[0].found(), Some(false));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn enum_columns_are_set_to_a_label() {
+    let world = MariaDb::with(
+        &[],
+        r"CREATE TABLE a (id int PRIMARY KEY, status ENUM('active', 'deleted', 'it''s, a\\b') NOT NULL);
+         INSERT INTO a VALUES (7, 'active'), (8, 'active')",
+    )
+    .await;
+    let connector = |label: &str| {
+        world.by(vec![TableErasure {
+            clear_with: [("status".to_owned(), label.to_owned())].into(),
+            ..rule("a", "id", "id", &["status"])
+        }])
+    };
+    let subject = by("id", "7");
+    // The server accepts the first two and stores another text.
+    for invalid in ["DELETED", "2", "gone", "{random}"] {
+        let failure = erase(&*connector(invalid), &subject).await.unwrap_err();
+        assert!(failure.detail.contains("is not a label"), "{failure}");
+    }
+    for (label, position) in [("deleted", "2"), (r"it's, a\b", "3")] {
+        let c = connector(label);
+        let evidence = erased(&*c, &subject).await;
+        proven(&*c, &subject, &evidence).await;
+        let positions = "SELECT CAST(status + 0 AS CHAR) FROM a ORDER BY id";
+        assert_eq!(world.server.column(positions).await, [position, "1"]);
+    }
+}
+
 /// Whatever refers to a person's rows, to any depth, goes with them; other people's rows only lose the reference.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rows_are_followed() {

@@ -92,3 +92,40 @@ async fn what_doesnt_fit_is_said() {
         "{failure}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn enum_columns_are_set_to_a_label() {
+    // The worker has no USAGE on the schema of the types.
+    let w = world(
+        "CREATE SCHEMA types; CREATE TYPE types.state AS ENUM ('active', 'deleted', 'it''s gone'); \
+         CREATE DOMAIN types.inner_state AS types.state NOT NULL; CREATE DOMAIN types.outer_state AS types.inner_state; \
+         CREATE TABLE account (customer text, alias text, status types.state NOT NULL, plan types.outer_state); \
+         INSERT INTO account VALUES ('eva', 'e', 'active', 'active'), ('bob', 'b', 'active', 'active')",
+    )
+    .await;
+    let by_customer = with("account", &[("status", "deleted"), ("plan", "it's gone")]);
+    let by_alias = TableErasure {
+        columns: [("alias".to_owned(), "id".to_owned())].into(),
+        ..by_customer.clone()
+    };
+    let rows = "SELECT string_agg(concat_ws(' ', customer, status, plan), ', ' ORDER BY customer) FROM account";
+    // Two rules for one table produce a different statement.
+    for rules in [vec![by_customer.clone()], vec![by_customer, by_alias]] {
+        let c = w.by(rules);
+        let seen = probe(&*c, &[id("eva")], &[]).await.unwrap();
+        assert_eq!(seen, [Ok(Presence::StillThere)]);
+        let evidence = erased(&*c, &[id("eva")]).await;
+        proven(&*c, &[id("eva")], &evidence).await;
+        assert_eq!(
+            w.server.value(rows).await,
+            "bob active active, eva deleted it's gone"
+        );
+        w.server.sql("UPDATE account SET plan = 'active'").await;
+    }
+    let c = w.by(vec![with("account", &[("status", "Deleted")])]);
+    assert_eq!(
+        erase(&*c, &[id("bob")]).await.unwrap_err().detail,
+        "clearWith sets account.status to \"Deleted\", which is not a label of its enum: add the label, or use one of \
+         [\"active\", \"deleted\", \"it's gone\"]"
+    );
+}

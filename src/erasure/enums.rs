@@ -1,0 +1,25 @@
+//! Validates the value that `clearWith` writes into an enum column.
+
+use domicile_ledger::failure::{Failure, Reason};
+
+/// Requires `value` to be exactly one of `labels`. MySQL also accepts another letter case or a label's position, but stores the
+/// label, which the read-back would then report as not cleared.
+///
+/// # Errors
+/// If it is not a label. The message lists the labels.
+pub fn check_enum_label(
+    table: &str,
+    column: &str,
+    value: &str,
+    labels: &[String],
+) -> Result<(), Failure> {
+    if labels.iter().any(|label| label == value) {
+        return Ok(());
+    }
+    Err(Failure::new(
+        Reason::Refused,
+        format!(
+            "clearWith sets {table}.{column} to {value:?}, which is not a label of its enum: add the label, or use one of {labels:?}"
+        ),
+    ))
+}
