@@ -11,17 +11,17 @@ use domicile_api::names::rights::{GROUP_ROLE, Role, database, owner, role};
 
 /// What a role of ours is, and nothing more.
 const NOTHING_MORE: &str =
-    "NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION NOBYPASSRLS PASSWORD NULL";
+    "NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION PASSWORD NULL";
 
 /// Makes the roles of a workflow, and the group that says they come by certificate. In any database.
 #[must_use]
 pub fn roles(workflow: &str) -> String {
     let mut body = "BEGIN ".to_owned();
-    ensure(&mut body, GROUP_ROLE, false);
-    ensure(&mut body, &owner(workflow), false);
+    ensure(&mut body, GROUP_ROLE, None);
+    ensure(&mut body, &owner(workflow), None);
     for who in Role::ALL {
         let name = role(workflow, who);
-        ensure(&mut body, &name, true);
+        ensure(&mut body, &name, Some(who));
         let group = escape_literal(GROUP_ROLE);
         body.push_str(&format!(
             "IF NOT EXISTS (SELECT FROM pg_catalog.pg_auth_members m \
@@ -44,21 +44,26 @@ pub fn roles(workflow: &str) -> String {
     format!("DO {}", escape_literal(&body))
 }
 
-/// Makes one role, or takes from it what it shouldn't have.
-fn ensure(body: &mut String, name: &str, login: bool) {
-    let (word, sign) = if login {
+/// Makes one role, or takes from it what it shouldn't have. `client` is the program that logs in with it, if any.
+fn ensure(body: &mut String, name: &str, client: Option<Role>) {
+    let (word, sign) = if client.is_some() {
         ("LOGIN", "")
     } else {
         ("NOLOGIN", "NOT ")
+    };
+    // The instance manager sets and revokes a worker's BYPASSRLS together with its table privileges.
+    let (no_bypass, lacks_bypass) = match client {
+        Some(Role::Worker) => ("", "true"),
+        _ => ("NOBYPASSRLS", "NOT rolbypassrls"),
     };
     let (literal, quoted) = (escape_literal(name), escape_identifier(name));
     body.push_str(&format!(
         "IF NOT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = {literal}) \
          THEN CREATE ROLE {quoted} {word} {NOTHING_MORE}; \
          ELSIF NOT EXISTS (SELECT FROM pg_catalog.pg_authid WHERE rolname = {literal} AND {sign}rolcanlogin \
-            AND NOT rolsuper AND NOT rolcreatedb AND NOT rolcreaterole AND NOT rolreplication AND NOT rolbypassrls \
+            AND NOT rolsuper AND NOT rolcreatedb AND NOT rolcreaterole AND NOT rolreplication AND {lacks_bypass} \
             AND rolpassword IS NULL) \
-         THEN ALTER ROLE {quoted} {word} {NOTHING_MORE}; END IF; "
+         THEN ALTER ROLE {quoted} {word} {no_bypass} {NOTHING_MORE}; END IF; "
     ));
 }
 

@@ -52,6 +52,7 @@ mod restore_chain;
 mod restore_order;
 mod restore_rules;
 mod rights;
+mod row_security;
 mod slow;
 mod standstill;
 mod usage;

@@ -76,24 +76,18 @@ async fn a_certificate_is_a_role_that_may_do_what_was_asked_for_and_nothing_else
     let tables = "CREATE TABLE customer (id text PRIMARY KEY, name text); \
                   CREATE SCHEMA shop; CREATE TABLE shop.orders (id int, customer text, name text); \
                   CREATE TABLE payroll (id int); INSERT INTO payroll VALUES (1); \
-                  CREATE TABLE hidden (id text); ALTER TABLE hidden ENABLE ROW LEVEL SECURITY; \
                   INSERT INTO customer VALUES ('1', 'a'), ('2', 'b'); INSERT INTO shop.orders VALUES (1, '1', 'a')";
     node.app_sql(tables).await.unwrap();
     let asked = || {
         vec![
             table("customer", true, &[]),
             table("shop.orders", false, &["name"]),
-            table("hidden", true, &[]),
             table("later", true, &[]),
         ]
     };
     ask(&bed, wanted(asked()));
     until_ledger(&node).await;
-    let told = bed.until_message(1, "table later isn't there").await;
-    assert!(
-        told.contains("table hidden has row-level security"),
-        "{told}"
-    );
+    bed.until_message(1, "table later isn't there").await;
 
     let worker = role(WORKFLOW, Role::Worker);
     let as_worker = conninfo(&bed, &node, "app", &worker, Some(&worker));
@@ -111,7 +105,6 @@ async fn a_certificate_is_a_role_that_may_do_what_was_asked_for_and_nothing_else
     assert_eq!(replayed.await.unwrap(), "0|0");
     for sql in [
         "SELECT * FROM payroll",
-        "SELECT * FROM hidden",
         "DELETE FROM shop.orders",
         "UPDATE shop.orders SET customer = 'x'",
         "UPDATE customer SET name = 'x'",

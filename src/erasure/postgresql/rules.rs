@@ -171,7 +171,7 @@ fn check_table(rule: &TableErasure, table: &Table) -> Result<(), Failure> {
     if table.hides {
         return Err(refused(format!(
             "row-level security of {name} may hide rows from the worker's role, so nobody could say that they are gone: \
-             only a role with BYPASSRLS can erase from it"
+             the role needs BYPASSRLS. A store sets it within a minute; in another database, run ALTER ROLE … BYPASSRLS"
         )));
     }
     if !table.usable {

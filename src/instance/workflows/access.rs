@@ -12,7 +12,7 @@ use tokio_postgres::{Client, Transaction};
 use tracing::info;
 
 use super::privileges::{
-    Right, Table, Tables, changes, describe_missing, rights, split, without_triggers,
+    Right, Table, Tables, changes, describe_missing, needs_rls_bypass, rights, split, without_triggers,
 };
 use super::related_tables::add_read_privileges;
 use super::{WantedRights, trouble};
@@ -46,6 +46,7 @@ pub async fn apply(
     let transaction = client.transaction().await.map_err(|e| without_words(&e))?;
     let mut troubles = Vec::new();
     let mut workers = BTreeMap::new();
+    let mut bypassing = BTreeSet::new();
     for workflow in wanted.workflows.iter().filter(|w| !w.tables.is_empty()) {
         let named: Vec<(String, String)> =
             workflow.tables.iter().map(|t| split(&t.table)).collect();
@@ -58,7 +59,11 @@ pub async fn apply(
             let words = describe_missing(&wanted.database, &missing);
             troubles.push(trouble(&workflow.workflow, false, &words));
         }
-        workers.insert(role(&workflow.workflow, Role::Worker), rights);
+        let worker = role(&workflow.workflow, Role::Worker);
+        if needs_rls_bypass(&rights, &tables) {
+            bypassing.insert(worker.clone());
+        }
+        workers.insert(worker, rights);
     }
     let callable = !workers.is_empty() && make_own(&transaction).await?;
     if !callable {
@@ -70,7 +75,7 @@ pub async fn apply(
         let all = wanted.workflows.iter().filter(|w| !w.tables.is_empty());
         troubles.extend(all.map(|w| trouble(&w.workflow, true, &words)));
     }
-    let mut sql = String::new();
+    let mut sql = rls_bypass_changes(&transaction, members, &bypassing).await?;
     for member in members {
         let rights = workers.get(member);
         let found = read_rights(&transaction, member).await?;
@@ -125,6 +130,24 @@ pub async fn apply(
     }
     transaction.commit().await.map_err(|e| without_words(&e))?;
     Ok(troubles)
+}
+
+/// The statements that give BYPASSRLS to the roles in `bypassing` and revoke it from all other `members`.
+async fn rls_bypass_changes(
+    transaction: &Transaction<'_>,
+    members: &BTreeSet<String>,
+    bypassing: &BTreeSet<String>,
+) -> anyhow::Result<String> {
+    let row = transaction
+        .query_one(
+            "SELECT coalesce(string_agg(format('ALTER ROLE %I %s;', rolname, \
+               CASE WHEN rolbypassrls THEN 'NOBYPASSRLS' ELSE 'BYPASSRLS' END), ''), '') \
+             FROM pg_roles WHERE rolname = ANY ($1::text[]) AND rolbypassrls <> (rolname = ANY ($2::text[]))",
+            &[&Vec::from_iter(members), &Vec::from_iter(bypassing)],
+        )
+        .await
+        .map_err(|e| without_words(&e))?;
+    row.try_get(0).map_err(|e| without_words(&e))
 }
 
 /// What is there of these tables.

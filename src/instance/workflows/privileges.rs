@@ -1,8 +1,6 @@
 //! Which privileges a worker is to have, and the statements that make it so.
 //!
 //! Owns the decision: what the workflows ask for, on tables that are there. Pure.
-//! Never: has a privilege granted on a table whose row-level security would hide rows: what isn't seen would pass for
-//! erased.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,13 +74,6 @@ pub(super) fn rights(wanted: &[TableAccess], tables: &Tables) -> (BTreeSet<Right
             missing.push(format!("{} is no table", access.table));
             continue;
         }
-        if table.row_security {
-            missing.push(format!(
-                "table {} has row-level security, which would hide rows from the workers",
-                access.table
-            ));
-            continue;
-        }
         let mut add = |privilege: &str, column: Option<&String>| {
             rights.insert(Right {
                 schema: schema.clone(),
@@ -111,6 +102,15 @@ pub(super) fn rights(wanted: &[TableAccess], tables: &Tables) -> (BTreeSet<Right
         }
     }
     (rights, missing)
+}
+
+/// Whether a worker with these privileges needs BYPASSRLS. A policy of its own would not do: restrictive policies would still hide
+/// rows from it. The attribute grants no privilege, so it affects only tables that the worker may access anyway.
+pub(super) fn needs_rls_bypass(rights: &BTreeSet<Right>, tables: &Tables) -> bool {
+    rights.iter().any(|right| {
+        let table = tables.get(&(right.schema.clone(), right.table.clone()));
+        table.is_some_and(|table| table.row_security)
+    })
 }
 
 pub(super) fn describe_missing(database: &str, missing: &[String]) -> String {
@@ -222,6 +222,8 @@ mod tests {
             [
                 "GRANT DELETE ON TABLE \"public\".\"customer\" TO \"w\"",
                 "GRANT SELECT ON TABLE \"public\".\"customer\" TO \"w\"",
+                "GRANT DELETE ON TABLE \"public\".\"hidden\" TO \"w\"",
+                "GRANT SELECT ON TABLE \"public\".\"hidden\" TO \"w\"",
                 "GRANT SELECT ON TABLE \"public\".\"letters\" TO \"w\"",
                 "GRANT DELETE ON TABLE \"shop\".\"eu.orders-2\" TO \"w\"",
                 "GRANT SELECT ON TABLE \"shop\".\"eu.orders-2\" TO \"w\"",
@@ -235,8 +237,8 @@ mod tests {
         );
         assert_eq!(
             describe_missing("app", &missing),
-            "can't erase from all of database app: table shop.orders has no column gone, table \
-             hidden has row-level security, which would hide rows from the workers, seen is no table, table nowhere \
+            "can't erase from all of database app: table shop.orders has no column gone, \
+             seen is no table, table nowhere \
              isn't there; requests wait until that is mended"
         );
     }

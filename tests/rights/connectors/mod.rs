@@ -27,6 +27,7 @@ mod postgres_export;
 mod postgres_keys;
 mod postgres_noting;
 mod postgres_proofs;
+mod postgres_row_security;
 mod postgres_spelling;
 mod postgres_survey;
 mod random_schemas;
