@@ -6,6 +6,7 @@
 
 mod credentials;
 mod documents;
+mod requirements;
 mod tables;
 
 use kube::KubeSchema;
@@ -15,6 +16,7 @@ use serde_json::{Value, json};
 
 pub use self::credentials::{SecretKeyRef, SecretSource, files};
 pub use self::documents::{CollectionErasure, IndexErasure, MongoDbTarget, OpenSearchTarget};
+pub use self::requirements::{IdentifierRequirements, MissingIdentifiers};
 pub use self::tables::{Comparison, Likeness, MySqlTarget, PostgreSqlTarget, TableErasure};
 
 /// One system that holds personal data, and how a person is erased from it.
@@ -533,8 +535,7 @@ impl<Store> System<Store> {
         }
     }
 
-    /// Names of the identifiers that each rule needs, one list per rule (a table, a key), sorted, none twice. A person can be erased
-    /// from the system if they have all identifiers of every rule.
+    /// Names of the identifiers that each rule needs, one list per rule (a table, a key), sorted, none twice.
     #[must_use]
     pub fn needs(&self) -> Vec<Vec<String>> {
         let needs: Vec<Vec<String>> = match self {
@@ -573,7 +574,7 @@ impl<Store> System<Store> {
         needs.into_iter().map(sorted).collect()
     }
 
-    /// Every identifier that it needs, sorted, none twice.
+    /// Every identifier that a rule uses, sorted, none twice. [`Self::requirements`] decides which of them a request must carry.
     #[must_use]
     pub fn required(&self) -> Vec<String> {
         sorted(self.needs().into_iter().flatten().collect())

@@ -123,7 +123,7 @@ pub fn facts(workflow: &RightsWorkflow, now: Timestamp) -> Facts {
     let targets = &workflow.spec.targets;
     let needs = targets.iter().filter_map(|target| {
         let system = target.system::<()>(None, targets)?;
-        Some((target.name.clone(), system.required()))
+        Some((target.name.clone(), system.requirements()))
     });
     Facts {
         identifiers: workflow.spec.identifiers.clone(),

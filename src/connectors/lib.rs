@@ -7,6 +7,7 @@
 //! Owns which connector a target has. How to write another one: docs/dev/worker.md; it must pass the suite in
 //! tests/rights/connectors.
 
+mod alternatives;
 mod kafka;
 mod mongodb;
 mod mysql;
@@ -41,7 +42,7 @@ pub fn connect_within(
     role: &str,
     limits: Limits,
 ) -> anyhow::Result<Box<dyn Connector>> {
-    Ok(match &target.system {
+    let connector: Box<dyn Connector> = match &target.system {
         System::PostgreSql { store, erase } => Box::new(PostgreSql::new(
             target,
             store.as_ref(),
@@ -81,5 +82,6 @@ pub fn connect_within(
         System::Webhook(service) => {
             Box::new(webhook::Webhook::new(target, service, credentials, limits)?)
         }
-    })
+    };
+    Ok(alternatives::report_unsearched(connector, target))
 }

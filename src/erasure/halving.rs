@@ -5,7 +5,8 @@
 use std::time::{Duration, Instant};
 
 use crate::connector::{Answer, Limits, Subject, unanswered};
-use crate::needs::{bounded, wanted};
+use crate::needs::{bounded, check_requirements, given_values};
+use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_ledger::failure::Failure;
 use domicile_ledger::model::Evidence;
 
@@ -63,19 +64,19 @@ impl Fault {
 /// Answers that aren't all there yet.
 pub type Answers<T> = Vec<Option<Result<T, Failure>>>;
 
-/// Sorts out who lacks an identifier, or has too many. `required` has those that all rules need, `needs` those of each.
+/// Sorts out who lacks an identifier, or has too many. `needs` has the identifiers of each rule.
 pub fn sort_out<'a, T>(
     subjects: &'a [Subject<'a>],
-    required: &[String],
+    requirements: &IdentifierRequirements,
     needs: &[Vec<String>],
 ) -> (Vec<Person<'a>>, Answers<T>) {
     let mut people = Vec::with_capacity(subjects.len());
     let mut answers = Vec::with_capacity(subjects.len());
     for (place, subject) in subjects.iter().enumerate() {
         let identifiers = subject.identifiers;
-        let lacking = required
-            .iter()
-            .find_map(|name| wanted(identifiers, name).err());
+        let mut names = needs.iter().flatten();
+        let lacking = names.find_map(|name| given_values(identifiers, name).err());
+        let lacking = lacking.or_else(|| check_requirements(identifiers, requirements).err());
         let lacking = lacking.or_else(|| needs.iter().find_map(|n| bounded(identifiers, n).err()));
         if lacking.is_none() {
             people.push(Person {

@@ -2,6 +2,7 @@
 //!
 //! Owns which values identify nobody, and how many are looked for. Pure.
 
+use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::Identifiers;
 use domicile_ledger::spelling::trim;
@@ -12,6 +13,15 @@ use domicile_ledger::spelling::trim;
 /// # Errors
 /// If the person has none, or an empty one among them.
 pub fn wanted<'a>(identifiers: &'a Identifiers, name: &str) -> Result<&'a str, Failure> {
+    let first = given_values(identifiers, name)?.first();
+    first.map(String::as_str).ok_or_else(|| missing_error(name))
+}
+
+/// The values of an identifier that the request may lack. A rule matches nothing without a value.
+///
+/// # Errors
+/// If a value is empty.
+pub fn given_values<'a>(identifiers: &'a Identifiers, name: &str) -> Result<&'a [String], Failure> {
     let values = identifiers.values(name);
     if values.iter().any(|value| trim(value).is_empty()) {
         return Err(Failure::new(
@@ -19,14 +29,28 @@ pub fn wanted<'a>(identifiers: &'a Identifiers, name: &str) -> Result<&'a str, F
             format!("the request's {name} is empty, which identifies nobody"),
         ));
     }
-    values.first().map(String::as_str).ok_or_else(|| {
-        Failure::new(
-            Reason::Identifier,
-            format!(
-                "the request carries no {name}, by which this target is keyed: find it out and file the request again with it"
-            ),
-        )
-    })
+    Ok(values)
+}
+
+/// Checks that every table or collection of a target can be searched by at least one of its alternative rules.
+///
+/// # Errors
+/// If the request lacks an identifier for that.
+pub fn check_requirements(
+    identifiers: &Identifiers,
+    requirements: &IdentifierRequirements,
+) -> Result<(), Failure> {
+    let missing = requirements.missing(|name| identifiers.has(name));
+    missing.map_or(Ok(()), |missing| Err(missing_error(&missing.description)))
+}
+
+fn missing_error(names: &str) -> Failure {
+    Failure::new(
+        Reason::Identifier,
+        format!(
+            "the request carries no {names}, by which this target is keyed: find it out and file the request again with it"
+        ),
+    )
 }
 
 /// How many combinations of values a rule is asked for at most.

@@ -77,6 +77,12 @@ impl Identifiers {
         }
     }
 
+    /// Whether the request carries this identifier.
+    #[must_use]
+    pub fn has(&self, name: &str) -> bool {
+        !self.values(name).is_empty()
+    }
+
     /// Every value with its identifier's name, in the order of names.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         let all = self.0.iter();

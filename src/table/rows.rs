@@ -176,8 +176,9 @@ impl<'t> Reading<'t> {
         let kinds = self.row_kinds(row)?;
         if kinds.iter().any(|kind| !kind.is_by_hand()) {
             for (target, needs) in &self.facts.needs {
-                if let Some(name) = needs.iter().find(|name| !identifiers.contains_key(*name)) {
-                    let column = self.column(&Meaning::Identifier(name.clone()));
+                if let Some(missing) = needs.missing(|name| identifiers.contains_key(name)) {
+                    let column = self.column(&Meaning::Identifier(missing.first));
+                    let name = missing.description;
                     return Err((
                         column,
                         format!("{name} is missing, without which nobody is found in {target}"),

@@ -2,6 +2,7 @@
 //!
 //! Owns how decisions are written: in options of a command and in forms alike.
 
+use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_api::rights_workflow::Regime;
 use domicile_rules::deadlines::rules::Kind;
 use jiff::Timestamp;
@@ -198,7 +199,7 @@ pub struct Facts {
     /// The laws that requests may be filed under.
     pub regimes: Vec<Regime>,
     /// Targets, and the identifiers without which nobody can be found there.
-    pub needs: Vec<(String, Vec<String>)>,
+    pub needs: Vec<(String, IdentifierRequirements)>,
     /// How many days ago a request may have come in.
     pub days_ago_max: i64,
     /// The present time.

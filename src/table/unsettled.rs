@@ -136,9 +136,8 @@ impl Reading<'_> {
             doubts.push(Doubt::new(what, "encoding", [encoding]));
         }
         let missing = self.facts.needs.iter().find_map(|(target, needs)| {
-            let lacks =
-                |name: &&String| self.column(&Meaning::Identifier((*name).clone())).is_none();
-            Some((target, needs.iter().find(lacks)?))
+            let has = |name: &str| self.column(&Meaning::Identifier(name.to_owned())).is_some();
+            Some((target, needs.missing(has)?.first))
         });
         let anybody = self
             .columns

@@ -31,11 +31,12 @@ use self::queries::Query;
 use self::reading::Reading;
 use self::server::{Kept, Server, Standing};
 use self::validity::valid;
-use domicile_api::rights_targets::CollectionErasure;
+use domicile_api::rights_targets::{CollectionErasure, IdentifierRequirements};
 use domicile_erasure::connector::{
     Answer, Connector, Limits, Presence, Residue, Subject, residue_of, residue_or_assumed,
 };
 use domicile_erasure::export::ExportWriter;
+use domicile_erasure::needs::check_requirements;
 use domicile_ledger::failure::Failure;
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
@@ -50,6 +51,7 @@ pub struct MongoDb {
     /// A directory with `url`, and maybe `ca.crt`.
     credentials: PathBuf,
     rules: Vec<CollectionErasure>,
+    requirements: IdentifierRequirements,
     residue: Option<Residue>,
     limits: Limits,
     eraser: Kept,
@@ -83,6 +85,7 @@ impl MongoDb {
         Ok(Self {
             credentials: credentials.join(&target.name),
             rules: rules.to_vec(),
+            requirements: target.system.requirements(),
             residue: residue_of(target),
             limits,
             eraser: Kept::default(),
@@ -101,12 +104,17 @@ impl MongoDb {
         Ok((server, standing))
     }
 
+    /// A data subject's query for each rule.
+    fn queries(&self, subject: Subject<'_>) -> Result<Vec<Query>, Failure> {
+        check_requirements(subject.identifiers, &self.requirements)?;
+        let rules = self.rules.iter();
+        rules.map(|rule| Query::of(rule, subject.identifiers)).collect()
+    }
+
     fn people(&self, subjects: &[Subject<'_>]) -> People {
         let people = subjects.iter().map(|subject| {
-            let queries = self.rules.iter();
-            let queries = queries.map(|rule| Query::of(rule, subject.identifiers));
             Ok(Person {
-                queries: queries.collect::<Result<_, Failure>>()?,
+                queries: self.queries(*subject)?,
                 found: Vec::new(),
                 failure: None,
             })
@@ -279,11 +287,7 @@ impl MongoDb {
         subject: Subject<'_>,
         to: &mut dyn ExportWriter,
     ) -> Result<Evidence, Failure> {
-        let queries = self
-            .rules
-            .iter()
-            .map(|rule| Query::of(rule, subject.identifiers));
-        let queries = queries.collect::<Result<Vec<_>, Failure>>()?;
+        let queries = self.queries(subject)?;
         let (server, _) = self.server(&self.prober).await?;
         let found = server
             .export(&self.rules, &queries, to, &self.limits)

@@ -7,7 +7,7 @@ use mongodb::bson::{Bson, Document, doc};
 use super::elements::{Conditions, Elements, one_of};
 use super::values::{has, values};
 use domicile_api::rights_targets::CollectionErasure;
-use domicile_erasure::needs::wanted;
+use domicile_erasure::needs::given_values;
 use domicile_ledger::failure::Failure;
 use domicile_ledger::model::Identifiers;
 
@@ -23,15 +23,14 @@ pub struct Query {
 }
 
 impl Query {
-    /// The person's documents by this rule.
+    /// The person's documents by this rule. It matches nothing if the request lacks one of the rule's identifiers.
     ///
     /// # Errors
-    /// If the person lacks an identifier.
+    /// If an identifier is empty.
     pub fn of(rule: &CollectionErasure, person: &Identifiers) -> Result<Self, Failure> {
         let mut fields = Conditions::new();
         for (field, identifier) in &rule.fields {
-            wanted(person, identifier)?;
-            let all = person.values(identifier).iter();
+            let all = given_values(person, identifier)?.iter();
             fields.insert(field.clone(), all.flat_map(|value| values(value)).collect());
         }
         Ok(Self::with(rule, fields))
@@ -253,12 +252,13 @@ mod tests {
     }
 
     #[test]
-    fn who_lacks_an_identifier_isnt_looked_for() {
+    fn a_missing_identifier_matches_nothing_and_an_empty_one_is_refused() {
         let rule = rule(&[("to", "mail"), ("id", "id")], &[]);
-        for person in [&[("id", "7")][..], &[("id", "7"), ("mail", " ")]] {
-            let failure = Query::of(&rule, &person.iter().copied().collect()).err();
-            assert_eq!(failure.unwrap().reason, Reason::Identifier);
-        }
+        let query = |subject: &[(&str, &str)]| Query::of(&rule, &subject.iter().copied().collect());
+        let filter = query(&[("id", "7")]).unwrap().filter();
+        assert_eq!(filter.get("to"), Some(&one_of(&[])));
+        let failure = query(&[("id", "7"), ("mail", " ")]).err();
+        assert_eq!(failure.unwrap().reason, Reason::Identifier);
     }
 
     #[test]

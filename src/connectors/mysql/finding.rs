@@ -53,7 +53,8 @@ impl Asked {
             };
             for (number, person) in people.iter().enumerate() {
                 let all = combinations(&rule.columns, person);
-                if all.is_empty() {
+                let given = |column: &Column| person.subject.identifiers.has(&column.identifier);
+                if all.is_empty() && rule.columns.iter().all(given) {
                     source.cant.insert(number);
                 }
                 for one in all {

@@ -33,7 +33,7 @@ use self::catalogue::{Catalogue, ForeignKeyRows, Name};
 use self::connection::Connection;
 use self::related_tables::FOREIGN_KEYS_MAX_AGE;
 use self::rules::{Rule, name, understand};
-use domicile_api::rights_targets::TableErasure;
+use domicile_api::rights_targets::{IdentifierRequirements, TableErasure};
 use domicile_api::table_name;
 use domicile_erasure::connector::{
     Answer, Connector, Limits, Presence, Residue, Subject, residue_of,
@@ -52,8 +52,8 @@ pub struct MySql {
     /// A directory with `url`, and maybe `ca.crt`.
     credentials: PathBuf,
     rules: Vec<TableErasure>,
-    /// Names of identifiers, those that all rules need and those of each.
-    required: Vec<String>,
+    requirements: IdentifierRequirements,
+    /// The identifiers of each rule.
     needs: Vec<Vec<String>>,
     residue: Option<Residue>,
     limits: Limits,
@@ -88,7 +88,7 @@ impl MySql {
         Self {
             credentials: credentials.join(&target.name),
             rules: rules.to_vec(),
-            required: target.system.required(),
+            requirements: target.system.requirements(),
             needs: target.system.needs(),
             residue: residue_of(target),
             limits,
@@ -99,7 +99,7 @@ impl MySql {
     }
 
     fn people<'a, T>(&self, subjects: &'a [Subject<'a>]) -> (Vec<Person<'a>>, Answers<T>) {
-        sort_out(subjects, &self.required, &self.needs)
+        sort_out(subjects, &self.requirements, &self.needs)
     }
 
     /// A connection for one piece of work, and whether it is one that was kept. It is out of its slot meanwhile: work that is

@@ -30,12 +30,13 @@ use self::indices::Indices;
 use self::queries::{Query, of_person};
 use self::server::Server;
 use self::validity::valid;
-use domicile_api::rights_targets::IndexErasure;
+use domicile_api::rights_targets::{IdentifierRequirements, IndexErasure};
 use domicile_erasure::connector::{
     Answer, Connector, Limits, Presence, Residue, Subject, in_order, residue_of, residue_or_assumed,
 };
 use domicile_erasure::credentials::url_and_authority;
 use domicile_erasure::export::ExportWriter;
+use domicile_erasure::needs::check_requirements;
 use domicile_ledger::failure::Failure;
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
@@ -45,6 +46,7 @@ pub struct OpenSearch {
     /// A directory with `url`, and maybe `ca.crt`.
     credentials: PathBuf,
     rules: Vec<IndexErasure>,
+    requirements: IdentifierRequirements,
     residue: Option<Residue>,
     limits: Limits,
     eraser: Mutex<Option<Server>>,
@@ -75,6 +77,7 @@ impl OpenSearch {
         Ok(Self {
             credentials: credentials.join(&target.name),
             rules: rules.to_vec(),
+            requirements: target.system.requirements(),
             residue: residue_of(target),
             limits,
             eraser: Mutex::new(None),
@@ -116,7 +119,8 @@ impl OpenSearch {
         for subject in subjects {
             let rules = self.rules.iter().zip(all_indices);
             let queries = rules.map(|(rule, at)| of_person(rule, &at.fields, subject.identifiers));
-            match queries.collect::<Result<Vec<Query>, Failure>>() {
+            let met = check_requirements(subject.identifiers, &self.requirements);
+            match met.and_then(|()| queries.collect::<Result<Vec<Query>, Failure>>()) {
                 Ok(queries) => {
                     people.push(Person {
                         queries,

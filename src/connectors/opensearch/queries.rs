@@ -12,7 +12,7 @@ use super::fields::{Field, Kind};
 use crate::several::within;
 use crate::templates::spellings;
 use domicile_api::rights_targets::IndexErasure;
-use domicile_erasure::needs::wanted;
+use domicile_erasure::needs::given_values;
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::Identifiers;
 use domicile_ledger::spelling::trim;
@@ -29,10 +29,10 @@ pub struct Query {
     pub element: Vec<Condition>,
 }
 
-/// The person's documents.
+/// The person's documents. The query matches nothing if the request lacks one of the rule's identifiers.
 ///
 /// # Errors
-/// If the person lacks an identifier, or has one by which documents may be there that no search finds.
+/// If an identifier is empty, or is one by which documents may be there that no search finds.
 pub fn of_person(
     rule: &IndexErasure,
     fields: &BTreeMap<String, Field>,
@@ -40,10 +40,9 @@ pub fn of_person(
 ) -> Result<Query, Failure> {
     let mut query = Building::default();
     for (name, identifier) in &rule.fields {
-        wanted(person, identifier)?;
         let field = looked_at(rule, fields, name)?;
         let mut values = Vec::new();
-        for value in person.values(identifier) {
+        for value in given_values(person, identifier)? {
             values.extend(field.written(value).map_err(|why| {
                 let words = format!(
                     "the request's {identifier} {why}: see field {name} of index {}",

@@ -265,7 +265,7 @@ fn show(
         let name = format!("{WHO}{identifier}");
         let needs = targets
             .iter()
-            .filter(|t| t.system.required().contains(identifier));
+            .filter(|t| t.system.requirements().requires(identifier));
         let needed_by: Vec<&str> = needs.map(|t| t.name.as_str()).collect();
         Field {
             wrong: wrong

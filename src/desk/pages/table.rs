@@ -227,7 +227,7 @@ fn facts(rules: &Workflow, now: Timestamp) -> Facts {
         identifiers: rules.identifiers.clone(),
         regimes: rules.regimes.clone(),
         needs: targets
-            .map(|t| (t.name.clone(), t.system.required()))
+            .map(|t| (t.name.clone(), t.system.requirements()))
             .collect(),
         days_ago_max: i64::try_from(RECEIVED_AGO_MAX.as_secs() / 86_400).unwrap_or_default(),
         now,

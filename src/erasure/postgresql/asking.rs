@@ -40,7 +40,8 @@ impl Ask {
                         values.push(value);
                     }
                 }
-                if numbers.len() == before {
+                let given = |column: &Column| person.subject.identifiers.has(&column.identifier);
+                if numbers.len() == before && columns.iter().all(given) {
                     cant.push(place);
                 }
             }

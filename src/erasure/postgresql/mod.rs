@@ -46,7 +46,7 @@ use crate::connector::{Answer, Connector, Limits, Presence, Residue, Subject, re
 use crate::credentials::url_and_authority;
 use crate::export::ExportWriter;
 use crate::halving::{Answers, Person, finished, sort_out};
-use domicile_api::rights_targets::TableErasure;
+use domicile_api::rights_targets::{IdentifierRequirements, TableErasure};
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::{System, Target};
@@ -56,8 +56,8 @@ use domicile_shared::postgres::{Address, Database};
 pub struct PostgreSql {
     source: Source,
     rules: Vec<TableErasure>,
-    /// Names of identifiers, those that all rules need and those of each.
-    required: Vec<String>,
+    requirements: IdentifierRequirements,
+    /// The identifiers of each rule.
     needs: Vec<Vec<String>>,
     residue: Option<Residue>,
     limits: Limits,
@@ -146,10 +146,16 @@ impl PostgreSql {
     }
 
     fn on(source: Source, target: &Target, rules: &[TableErasure], limits: Limits) -> Self {
+        let requirements = match source {
+            // A restore drops rules that do not fit the backup. The remaining ones must still be replayed for a data subject who
+            // was erased by a dropped alternative.
+            Source::Socket(_) => IdentifierRequirements::default(),
+            Source::Store { .. } | Source::Url(_) => target.system.requirements(),
+        };
         Self {
             source,
             rules: rules.to_vec(),
-            required: target.system.required(),
+            requirements,
             needs: target.system.needs(),
             residue: residue_of(target),
             limits,
@@ -333,7 +339,7 @@ impl PostgreSql {
 
     /// Sorts out who lacks an identifier, or has too many.
     fn people<'a, T>(&self, subjects: &'a [Subject<'a>]) -> (Vec<Person<'a>>, Answers<T>) {
-        sort_out(subjects, &self.required, &self.needs)
+        sort_out(subjects, &self.requirements, &self.needs)
     }
 }
 

@@ -86,7 +86,7 @@ impl PostgreSql {
         };
         let people = people.iter().map(|person| {
             let mut needed = Identifiers::default();
-            for name in &self.required {
+            for name in self.needs.iter().flatten() {
                 for value in person.subject.identifiers.values(name) {
                     needed.add(name, value);
                 }

@@ -4,6 +4,7 @@ mod books;
 mod formatting;
 mod trackers;
 
+use domicile_api::rights_targets::{IdentifierRequirements, System};
 use domicile_api::rights_workflow::Regime;
 use domicile_rules::deadlines::rules::Kind;
 use jiff::civil::date;
@@ -18,7 +19,7 @@ fn facts() -> Facts {
     Facts {
         identifiers: vec!["customerId".to_owned(), "email".to_owned()],
         regimes: vec![Regime::UsCaCcpa, Regime::EuGdpr],
-        needs: vec![("accounts".to_owned(), vec!["customerId".to_owned()])],
+        needs: vec![("accounts".to_owned(), IdentifierRequirements::all_of(["customerId".to_owned()]))],
         days_ago_max: 90,
         now: "2026-12-24T10:00:00Z".parse().unwrap(),
     }
@@ -56,6 +57,37 @@ fn request_said(request: &Request) -> String {
         panic!("a day is expected")
     };
     format!("{} {day}{}", request.kind, who.collect::<String>())
+}
+
+#[test]
+fn either_alternative_identifier_is_enough() {
+    let system = serde_json::json!({"type": "PostgreSQL", "erase": [
+        {"table": "customer", "where": {"id": "customerId"}},
+        {"table": "customer", "where": {"email": "email"}},
+    ]});
+    let system: System<()> = serde_json::from_value(system).unwrap();
+    let facts = Facts {
+        needs: vec![("accounts".to_owned(), system.requirements())],
+        ..facts()
+    };
+    let submitted = |text: &str| {
+        let table = understand(text.as_bytes(), &Settings::default(), &facts).unwrap();
+        assert_eq!(doubts(&table), Vec::<String>::new());
+        Vec::from_iter(said(&table).into_iter().map(|(_, request)| request))
+    };
+    assert_eq!(
+        submitted("email,kind,received\na@example.com,deletion,2026-12-20\n"),
+        ["deletion 2026-12-20 email=a@example.com"]
+    );
+    assert_eq!(
+        submitted(
+            "customerId,email,kind,received\nc-1,,deletion,2026-12-20\n,b@example.com,deletion,2026-12-20\n"
+        ),
+        [
+            "deletion 2026-12-20 customerId=c-1",
+            "deletion 2026-12-20 email=b@example.com"
+        ]
+    );
 }
 
 /// What settings would settle what is in doubt.

@@ -1,5 +1,6 @@
 //! Connectors on real servers: the suite that each must pass, and what is particular to each.
 
+mod alternatives;
 mod foreign_keys;
 pub mod kafka;
 pub mod kafka_client;

@@ -65,7 +65,7 @@ async fn a_clerks_spreadsheet_is_audited_and_waits_for_a_lead() {
         let needs = workflow
             .targets
             .iter()
-            .map(|t| (t.name.clone(), t.system.required()));
+            .map(|t| (t.name.clone(), t.system.requirements()));
         let facts = Facts {
             identifiers: workflow.identifiers.clone(),
             regimes: workflow.regimes.clone(),

@@ -43,7 +43,7 @@ async fn a_table_is_filed_once_however_often_it_is_sent() {
         let gateway = bed.gateway(&[]).await;
         let workflow = bed.workflow();
         let now = Timestamp::now();
-        let needs = workflow.targets.iter().map(|t| (t.name.clone(), t.system.required()));
+        let needs = workflow.targets.iter().map(|t| (t.name.clone(), t.system.requirements()));
         let facts = Facts {
             identifiers: workflow.identifiers.clone(),
             regimes: workflow.regimes.clone(),

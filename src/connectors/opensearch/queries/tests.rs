@@ -91,8 +91,8 @@ fn all_fields_must_match_and_nested_ones_in_one_object() {
     let nested = json!({"nested": {"path": "n", "query": {"bool": {"filter": nested}}}});
     let expected = json!([{"terms": {"id": [1]}}, nested]);
     assert_eq!(found, json!({"bool": {"filter": expected}}));
-    let lacking = query(&both, &[("a", "x"), ("b", "x")]).unwrap_err();
-    assert_eq!(lacking.reason, Reason::Identifier);
+    let lacking = query(&both, &[("a", "1"), ("b", "x")]).unwrap();
+    assert_eq!(lacking, json!({"match_none": {}}));
 }
 
 #[test]

@@ -199,17 +199,12 @@ fn lacking(
     faults: &mut Vec<Fault>,
 ) {
     for target in &workflow.targets {
-        let lacks: Vec<String> = target
-            .system
-            .required()
-            .into_iter()
-            .filter(|name| !given.contains_key(name))
-            .collect();
-        if !lacks.is_empty() {
+        let requirements = target.system.requirements();
+        if let Some(missing) = requirements.missing(|name| given.contains_key(name)) {
             let detail = format!(
                 "the target {} can't be served without {}: give every identifier that a target needs",
                 target.name,
-                lacks.join(" and ")
+                missing.description
             );
             faults.push(Fault::new(ProblemKind::MissingIdentifier, at, detail));
         }

@@ -38,6 +38,26 @@ fn what_is_left_out_has_a_meaning() {
 }
 
 #[test]
+fn either_alternative_identifier_is_accepted() {
+    let mut workflow = workflow();
+    workflow.identifiers.push("phone".into());
+    workflow.targets[0].system = serde_json::from_value(json!({"type": "PostgreSQL", "erase": [
+        {"table": "customer", "where": {"id": "customerId"}},
+        {"table": "customer", "where": {"email": "email"}},
+        {"table": "orders", "follow": {"customer_id": "customer"}},
+    ]}))
+    .unwrap();
+    let submit = |name: &str| {
+        let body = json!({"kind": "deletion", "identifiers": {name: "1"}});
+        check(body, Sent::Alone, &workflow, now(), Uuid::nil())
+    };
+    assert!(submit("email").is_ok() && submit("customerId").is_ok());
+    let fault = submit("phone").unwrap_err().remove(0);
+    assert_eq!(fault.kind, ProblemKind::MissingIdentifier);
+    assert!(fault.detail.contains("without customerId or email"));
+}
+
+#[test]
 fn what_a_person_wrote_has_bounds() {
     let wrote = |text: &str| {
         of(json!({"kind": "correction", "identifiers": {"customerId": "1"}, "message": text}))

@@ -1,0 +1,228 @@
+//! Which identifiers a request must carry so that a target can be searched.
+//!
+//! Rules that differ only in `where` (and `compare`) are alternatives: they list one table or collection several times to match
+//! either identifier. A request needs all identifiers of at least one alternative. Rules that differ in anything else select other
+//! rows or treat them differently, so one cannot stand in for the other.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{CollectionErasure, IndexErasure, System, TableErasure};
+use crate::table_name::split_or;
+
+/// The identifiers that a target requires. The default requires none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct IdentifierRequirements {
+    groups: Vec<RuleGroup>,
+}
+
+/// Rules that are alternatives to each other.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct RuleGroup {
+    /// The table, collection or index. Empty for targets that have none.
+    collection: String,
+    /// The identifiers of each rule.
+    alternatives: BTreeSet<BTreeSet<String>>,
+}
+
+/// Identifiers that a request lacks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MissingIdentifiers {
+    /// One of them, for pointing at a field or column.
+    pub first: String,
+    /// For messages: `customerId and email`, or `customerId or email`.
+    pub description: String,
+}
+
+impl IdentifierRequirements {
+    /// Requires each of these identifiers.
+    #[must_use]
+    pub fn all_of(names: impl IntoIterator<Item = String>) -> Self {
+        let group = RuleGroup {
+            collection: String::new(),
+            alternatives: [names.into_iter().collect()].into(),
+        };
+        Self {
+            groups: vec![group],
+        }
+    }
+
+    /// Groups rules by a key. Each comes as its key, its collection and its `where`.
+    fn grouped<'r, Key: PartialEq>(
+        rules: impl Iterator<Item = (Key, &'r String, &'r BTreeMap<String, String>)>,
+    ) -> Self {
+        let mut groups: Vec<(Key, RuleGroup)> = Vec::new();
+        for (key, collection, conditions) in rules {
+            let names = conditions.values().cloned().collect();
+            if let Some((_, group)) = groups.iter_mut().find(|(known, _)| *known == key) {
+                group.alternatives.insert(names);
+                continue;
+            }
+            let group = RuleGroup {
+                collection: collection.clone(),
+                alternatives: [names].into(),
+            };
+            groups.push((key, group));
+        }
+        Self {
+            groups: groups.into_iter().map(|(_, group)| group).collect(),
+        }
+    }
+
+    fn of_tables(rules: &[TableErasure], default_schema: &str) -> Self {
+        Self::grouped(rules.iter().map(|rule| {
+            let rest = TableErasure {
+                table: String::new(),
+                columns: BTreeMap::new(),
+                compare: Vec::new(),
+                clear_columns: super::sorted(rule.clear_columns.clone()),
+                ..rule.clone()
+            };
+            let key = (split_or(default_schema, &rule.table), rest);
+            (key, &rule.table, &rule.columns)
+        }))
+    }
+
+    /// The identifiers that keep a request from being served. `has` returns whether the request carries an identifier.
+    #[must_use]
+    pub fn missing(&self, has: impl Fn(&str) -> bool) -> Option<MissingIdentifiers> {
+        let unmet = self.groups.iter().filter_map(|group| {
+            let lacking = group.alternatives.iter().map(|names| {
+                let names = names.iter().map(String::as_str);
+                names.filter(|name| !has(name)).collect::<Vec<&str>>()
+            });
+            let lacking: BTreeSet<Vec<&str>> = lacking.collect();
+            (!lacking.contains(&Vec::new())).then_some(lacking)
+        });
+        let (certain, choices): (Vec<_>, Vec<_>) = unmet.partition(|lacking| lacking.len() == 1);
+        // Identifiers without an alternative are reported first, because they may satisfy the other groups as well.
+        let certain: BTreeSet<&str> = certain.into_iter().flatten().flatten().collect();
+        let options = if certain.is_empty() {
+            choices.into_iter().next()?
+        } else {
+            [Vec::from_iter(certain)].into()
+        };
+        let described: Vec<String> = options.iter().map(|names| names.join(" and ")).collect();
+        Some(MissingIdentifiers {
+            first: (*options.first()?.first()?).to_owned(),
+            description: described.join(" or "),
+        })
+    }
+
+    /// Whether no other identifier can replace this one.
+    #[must_use]
+    pub fn requires(&self, name: &str) -> bool {
+        self.missing(|other| other != name).is_some()
+    }
+
+    /// Whether a request can be served although some rules do not apply to it.
+    #[must_use]
+    pub fn has_alternatives(&self) -> bool {
+        self.groups.iter().any(|group| group.alternatives.len() > 1)
+    }
+
+    /// By collection, the identifiers that its rules use and the request lacks.
+    #[must_use]
+    pub fn unsearched(&self, has: impl Fn(&str) -> bool) -> BTreeMap<&str, BTreeSet<&str>> {
+        let mut unsearched: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for group in &self.groups {
+            for name in group.alternatives.iter().flatten().filter(|n| !has(n)) {
+                let names = unsearched.entry(&group.collection).or_default();
+                names.insert(name);
+            }
+        }
+        unsearched
+    }
+}
+
+impl<Store> System<Store> {
+    /// The identifiers that a request must carry for this target.
+    #[must_use]
+    pub fn requirements(&self) -> IdentifierRequirements {
+        match self {
+            Self::PostgreSql { erase, .. } => IdentifierRequirements::of_tables(erase, "public"),
+            // Only the target's URL has the default database.
+            Self::MySql { erase } => IdentifierRequirements::of_tables(erase, ""),
+            Self::MongoDb { erase } => IdentifierRequirements::grouped(erase.iter().map(|rule| {
+                let key = CollectionErasure {
+                    fields: BTreeMap::new(),
+                    clear_fields: super::sorted(rule.clear_fields.clone()),
+                    ..rule.clone()
+                };
+                (key, &rule.collection, &rule.fields)
+            })),
+            Self::OpenSearch { erase } => {
+                IdentifierRequirements::grouped(erase.iter().map(|rule| {
+                    let key = IndexErasure {
+                        fields: BTreeMap::new(),
+                        ..rule.clone()
+                    };
+                    (key, &rule.index, &rule.fields)
+                }))
+            }
+            // Two templates name different keys, so neither replaces the other.
+            Self::Redis { .. }
+            | Self::Nats { .. }
+            | Self::Kafka(_)
+            | Self::S3(_)
+            | Self::Webhook(_) => IdentifierRequirements::all_of(self.required()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn missing(kind: &str, rules: &Value, given: &[&str]) -> Option<String> {
+        let system = json!({"type": kind, "erase": rules, "keys": rules});
+        let system: System<()> = serde_json::from_value(system).unwrap();
+        let missing = system.requirements().missing(|name| given.contains(&name));
+        missing.map(|missing| missing.description)
+    }
+
+    #[test]
+    fn one_alternative_is_enough() {
+        for (kind, key) in [
+            ("PostgreSQL", "table"),
+            ("MySQL", "table"),
+            ("MongoDB", "collection"),
+            ("OpenSearch", "index"),
+        ] {
+            let rules = json!([
+                {key: "customer", "where": {"id": "id", "site": "site"}},
+                {key: "customer", "where": {"email": "email"}},
+            ]);
+            assert_eq!(missing(kind, &rules, &["email"]), None);
+            assert_eq!(missing(kind, &rules, &["id", "site"]), None);
+            assert_eq!(missing(kind, &rules, &["id"]).unwrap(), "email or site");
+            assert_eq!(missing(kind, &rules, &[]).unwrap(), "email or id and site");
+        }
+        let spelled_differently = json!([
+            {"table": "customer", "where": {"id": "id"}, "clearColumns": ["a", "b"]},
+            {"table": "public.customer", "where": {"email": "email"}, "clearColumns": ["b", "a"],
+             "compare": [{"column": "email", "like": "AnyCase"}]},
+        ]);
+        assert_eq!(missing("PostgreSQL", &spelled_differently, &["id"]), None);
+    }
+
+    #[test]
+    fn rules_for_other_rows_are_not_alternatives() {
+        for difference in [
+            json!({"table": "orders"}),
+            json!({"only": {"kind": "guest"}}),
+            json!({"clearColumns": ["email"]}),
+            json!({"follow": {"parent": "customer"}}),
+        ] {
+            let mut other = json!({"table": "customer", "where": {"email": "email"}});
+            let fields = other.as_object_mut().unwrap();
+            fields.extend(difference.as_object().unwrap().clone());
+            let rules = json!([{"table": "customer", "where": {"id": "id"}}, other]);
+            assert_eq!(missing("PostgreSQL", &rules, &["id"]).unwrap(), "email");
+            assert_eq!(missing("PostgreSQL", &rules, &[]).unwrap(), "email and id");
+        }
+        let keys = json!(["session:{id}", "session:{email}"]);
+        assert_eq!(missing("Redis", &keys, &["email"]).unwrap(), "id");
+    }
+}

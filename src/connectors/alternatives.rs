@@ -1,0 +1,90 @@
+//! Records in the evidence which rules did not apply to a request.
+//!
+//! A request may carry only one of several alternative identifiers. Data that only the others would find is not searched, and a proof
+//! must not suggest otherwise.
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use serde_json::json;
+
+use crate::{Answer, Connector, ExportWriter, Failure, Presence, Residue, Subject};
+use domicile_api::rights_targets::IdentifierRequirements;
+use domicile_ledger::model::{Evidence, Finding};
+use domicile_ledger::workflow_file::Target;
+
+/// Evidence key: by collection, the identifiers that the request lacks.
+const NOT_SEARCHED_BY: &str = "notSearchedBy";
+
+/// Wraps the connector of a target that has alternative rules.
+pub fn report_unsearched(inner: Box<dyn Connector>, target: &Target) -> Box<dyn Connector> {
+    let requirements = target.system.requirements();
+    if !requirements.has_alternatives() {
+        return inner;
+    }
+    Box::new(UnsearchedReporter {
+        inner,
+        requirements,
+    })
+}
+
+struct UnsearchedReporter {
+    inner: Box<dyn Connector>,
+    requirements: IdentifierRequirements,
+}
+
+impl UnsearchedReporter {
+    fn annotate(&self, subject: Subject<'_>, evidence: &mut Evidence) {
+        let has = |name: &str| subject.identifiers.has(name);
+        let unsearched = self.requirements.unsearched(has);
+        if !unsearched.is_empty() {
+            evidence.0.insert(NOT_SEARCHED_BY.into(), json!(unsearched));
+        }
+    }
+}
+
+impl Connector for UnsearchedReporter {
+    fn erase<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+    ) -> BoxFuture<'a, Result<Answer<Evidence>, Failure>> {
+        self.inner.erase(subjects)
+    }
+
+    fn probe<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        erased: &'a [Evidence],
+    ) -> BoxFuture<'a, Result<Answer<Presence>, Failure>> {
+        async move {
+            let mut results = self.inner.probe(subjects, erased).await?;
+            for (subject, result) in subjects.iter().zip(&mut results) {
+                if let Ok(Presence::Absent { evidence, .. }) = result {
+                    self.annotate(*subject, evidence);
+                }
+            }
+            Ok(results)
+        }
+        .boxed()
+    }
+
+    fn export<'a>(
+        &'a self,
+        subject: Subject<'a>,
+        to: &'a mut dyn ExportWriter,
+    ) -> BoxFuture<'a, Result<Evidence, Failure>> {
+        async move {
+            let mut evidence = self.inner.export(subject, to).await?;
+            self.annotate(subject, &mut evidence);
+            Ok(evidence)
+        }
+        .boxed()
+    }
+
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, Failure>> {
+        self.inner.check()
+    }
+
+    fn residue(&self) -> Option<Residue> {
+        self.inner.residue()
+    }
+}
