@@ -25,6 +25,7 @@ pub mod rights_targets;
 pub mod rights_workflow;
 pub mod scheduling;
 pub mod schema;
+pub mod schema_pattern;
 pub mod secrets;
 pub mod stand_still;
 pub mod store_backup;

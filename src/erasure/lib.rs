@@ -3,6 +3,7 @@
 //! - [`connector`]: what each does, and how it answers
 //! - [`needs`]: which identifiers can be asked for
 //! - [`export`]: what connectors hand on for an access request; [`plain`]: how values look there
+//! - [`tenants`]: rules for the same table in many schemas
 //! - [`credentials`]: a target's files
 //! - [`along`], [`enums`], [`halving`], [`kinds`], [`written`]: what those with tables need
 //! - [`rule_graph`]: table rules with the database's keys, from which follow [`joins`], [`coverage`] and [`cascade_export`]
@@ -22,6 +23,7 @@ pub mod kinds;
 pub mod needs;
 pub mod plain;
 pub mod rule_graph;
+pub mod tenants;
 pub mod written;
 
 mod postgresql;

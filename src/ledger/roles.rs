@@ -10,8 +10,7 @@ use super::migrate::words;
 use domicile_api::names::rights::{GROUP_ROLE, Role, database, owner, role};
 
 /// What a role of ours is, and nothing more.
-const NOTHING_MORE: &str =
-    "NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION PASSWORD NULL";
+const NOTHING_MORE: &str = "NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION PASSWORD NULL";
 
 /// Makes the roles of a workflow, and the group that says they come by certificate. In any database.
 #[must_use]

@@ -55,6 +55,7 @@ mod rights;
 mod row_security;
 mod slow;
 mod standstill;
+mod tenants;
 mod usage;
 mod watchdog;
 mod witness;

@@ -439,6 +439,62 @@ fn percent_encoded(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 
+#[tokio::test]
+async fn erasures_are_replayed_in_the_tenants_of_the_backup() {
+    let bed = Bed::new(1, "Preferred");
+    let backups = Backups::new(&bed, 1).await;
+    let node = bed.start(1);
+    bed.until_ready(1).await;
+    let tenant = |schema: &str| {
+        format!(
+            "CREATE SCHEMA {schema}; CREATE TABLE {schema}.contact (id int PRIMARY KEY, email text, status state); \
+             INSERT INTO {schema}.contact VALUES (1, 'eva', 'active'), (2, 'bob', 'active'); \
+             ALTER TABLE {schema}.contact ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;"
+        )
+    };
+    let shared =
+        "CREATE TABLE customer (id text); CREATE TYPE state AS ENUM ('active', 'deleted');";
+    let schema = format!("{shared} {} {}", tenant("t1"), tenant("t2"));
+    node.app_sql(&schema).await.unwrap();
+    ask(&bed, wanted(vec![table("t*.contact", true, &[])]));
+    let line = backups.make(&bed, "s-1").await;
+    let moment = time(&node).await;
+    // After the recovery target: one tenant leaves, another joins, and all get a table and a column.
+    let changes = format!(
+        "DROP SCHEMA t2 CASCADE; {} CREATE TABLE t1.note (contact_id int); CREATE TABLE t3.note (contact_id int); \
+         ALTER TABLE t1.contact ADD phone int; ALTER TABLE t3.contact ADD phone int",
+        tenant("t3")
+    );
+    node.app_sql(&changes).await.unwrap();
+    until("the erasure journal exists", async || {
+        node.sql_in("app", "SELECT FROM domicile.erased")
+            .await
+            .is_ok()
+    })
+    .await;
+    let clear = r#""clearColumns": ["status"], "clearWith": {"status": "deleted"}"#;
+    let rules = format!(
+        r#"[{{"table": "t*.contact", "where": {{"email": "name"}}, {clear}}},
+            {{"table": "t*.contact", "where": {{"phone": "phone"}}, {clear}}},
+            {{"table": "t*.note", "follow": {{"contact_id": "t*.contact"}}}}]"#
+    );
+    erase_by(&node, &rules, &["eva".to_owned()]).await;
+    until_archived(&node, &line).await;
+
+    let mut order = Backups::order(moment);
+    order.absent_tables = vec!["t*.note".into(), "t*.contact.phone".into()];
+    let restored = Bed::new(1, "Preferred");
+    let record = backups.carry_out(&restored, &order).await.unwrap();
+    assert_eq!((record.listed, record.erased, record.left), (1, 1, 0));
+    let node = restored.start(1);
+    restored.until_ready(1).await;
+    let rows = "SELECT string_agg(email || ' ' || status, ',' ORDER BY id) FROM (TABLE t1.contact UNION TABLE t2.contact) AS c";
+    assert_eq!(
+        node.sql_in("app", rows).await.unwrap(),
+        "eva deleted,bob active"
+    );
+}
+
 /// A restore that is refused, and why.
 async fn refused(backups: &Backups, order: &Order) -> String {
     let bed = Bed::new(1, "Preferred");

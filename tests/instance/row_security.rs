@@ -28,7 +28,8 @@ async fn a_worker_bypasses_row_security_only_while_a_listed_table_has_it() {
         until("the table is granted", async || run(&read).await.is_ok()).await;
     };
     let bypassing = async || {
-        let roles = "SELECT string_agg(rolname, ',') FROM pg_authid WHERE rolbypassrls AND NOT rolsuper";
+        let roles =
+            "SELECT string_agg(rolname, ',') FROM pg_authid WHERE rolbypassrls AND NOT rolsuper";
         node.sql(roles).await.unwrap()
     };
 

@@ -24,7 +24,8 @@ use crate::{table_name, text};
 pub struct TableErasure {
     /// Name of the table, with its schema or database if that isn't the default: orders, or shop.orders. It is
     /// taken literally, upper and lower case included. A name with a dot or a quote in it stands in double quotes:
-    /// 'shop."eu.orders"'.
+    /// 'shop."eu.orders"'. In PostgreSQL, * in an unquoted schema name matches any text, so that tenant_*.orders
+    /// applies to every tenant's schema.
     #[schemars(length(min = 1, max = 140), regex(pattern = table_name::TABLE))]
     pub table: String,
 

@@ -108,7 +108,9 @@ impl MongoDb {
     fn queries(&self, subject: Subject<'_>) -> Result<Vec<Query>, Failure> {
         check_requirements(subject.identifiers, &self.requirements)?;
         let rules = self.rules.iter();
-        rules.map(|rule| Query::of(rule, subject.identifiers)).collect()
+        rules
+            .map(|rule| Query::of(rule, subject.identifiers))
+            .collect()
     }
 
     fn people(&self, subjects: &[Subject<'_>]) -> People {

@@ -43,13 +43,17 @@ impl PostgreSql {
             begin = format!("{begin}; {}", statements::LOCK_SHARED_ROWS);
         }
         let begun = self.begin(connection, &begin, statements::MARK).await?;
-        let (rules, transaction) = (begun.rules, begun.mark);
+        let rules = self.with_declared_names(begun.rules, begun.expansion.as_ref());
+        let transaction = begun.mark;
         let note = self.note(people, begun.sealed_for.as_deref())?;
         let layout = Layout::new(&rules);
         let ask = Ask::new(&layout, people);
-        let counts = self
-            .erase_rows(connection, &rules, &layout, &ask, note.as_ref())
-            .await?;
+        let (mut counts, mut unwritten) = (HashMap::new(), note.as_ref());
+        for group in &begun.groups {
+            let layout = layout.for_group(group);
+            let erased = self.erase_rows(connection, &rules, &layout, &ask, unwritten.take());
+            counts.extend(erased.await?);
+        }
         let committed = self.commit(connection, &transaction).await?;
         let mut rows = vec![serde_json::Map::new(); people.len()];
         for (at, rule) in rules.iter().enumerate() {
@@ -99,7 +103,7 @@ impl PostgreSql {
         Ok(evidence.collect())
     }
 
-    /// Erases by all rules at once. How many rows went, by the places of rule and person.
+    /// Erases by the layout's rules in one statement. How many rows went, by the places of rule and person.
     async fn erase_rows(
         &self,
         connection: &Connection,

@@ -24,6 +24,7 @@ use crate::cascade_export::{self, CascadeExport};
 use crate::connector::Subject;
 use crate::export::ExportWriter;
 use crate::plain;
+use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Evidence, Finding, Weight};
 
@@ -61,7 +62,10 @@ impl PostgreSql {
             let words = "a standby answered, which may lack what the primary has";
             return Err(Fault::whole(Failure::new(Reason::Protocol, words)));
         }
-        let cascades = self.add_cascade_rules(&connection, &mut rules).await?;
+        let listed = begun.expansion.as_ref().map_or(&self.rules, |e| &e.rules);
+        let cascades = self
+            .add_cascade_rules(&connection, listed, &mut rules)
+            .await?;
         let at = Timestamp::now();
         let layout = Layout::new(&rules);
         let ask = Ask::new(&layout, &people);
@@ -98,11 +102,12 @@ impl PostgreSql {
     async fn add_cascade_rules(
         &self,
         connection: &Connection,
+        listed: &[TableErasure],
         rules: &mut Vec<Rule>,
     ) -> Result<CascadeExport, Fault> {
-        let keys = self.descendant_keys(connection, &self.rules).await?;
+        let keys = self.descendant_keys(connection, listed).await?;
         let mut oids: Vec<u32> = rules.iter().map(|rule| rule.oid).collect();
-        let graph = following::graph(&self.rules, oids.clone(), &keys);
+        let graph = following::graph(listed, oids.clone(), &keys);
         let export = cascade_export::plan(&graph);
         oids.extend(export.rules.iter().map(|rule| rule.table));
         for cascade in &export.rules {

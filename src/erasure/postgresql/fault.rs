@@ -171,6 +171,11 @@ fn meaning(db: &DbError) -> (Reason, bool, String) {
             true,
             "the server's disk is full".into(),
         ),
+        "53200" => (
+            Reason::Unreachable,
+            true,
+            "the server ran out of memory or locks (rules for many tenants may need a higher max_locks_per_transaction)".into(),
+        ),
         "25P02" => (
             Reason::Protocol,
             true,

@@ -23,12 +23,16 @@ mod queries;
 mod reading;
 mod replay;
 mod rules;
+mod statement_groups;
 mod statements;
 mod survey;
+mod tenants;
 mod values;
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
@@ -42,10 +46,12 @@ use self::connection::{Connection, Parameter};
 use self::fault::Fault;
 pub use self::replay::ReplayableRules;
 use self::rules::{Rule, understand};
+use self::statement_groups::statement_groups;
 use crate::connector::{Answer, Connector, Limits, Presence, Residue, Subject, residue_of};
 use crate::credentials::url_and_authority;
 use crate::export::ExportWriter;
 use crate::halving::{Answers, Person, finished, sort_out};
+use crate::tenants::{Expansion, TenantSchemas};
 use domicile_api::rights_targets::{IdentifierRequirements, TableErasure};
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Evidence, Finding};
@@ -56,6 +62,8 @@ use domicile_shared::postgres::{Address, Database};
 pub struct PostgreSql {
     source: Source,
     rules: Vec<TableErasure>,
+    /// Empty, except in the result of [`Self::expanded`].
+    tenants: TenantSchemas,
     requirements: IdentifierRequirements,
     /// The identifiers of each rule.
     needs: Vec<Vec<String>>,
@@ -65,10 +73,11 @@ pub struct PostgreSql {
     prober: Mutex<Option<Connection>>,
     /// Whether the last table is erased from first: see [`queries::erase`].
     backwards: AtomicBool,
-    surveyed: survey::LastSurvey,
+    surveyed: Arc<survey::LastSurvey>,
     key_cache: keys::KeyCache,
 }
 
+#[derive(Clone)]
 enum Source {
     Store {
         database: Database,
@@ -99,6 +108,10 @@ pub struct Socket {
 /// How a transaction began.
 struct Begun {
     rules: Vec<Rule>,
+    /// What `rules` were resolved from, if a declared rule has a schema pattern.
+    expansion: Option<Expansion>,
+    /// The indexes of the rules of each statement.
+    groups: Vec<Vec<usize>>,
     /// What the statement that marks its beginning says.
     mark: String,
     /// For whom it is to be noted who is erased.
@@ -155,6 +168,7 @@ impl PostgreSql {
         Self {
             source,
             rules: rules.to_vec(),
+            tenants: TenantSchemas::default(),
             requirements,
             needs: target.system.needs(),
             residue: residue_of(target),
@@ -162,7 +176,7 @@ impl PostgreSql {
             eraser: Mutex::new(None),
             prober: Mutex::new(None),
             backwards: AtomicBool::new(false),
-            surveyed: survey::LastSurvey::default(),
+            surveyed: Arc::default(),
             key_cache: keys::KeyCache::default(),
         }
     }
@@ -194,7 +208,8 @@ impl PostgreSql {
         let address = address.map_err(|t| fault::of_trouble(&t))?;
         let connecting = address.primary(self.limits.connect);
         let session = connecting.await.map_err(|t| fault::of_trouble(&t))?;
-        let prepares = !matches!(self.source, Source::Url(_));
+        // A generic plan of the catalog queries assumes a few tables, and is ten times slower for hundreds of tenants.
+        let prepares = !matches!(self.source, Source::Url(_)) && !self.has_patterns();
         Ok(Connection::new(session, prepares))
     }
 
@@ -254,10 +269,11 @@ impl PostgreSql {
         begin: &str,
         mark: &'static str,
     ) -> Result<Begun, Fault> {
+        let expansion = Box::pin(self.expand(connection)).await?;
+        let listed = expansion.as_ref().map_or(&self.rules, |e| &e.rules);
         let (schemas, tables): (Vec<String>, Vec<String>) =
-            self.rules.iter().map(|r| split(&r.table)).unzip();
-        let columns: Vec<&str> = self
-            .rules
+            listed.iter().map(|r| split(&r.table)).unzip();
+        let columns: BTreeSet<&str> = listed
             .iter()
             .flat_map(|r| {
                 let matched = r.columns.keys().chain(r.only.keys());
@@ -265,17 +281,18 @@ impl PostgreSql {
             })
             .map(String::as_str)
             .collect();
+        let columns = Vec::from_iter(columns);
         let of: [Parameter<'_>; 3] = [
             (&schemas, Type::TEXT_ARRAY),
             (&tables, Type::TEXT_ARRAY),
             (&columns, Type::TEXT_ARRAY),
         ];
         let constraints = async {
-            match keys::are_needed(&self.rules) {
+            match keys::are_needed(listed) {
                 true => connection
                     .row(keys::CONSTRAINTS_VERSION, &[])
                     .await?
-                    .try_get(0),
+                    .try_get::<_, Option<String>>(0),
                 false => Ok(None),
             }
         };
@@ -307,10 +324,15 @@ impl PostgreSql {
         let (tables, columns) = (tables.map_err(at)?, columns.map_err(at)?);
         let mut seen = Catalogue::from_rows(&tables, &columns).map_err(at)?;
         if let Some(version) = constraints.map_err(at)? {
-            seen.keys = self.join_keys(connection, &self.rules, version).await?;
+            // Renaming a schema can add a tenant without changing any constraint.
+            let oids: u64 = seen.tables.values().map(|t| u64::from(t.oid)).sum();
+            let version = format!("{version} {oids}");
+            seen.keys = self.join_keys(connection, listed, version).await?;
         }
-        let rules = understand(&self.rules, &seen).map_err(Fault::whole)?;
+        let rules = understand(listed, &seen).map_err(Fault::whole)?;
         Ok(Begun {
+            groups: statement_groups(listed, &rules, &seen.keys),
+            expansion,
             rules,
             mark,
             sealed_for,
@@ -320,6 +342,9 @@ impl PostgreSql {
     /// For the statement that erases or reads all tables: an answer's time for each, as long as that is no more than a whole
     /// erasure may take. Whoever asked has given up by then, and the rows would stay locked.
     fn patience(&self) -> Duration {
+        if self.has_patterns() {
+            return self.limits.whole;
+        }
         let tables = u32::try_from(self.rules.len()).unwrap_or(1).max(1);
         patience(&self.limits, tables)
     }
@@ -388,7 +413,8 @@ impl Connector for PostgreSql {
         subject: Subject<'a>,
         to: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, Failure>> {
-        self.export_all(subject, to).boxed()
+        let export = self.export_all(subject, to);
+        async move { Ok(self.without_empty_tenants(export.await?)) }.boxed()
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, Failure>> {

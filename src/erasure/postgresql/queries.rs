@@ -18,12 +18,15 @@ use super::statements::quote;
 const IS: &str = "OPERATOR(pg_catalog.=)";
 
 /// Which rules ask for the same values of people: their parameters are sent once.
+#[derive(Clone)]
 pub struct Layout<'r> {
     /// Columns, with the number of the first parameter. That one has the people's numbers, the next the values of the first
     /// column, and so on.
     pub sources: Vec<(usize, &'r [Column])>,
     /// By rule: its place among the sources; none: it follows others only.
     of: Vec<Option<usize>>,
+    /// The rules that the statement applies; all if unset. It reads the tables of others only to follow them.
+    group: Option<&'r [usize]>,
 }
 
 impl<'r> Layout<'r> {
@@ -45,7 +48,24 @@ impl<'r> Layout<'r> {
             }))
         });
         let of = of.collect();
-        Self { sources, of }
+        Self {
+            sources,
+            of,
+            group: None,
+        }
+    }
+
+    /// The same parameters, for a statement that applies only these rules.
+    #[must_use]
+    pub fn for_group(&self, group: &'r [usize]) -> Self {
+        Self {
+            group: Some(group),
+            ..self.clone()
+        }
+    }
+
+    fn applies(&self, rule: usize) -> bool {
+        self.group.is_none_or(|group| group.contains(&rule))
     }
 
     /// The columns that a rule's people are asked by, as [`Layout::sources`] has them.
@@ -301,6 +321,9 @@ pub fn erase(rules: &[Rule], layout: &Layout<'_>, backwards: bool) -> String {
     // Asked last, since what is asked of first is erased from first.
     let mut missed = Vec::new();
     for (at, rule) in rules.iter().enumerate().filter(|(_, r)| !r.is_view) {
+        if !layout.applies(at) {
+            continue;
+        }
         let of_table: Vec<usize> = (0..rules.len())
             .filter(|other| rules.get(*other).is_some_and(|r| r.oid == rule.oid))
             .collect();
@@ -351,7 +374,7 @@ pub fn erase(rules: &[Rule], layout: &Layout<'_>, backwards: bool) -> String {
     for (at, rule) in rules
         .iter()
         .enumerate()
-        .filter(|(_, r)| !r.referrers.is_empty())
+        .filter(|(at, r)| !r.referrers.is_empty() && layout.applies(*at))
     {
         let (found, unshared) = (writer.matching_with_shared(at, rule), writer.unshared(rule));
         counts.push(format!(
@@ -476,6 +499,9 @@ pub fn probe(rules: &[Rule], layout: &Layout<'_>) -> String {
     let mut writer = Writer::new(rules, layout);
     let mut selects = Vec::with_capacity(rules.len());
     for (at, rule) in rules.iter().enumerate() {
+        if !layout.applies(at) {
+            continue;
+        }
         let found = writer.matching(at, rule);
         let mut joined = found.joined.join(" AND ");
         if !joined.is_empty() {

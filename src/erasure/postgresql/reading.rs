@@ -77,12 +77,17 @@ impl PostgreSql {
         let rules = begun.rules;
         let layout = Layout::new(&rules);
         let ask = Ask::new(&layout, people);
-        let (sql, parameters) = (queries::probe(&rules, &layout), ask.parameters());
+        let parameters = ask.parameters();
         let doing = format!("reading {}", self.tables());
-        let left = client.query_typed(&sql, &parameters);
-        let left = within(self.patience(), left, &doing).await?;
+        let mut left = Vec::new();
+        for group in &begun.groups {
+            let sql = queries::probe(&rules, &layout.for_group(group));
+            let rows = client.query_typed(&sql, &parameters);
+            let rows = within(self.patience(), rows, &doing).await?;
+            left.extend(rows.map_err(|e| Fault::of(&e, &doing))?);
+        }
         let mut still_there = vec![false; people.len()];
-        for row in left.map_err(|e| Fault::of(&e, &doing))? {
+        for row in left {
             let number: i32 = row.try_get(0).map_err(|e| Fault::of(&e, &doing))?;
             let there = usize::try_from(number)
                 .ok()

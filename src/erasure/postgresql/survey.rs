@@ -171,6 +171,7 @@ impl PostgreSql {
             slots: beside.3,
             prepared: beside.4.first().map_or(0, |c| c.count),
             databases: beside.5,
+            tenants: self.tenants.clone(),
             ..TablesSeen::default()
         };
         seen.unseen = self.unseen(connection).await?;

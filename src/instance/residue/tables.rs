@@ -19,7 +19,7 @@ use super::readers::reader;
 use super::room::Room;
 use crate::postgres::session::without_words;
 use crate::postgres::statements;
-use crate::workflows::{PostgresSocket, WantedRights};
+use crate::workflows::{PostgresSocket, WantedRights, tenants};
 use domicile_api::names::rights::{Role, role};
 use domicile_api::table_name::split_or;
 
@@ -168,7 +168,7 @@ async fn tables(client: &Client, wanted: &WantedRights) -> anyhow::Result<Vec<De
     let mut names = Vec::new();
     let mut workflows = Vec::new();
     for workflow in &wanted.workflows {
-        for table in &workflow.tables {
+        for table in tenants::expand(client, &workflow.tables).await? {
             let (schema, name) = split_or("public", &table.table);
             schemas.push(schema);
             names.push(name);

@@ -21,6 +21,7 @@ use super::schema::{
     Suspect, Tables, as_it_was, missing_references, named_columns, needed, quoted, split, suspects,
     tables, without_missing,
 };
+use super::tenants::{by_schema, expand_order};
 use super::{STATEMENT, open};
 use crate::postgres::session::{Link, without_words};
 use crate::workflows::access;
@@ -30,6 +31,7 @@ use domicile_backup::erased::{Erased, Row, Rows, UNWRITTEN, WRITTEN, WrittenUpTo
 use domicile_backup::layout::erased_number;
 use domicile_backup::order::Order;
 use domicile_backup::place::Mounted;
+use domicile_erasure::tenants::expand;
 use domicile_erasure::{Connector, Limits, PostgreSql, Presence, Socket, Subject};
 use domicile_ledger::failure::Failure;
 use domicile_ledger::model::{Evidence, Identifiers};
@@ -47,6 +49,8 @@ const SMALL: usize = 1 << 10;
 const AT_ONCE: usize = 8;
 /// Rows of the list that are written at once.
 const ROWS: usize = 500;
+/// How many missing tables an error names. Each tenant may lack the same one.
+const MAX_NAMED_TABLES: usize = 20;
 
 /// What passes, and by what.
 pub struct Gate<'a> {
@@ -184,11 +188,17 @@ impl Gate<'_> {
         if new.is_empty() {
             return Ok(ErasedAgain::default());
         }
-        let people = self.open(new.values())?;
+        let mut people = self.open(new.values())?;
         let there = tables(client).await?;
-        self.account_for(&people, &there)?;
+        let schemas = by_schema(&there);
+        for (rules, _) in people.values_mut() {
+            *rules = expand(rules, &schemas).rules;
+        }
+        let order = &expand_order(self.order, &schemas);
+        let gate = Gate { order, ..*self };
+        gate.account_for(&people, &there)?;
         if !self.drill {
-            self.look_under_other_names(&people, &there).await?;
+            gate.look_under_other_names(&people, &there).await?;
         }
         let mut outcome = ErasedAgain::default();
         for (rules, people) in people.into_values() {
@@ -269,7 +279,9 @@ impl Gate<'_> {
         if lacking.is_empty() {
             return Ok(());
         }
-        let lacking: Vec<String> = lacking.into_iter().collect();
+        let more = lacking.len().saturating_sub(MAX_NAMED_TABLES);
+        let mut lacking: Vec<String> = lacking.into_iter().take(MAX_NAMED_TABLES).collect();
+        lacking.extend((more > 0).then(|| format!("and {more} more")));
         Err(format!(
             "people were erased from tables or by columns that the backup doesn't have: {}. If one had another name at that moment, give it in \
              spec.restore.renamed ({}: its name then); if it wasn't there yet, under no name, list it in spec.restore.absentTables",
@@ -283,7 +295,12 @@ impl Gate<'_> {
         let rules = people.values().flat_map(|(rules, _)| rules);
         let named = rules.map(|rule| split(&rule.table)).collect();
         for (rules, people) in people.values() {
+            // Each tenant that lacks a table yields the same candidates.
+            let mut searched = BTreeSet::new();
             for suspect in suspects(rules, &named, there, &self.order.unrelated) {
+                if !searched.insert(serde_json::to_string(&suspect.rule).unwrap_or_default()) {
+                    continue;
+                }
                 let found = match &suspect.rule {
                     Some(rule) => self.are_there(rule, people).await,
                     None => true,

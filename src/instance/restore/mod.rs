@@ -21,6 +21,7 @@ mod log_files;
 mod recovery;
 mod schema;
 mod subscriptions;
+mod tenants;
 mod unpacking;
 
 use std::path::{Path, PathBuf};

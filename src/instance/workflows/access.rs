@@ -12,10 +12,11 @@ use tokio_postgres::{Client, Transaction};
 use tracing::info;
 
 use super::privileges::{
-    Right, Table, Tables, changes, describe_missing, needs_rls_bypass, rights, split, without_triggers,
+    Right, Table, Tables, changes, describe_missing, needs_rls_bypass, rights, split,
+    without_triggers,
 };
 use super::related_tables::add_read_privileges;
-use super::{WantedRights, trouble};
+use super::{WantedRights, tenants, trouble};
 use crate::postgres::session::without_words;
 use domicile_api::names::REPLICATION_ROLE;
 use domicile_api::names::rights::{Role, role};
@@ -48,11 +49,11 @@ pub async fn apply(
     let mut workers = BTreeMap::new();
     let mut bypassing = BTreeSet::new();
     for workflow in wanted.workflows.iter().filter(|w| !w.tables.is_empty()) {
-        let named: Vec<(String, String)> =
-            workflow.tables.iter().map(|t| split(&t.table)).collect();
+        let listed = tenants::expand(&transaction, &workflow.tables).await?;
+        let named: Vec<(String, String)> = listed.iter().map(|t| split(&t.table)).collect();
         let tables = read_tables(&transaction, &named).await?;
-        let (mut rights, missing) = rights(&workflow.tables, &tables);
-        let referenced = workflow.tables.iter().filter(|t| t.referenced);
+        let (mut rights, missing) = rights(&listed, &tables);
+        let referenced = listed.iter().filter(|t| t.referenced);
         let referenced = referenced.map(|t| split(&t.table)).collect();
         add_read_privileges(&transaction, &referenced, &mut rights).await?;
         if !missing.is_empty() {
@@ -60,7 +61,10 @@ pub async fn apply(
             troubles.push(trouble(&workflow.workflow, false, &words));
         }
         let worker = role(&workflow.workflow, Role::Worker);
-        if needs_rls_bypass(&rights, &tables) {
+        // Includes the unlisted tables that exports read.
+        let granted = rights.iter().map(|r| (r.schema.clone(), r.table.clone()));
+        let granted = Vec::from_iter(granted.collect::<BTreeSet<_>>());
+        if needs_rls_bypass(&read_tables(&transaction, &granted).await?) {
             bypassing.insert(worker.clone());
         }
         workers.insert(worker, rights);

@@ -9,6 +9,7 @@
 pub mod access;
 mod privileges;
 mod related_tables;
+pub mod tenants;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -31,6 +32,8 @@ use domicile_ledger::{Migrated, migrate, roles};
 const AGAIN: Duration = Duration::from_secs(60);
 /// How often while something is missing: a table is made, or an administrator mends it.
 const AGAIN_INCOMPLETE: Duration = Duration::from_secs(30);
+/// How often while a workflow has a schema pattern: its erasures fail until a new tenant's tables are granted.
+const TENANT_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The first pause after a failure; it doubles.
 const PAUSE: Duration = Duration::from_secs(2);
 /// The longest.
@@ -160,7 +163,10 @@ impl RightsKeeper {
             // Nothing is wanted, and nothing is left of what was.
             Some(_) if wanted.workflows.is_empty() => false,
             Some((_, at)) => {
-                let pause = if self.words.is_empty() {
+                let mut tables = wanted.workflows.iter().flat_map(|w| &w.tables);
+                let pause = if tables.any(tenants::has_pattern) {
+                    TENANT_POLL_INTERVAL
+                } else if self.words.is_empty() {
                     AGAIN
                 } else {
                     AGAIN_INCOMPLETE

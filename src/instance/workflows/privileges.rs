@@ -104,13 +104,10 @@ pub(super) fn rights(wanted: &[TableAccess], tables: &Tables) -> (BTreeSet<Right
     (rights, missing)
 }
 
-/// Whether a worker with these privileges needs BYPASSRLS. A policy of its own would not do: restrictive policies would still hide
+/// Whether a worker with privileges on these tables needs BYPASSRLS. A policy of its own would not do: restrictive policies would still hide
 /// rows from it. The attribute grants no privilege, so it affects only tables that the worker may access anyway.
-pub(super) fn needs_rls_bypass(rights: &BTreeSet<Right>, tables: &Tables) -> bool {
-    rights.iter().any(|right| {
-        let table = tables.get(&(right.schema.clone(), right.table.clone()));
-        table.is_some_and(|table| table.row_security)
-    })
+pub(super) fn needs_rls_bypass(granted: &Tables) -> bool {
+    granted.values().any(|table| table.row_security)
 }
 
 pub(super) fn describe_missing(database: &str, missing: &[String]) -> String {

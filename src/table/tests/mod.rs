@@ -19,7 +19,10 @@ fn facts() -> Facts {
     Facts {
         identifiers: vec!["customerId".to_owned(), "email".to_owned()],
         regimes: vec![Regime::UsCaCcpa, Regime::EuGdpr],
-        needs: vec![("accounts".to_owned(), IdentifierRequirements::all_of(["customerId".to_owned()]))],
+        needs: vec![(
+            "accounts".to_owned(),
+            IdentifierRequirements::all_of(["customerId".to_owned()]),
+        )],
         days_ago_max: 90,
         now: "2026-12-24T10:00:00Z".parse().unwrap(),
     }

@@ -31,6 +31,7 @@ mod postgres_proofs;
 mod postgres_row_security;
 mod postgres_spelling;
 mod postgres_survey;
+mod postgres_tenants;
 mod random_schemas;
 pub mod redis;
 mod redis_copies;

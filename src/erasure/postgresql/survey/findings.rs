@@ -13,7 +13,7 @@ use domicile_api::rights_targets::TableErasure;
 #[must_use]
 pub fn findings(seen: &TablesSeen, rules: &[TableErasure]) -> SurveyFindings {
     let reach = Reach::new(&seen.listed, rules);
-    let mut said = Said::default();
+    let mut said = Said::for_tenants(seen.tenants.clone());
     tables::check(seen, &reach, &mut said);
     triggers::check(seen, &reach, &mut said);
     other_places::check(seen, rules, &reach, &mut said);

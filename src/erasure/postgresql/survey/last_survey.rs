@@ -165,7 +165,14 @@ impl PostgreSql {
         *failed = Some(Instant::now());
         let connection = self.connect("domicile-rights-surveyor").await?;
         // Boxed: that many answers are large.
-        let looking = Box::pin(self.check_rules(&connection));
+        let looking = Box::pin(async {
+            let expanded = self.expanded(&connection).await?;
+            expanded
+                .as_ref()
+                .unwrap_or(self)
+                .check_rules(&connection)
+                .await
+        });
         let looked = tokio::time::timeout(self.limits.answer, looking).await;
         let looked = looked.unwrap_or_else(|_| Err(Fault::late(DOING)));
         let findings = looked.map_err(|fault| fault.failure)?;

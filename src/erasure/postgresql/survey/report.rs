@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::seen::Listed;
+use crate::tenants::TenantSchemas;
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::model::{Finding, Weight};
 
@@ -85,16 +86,31 @@ pub struct Said {
     all: BTreeMap<(Weight, &'static str), Vec<Finding>>,
     /// What was named as left out.
     left_out: HashSet<String>,
+    tenants: TenantSchemas,
 }
 
 impl Said {
+    /// Reports an omission once for all of these tenants, so that accepting it also covers those that are created later.
+    #[must_use]
+    pub fn for_tenants(tenants: TenantSchemas) -> Self {
+        Self {
+            tenants,
+            ..Self::default()
+        }
+    }
+
     /// Says something of a kind; what is more than can be read is counted at the end.
     pub fn say(&mut self, weight: Weight, kind: &'static str, detail: String) {
         self.add(kind, Finding::new(weight, detail));
     }
 
     /// Adds a finding, unless an equal one exists or, for an omission, one about the same object.
-    pub fn add(&mut self, kind: &'static str, finding: Finding) {
+    pub fn add(&mut self, kind: &'static str, mut finding: Finding) {
+        let object = finding.about.as_deref();
+        if let Some(name) = object.and_then(|object| self.tenants.generalize(object)) {
+            finding.detail = format!("{}. For all tenants, the name is {name}", finding.detail);
+            finding.about = Some(name);
+        }
         let of_kind = self.all.entry((finding.weight, kind)).or_default();
         let is_new = match &finding.about {
             Some(object) => self.left_out.insert(object.clone()),

@@ -5,6 +5,7 @@
 use serde::Deserialize;
 
 use super::source::{Function, Named};
+use crate::tenants::TenantSchemas;
 use domicile_ledger::model::Finding;
 
 /// All of it.
@@ -42,6 +43,8 @@ pub struct TablesSeen {
     pub alike: Alike,
     /// Extensions.
     pub extensions: Vec<Name>,
+    /// The schemas that the rules' patterns matched.
+    pub tenants: TenantSchemas,
     /// Other databases of the same store.
     pub databases: Vec<Name>,
     /// Slots that nobody reads.

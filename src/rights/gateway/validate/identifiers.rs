@@ -203,8 +203,7 @@ fn lacking(
         if let Some(missing) = requirements.missing(|name| given.contains_key(name)) {
             let detail = format!(
                 "the target {} can't be served without {}: give every identifier that a target needs",
-                target.name,
-                missing.description
+                target.name, missing.description
             );
             faults.push(Fault::new(ProblemKind::MissingIdentifier, at, detail));
         }

@@ -1,0 +1,93 @@
+//! Table names whose schema is a pattern, such as `tenant_*.contact`, for PostgreSQL databases with one schema per tenant.
+//!
+//! The pattern is part of the name and not a field of its own, so that a release that predates it reports a missing table instead of
+//! ignoring it.
+
+const WILDCARD: char = '*';
+
+/// An unquoted schema name with at least one `*`, which matches any text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SchemaPattern<'a>(&'a str);
+
+impl<'a> SchemaPattern<'a> {
+    /// Splits a name into its schema pattern and the text after the dot. Returns `None` for an ordinary name.
+    #[must_use]
+    pub fn split(name: &'a str) -> Option<(Self, &'a str)> {
+        let (schema, rest) = name.split_once('.')?;
+        (!schema.starts_with('"') && schema.contains(WILDCARD)).then_some((Self(schema), rest))
+    }
+
+    /// The pattern as the rule has it.
+    #[must_use]
+    pub fn as_str(self) -> &'a str {
+        self.0
+    }
+
+    /// Whether the pattern is `*` alone.
+    #[must_use]
+    pub fn matches_any(self) -> bool {
+        self.0 == "*"
+    }
+
+    /// Whether the pattern matches a schema. It never matches one of PostgreSQL's or Domicile's own.
+    #[must_use]
+    pub fn matches(self, schema: &str) -> bool {
+        if schema.starts_with("pg_") || ["information_schema", "domicile"].contains(&schema) {
+            return false;
+        }
+        let mut parts = self.0.split(WILDCARD);
+        let (prefix, suffix) = (parts.next(), parts.next_back());
+        let middle = schema
+            .strip_prefix(prefix.unwrap_or_default())
+            .and_then(|rest| rest.strip_suffix(suffix.unwrap_or_default()));
+        let unmatched = middle
+            .and_then(|middle| parts.try_fold(middle, |rest, part| Some(rest.split_once(part)?.1)));
+        unmatched.is_some()
+    }
+}
+
+/// The name of `rest` in one schema. The schema is quoted where necessary, so the result is never a pattern.
+#[must_use]
+pub fn qualify(schema: &str, rest: &str) -> String {
+    if schema.contains(['.', '"', WILDCARD]) {
+        format!("\"{}\".{rest}", schema.replace('"', "\"\""))
+    } else {
+        format!("{schema}.{rest}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::table_name;
+
+    #[test]
+    fn a_wildcard_matches_any_text_except_in_system_schemas() {
+        for (name, schema, matches) in [
+            ("tenant_*.a", "tenant_12", true),
+            ("tenant_*.a", "tenantX12", false),
+            ("tenant_*.a", "Tenant_12", false),
+            ("t*t.a", "t", false),
+            ("*_eu_*_live.a", "x_eu_y_live", true),
+            ("*_eu_*_live.a", "x_eu_live", false),
+            ("*.a", "public", true),
+            ("*.a", "pg_temp_3", false),
+            ("*.a", "domicile", false),
+        ] {
+            let (pattern, _) = SchemaPattern::split(name).unwrap();
+            assert_eq!(pattern.matches(schema), matches, "{name} {schema}");
+        }
+    }
+
+    #[test]
+    fn quoted_schemas_and_table_names_are_literal() {
+        for name in ["a*", "s.a*", r#""t*".a"#, r#""a*.b""#] {
+            assert_eq!(SchemaPattern::split(name), None, "{name}");
+        }
+        for schema in ["t1", "t*", "a.b", "a\"b"] {
+            let name = qualify(schema, "a");
+            assert_eq!(SchemaPattern::split(&name), None);
+            assert_eq!(table_name::split(&name), (Some(schema.into()), "a".into()));
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Splits the rules of many tenants into several statements of one transaction. Pure.
+//!
+//! PostgreSQL's planning time grows with the square of a statement's tables, and its parser runs out of stack at a few thousand. One
+//! statement is needed only where tables depend on each other, so schemas are never split, and a schema that another one follows or
+//! refers to is changed last.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use super::catalogue::{Key, split};
+use super::rules::Rule;
+use domicile_api::rights_targets::TableErasure;
+
+/// A target declares at most this many rules, so only expanded ones are split.
+const MAX_RULES_PER_STATEMENT: usize = 64;
+
+/// The indexes of the rules of each statement, in the order of execution. `listed` and `rules` correspond by index.
+pub fn statement_groups(listed: &[TableErasure], rules: &[Rule], keys: &[Key]) -> Vec<Vec<usize>> {
+    if rules.len() <= MAX_RULES_PER_STATEMENT {
+        return vec![(0..rules.len()).collect()];
+    }
+    let shared = shared_schemas(listed, rules, keys);
+    let mut by_schema: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
+    let mut last = Vec::new();
+    for (index, rule) in rules.iter().enumerate() {
+        if shared.contains(&rule.schema) {
+            last.push(index);
+        } else {
+            by_schema.entry(&rule.schema).or_default().push(index);
+        }
+    }
+    let mut groups: Vec<Vec<usize>> = Vec::new();
+    for indexes in by_schema.into_values() {
+        match groups.last_mut() {
+            Some(group) if group.len() + indexes.len() <= MAX_RULES_PER_STATEMENT => {
+                group.extend(indexes);
+            }
+            _ => groups.push(indexes),
+        }
+    }
+    groups.extend((!last.is_empty()).then_some(last));
+    groups
+}
+
+/// The schemas on which a listed table of another schema depends.
+fn shared_schemas(listed: &[TableErasure], rules: &[Rule], keys: &[Key]) -> BTreeSet<String> {
+    let schemas: HashMap<u32, &String> =
+        rules.iter().map(|rule| (rule.oid, &rule.schema)).collect();
+    let by_key = keys.iter().filter_map(|key| {
+        let (parent, _) = key.refers_to.as_ref()?;
+        Some((*schemas.get(&key.table)?, (*schemas.get(parent)?).clone()))
+    });
+    let by_rule = listed.iter().zip(rules).flat_map(|(listed, rule)| {
+        listed
+            .joined_tables()
+            .map(|source| (&rule.schema, split(source).0))
+    });
+    let across = by_key.chain(by_rule).filter(|(from, to)| *from != to);
+    across.map(|(_, to)| to).collect()
+}

@@ -1,0 +1,175 @@
+//! Resolves schema patterns against the catalog.
+//!
+//! Every erasure, read-back and export does this again. Nothing is cached, so a proof covers each tenant that existed when it was read.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tokio_postgres::types::Type;
+
+use super::PostgreSql;
+use super::catalogue::split;
+use super::connection::{Connection, Parameter};
+use super::fault::Fault;
+use super::keys::KeyCache;
+use super::rules::{Rule, refused};
+use crate::tenants::{Expansion, SchemaTables, check_sources, expand, has_pattern};
+use domicile_api::rights_targets::TableErasure;
+use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::model::Evidence;
+
+const ACTION: &str = "listing the tenants' schemas";
+
+/// Each schema that stores rows, with those of its tables that are named in `$1`. The catalog shows them without any privilege.
+const SCHEMAS_SQL: &str = "SELECT s.nspname::pg_catalog.text, pg_catalog.array_agg(c.relname::pg_catalog.text) \
+       FILTER (WHERE c.relname OPERATOR(pg_catalog.=) ANY ($1::pg_catalog.name[])) \
+     FROM pg_catalog.pg_class AS c JOIN pg_catalog.pg_namespace AS s ON s.oid OPERATOR(pg_catalog.=) c.relnamespace \
+     WHERE c.relkind OPERATOR(pg_catalog.=) ANY ('{r,p,m,f}') GROUP BY s.nspname";
+
+/// The columns (`$1` to `$3`: schemas, tables, columns) that a tenant numbers by itself: `serial` and identity columns, and foreign
+/// keys to one in the same schema. Returns their positions, counted from 1.
+///
+/// Each step is a subquery of its own, so that it uses the catalog's unique index. Right after many tenants were created, the
+/// statistics are stale and a join would be planned as repeated scans.
+const LOCALLY_NUMBERED_SQL: &str = "SELECT w.n \
+     FROM ROWS FROM (pg_catalog.unnest($1), pg_catalog.unnest($2), pg_catalog.unnest($3)) WITH ORDINALITY AS w(s, t, c, n), \
+     LATERAL (SELECT oid FROM pg_catalog.pg_namespace WHERE nspname OPERATOR(pg_catalog.=) w.s::pg_catalog.name OFFSET 0) AS s, \
+     LATERAL (SELECT oid, tableoid AS class FROM pg_catalog.pg_class WHERE relnamespace OPERATOR(pg_catalog.=) s.oid \
+       AND relname OPERATOR(pg_catalog.=) w.t::pg_catalog.name OFFSET 0) AS c, \
+     LATERAL (SELECT attnum FROM pg_catalog.pg_attribute WHERE attrelid OPERATOR(pg_catalog.=) c.oid \
+       AND attname OPERATOR(pg_catalog.=) w.c::pg_catalog.name OFFSET 0) AS a, \
+     LATERAL (SELECT c.oid, a.attnum UNION SELECT confrelid, confkey[pg_catalog.array_position(conkey, a.attnum)] \
+       FROM pg_catalog.pg_constraint WHERE conrelid OPERATOR(pg_catalog.=) c.oid AND contype OPERATOR(pg_catalog.=) 'f') AS o(owner, number), \
+     LATERAL (SELECT classid, objid FROM pg_catalog.pg_depend WHERE refclassid OPERATOR(pg_catalog.=) c.class \
+       AND refobjid OPERATOR(pg_catalog.=) o.owner AND refobjsubid OPERATOR(pg_catalog.=) o.number OFFSET 0) AS d \
+     WHERE d.classid OPERATOR(pg_catalog.=) c.class AND (SELECT relkind OPERATOR(pg_catalog.=) 'S' \
+       AND relnamespace OPERATOR(pg_catalog.=) s.oid FROM pg_catalog.pg_class WHERE oid OPERATOR(pg_catalog.=) d.objid)";
+
+impl PostgreSql {
+    pub(super) fn has_patterns(&self) -> bool {
+        self.rules.iter().any(has_pattern)
+    }
+
+    /// The rules for the tenants that exist now. Returns `None`, without a query, if no rule has a pattern.
+    pub(super) async fn expand(&self, connection: &Connection) -> Result<Option<Expansion>, Fault> {
+        if !self.has_patterns() {
+            return Ok(None);
+        }
+        check_sources(&self.rules).map_err(Fault::whole)?;
+        let expansion = expand(&self.rules, &self.read_schemas(connection).await?);
+        if let Some(rule) = expansion.rules.iter().find(|rule| has_pattern(rule)) {
+            let detail = format!(
+                "no schema has a table that matches {}: create the first tenant, or correct the pattern",
+                rule.table
+            );
+            return Err(Fault::whole(Failure::new(Reason::Missing, detail)));
+        }
+        self.refuse_local_numbers(connection, &expansion).await?;
+        Ok(Some(expansion))
+    }
+
+    /// A connector with the expanded rules, for the checks that read the catalog. It shares this one's last coverage scan.
+    pub(super) async fn expanded(&self, connection: &Connection) -> Result<Option<Self>, Fault> {
+        let expansion = self.expand(connection).await?;
+        Ok(expansion.map(|expansion| Self {
+            source: self.source.clone(),
+            rules: expansion.rules,
+            tenants: expansion.tenants,
+            requirements: self.requirements.clone(),
+            needs: self.needs.clone(),
+            residue: self.residue,
+            limits: self.limits,
+            eraser: None.into(),
+            prober: None.into(),
+            backwards: false.into(),
+            surveyed: Arc::clone(&self.surveyed),
+            key_cache: KeyCache::default(),
+        }))
+    }
+
+    async fn read_schemas(&self, connection: &Connection) -> Result<SchemaTables, Fault> {
+        let tables: Vec<String> = self.rules.iter().map(|rule| split(&rule.table).1).collect();
+        let parameters: [Parameter<'_>; 1] = [(&tables, Type::TEXT_ARRAY)];
+        let rows = self
+            .asked(connection.rows(SCHEMAS_SQL, &parameters), ACTION)
+            .await?;
+        let schemas = rows.iter().map(|row| {
+            let tables: Option<Vec<String>> = row.try_get(1)?;
+            Ok((row.try_get(0)?, tables.into_iter().flatten().collect()))
+        });
+        let schemas: Result<SchemaTables, tokio_postgres::Error> = schemas.collect();
+        schemas.map_err(|e| Fault::of(&e, ACTION))
+    }
+
+    /// Customer 12 of one tenant is not customer 12 of another, so a rule that matches only such numbers would erase both.
+    async fn refuse_local_numbers(
+        &self,
+        connection: &Connection,
+        expansion: &Expansion,
+    ) -> Result<(), Fault> {
+        let declared = expansion
+            .origins
+            .iter()
+            .filter_map(|origin| self.rules.get(*origin));
+        let candidates = declared.zip(&expansion.rules);
+        let candidates = candidates.filter(|(declared, rule)| {
+            has_pattern(declared) && rule.joined_tables().next().is_none()
+        });
+        let candidates: Vec<(&TableErasure, &TableErasure)> = candidates.collect();
+        let each_column = candidates.iter().flat_map(|(_, rule)| {
+            let columns = rule.columns.keys();
+            columns.map(|column| (split(&rule.table), column.as_str()))
+        });
+        let ((schemas, tables), columns): ((Vec<String>, Vec<String>), Vec<&str>) =
+            each_column.unzip();
+        let parameters: [Parameter<'_>; 3] = [
+            (&schemas, Type::TEXT_ARRAY),
+            (&tables, Type::TEXT_ARRAY),
+            (&columns, Type::TEXT_ARRAY),
+        ];
+        let rows = self
+            .asked(connection.rows(LOCALLY_NUMBERED_SQL, &parameters), ACTION)
+            .await?;
+        let local: Result<BTreeSet<i64>, _> = rows.iter().map(|row| row.try_get(0)).collect();
+        let local = local.map_err(|e| Fault::of(&e, ACTION))?;
+        let mut positions = 1..;
+        for (declared, rule) in candidates {
+            let own = positions.by_ref().take(rule.columns.len());
+            let numbered = own.filter(|position| local.contains(position)).count();
+            if let Some(column) = rule.columns.keys().next()
+                && numbered == rule.columns.len()
+            {
+                return Err(Fault::whole(refused(format!(
+                    "{}.{column} is numbered by a sequence of that schema, so {} would match a different data subject in each tenant: \
+                     match a value that is unique across tenants, such as an e-mail address or a UUID, and reach other tables by follow",
+                    rule.table, declared.table
+                ))));
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives expanded rules their declared names, so that the evidence has one count per rule instead of one per tenant.
+    pub(super) fn with_declared_names(
+        &self,
+        mut rules: Vec<Rule>,
+        expansion: Option<&Expansion>,
+    ) -> Vec<Rule> {
+        let origins = expansion.iter().flat_map(|expansion| &expansion.origins);
+        let declared = origins.filter_map(|origin| self.rules.get(*origin));
+        for (rule, declared) in rules.iter_mut().zip(declared) {
+            rule.name.clone_from(&declared.table);
+        }
+        rules
+    }
+
+    /// Keeps an export's evidence short. Exports use the real table names, because `withhold` is matched against them.
+    pub(super) fn without_empty_tenants(&self, mut evidence: Evidence) -> Evidence {
+        if self.has_patterns()
+            && let Some(serde_json::Value::Object(counts)) = evidence.0.get_mut("rows")
+        {
+            counts.retain(|_, count| count.as_u64() != Some(0));
+        }
+        evidence
+    }
+}

@@ -1,0 +1,131 @@
+//! Expands rules with a schema pattern (`tenant_*.contact`) into one ordinary rule per tenant. Pure.
+//!
+//! Every tenant gets every rule of its pattern, whether or not it has the table. A table that was renamed in one tenant therefore
+//! fails as missing, and does not pass for empty.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use domicile_api::rights_targets::TableErasure;
+use domicile_api::schema_pattern::{SchemaPattern, qualify};
+use domicile_api::table_name;
+use domicile_ledger::failure::{Failure, Reason};
+
+/// Each schema that has a table, with at least those of its tables that the rules name.
+pub type SchemaTables = BTreeMap<String, BTreeSet<String>>;
+
+/// The result of [`expand`].
+#[derive(Clone, Debug, Default)]
+pub struct Expansion {
+    /// The rules. One keeps its pattern only if no schema matches.
+    pub rules: Vec<TableErasure>,
+    /// For each rule, the index of the declared rule that it came from.
+    pub origins: Vec<usize>,
+    /// The schemas that matched.
+    pub tenants: TenantSchemas,
+}
+
+/// The tenants' schemas, each with the pattern that it matched.
+#[derive(Clone, Debug, Default)]
+pub struct TenantSchemas(BTreeMap<String, String>);
+
+impl TenantSchemas {
+    /// Replaces the tenant's schema in a table or column name with its pattern. Returns `None` for any other name.
+    #[must_use]
+    pub fn generalize(&self, name: &str) -> Option<String> {
+        let schema = table_name::split(name).0?;
+        let pattern = self.0.get(&schema)?;
+        // Findings do not quote a schema because of a wildcard in it.
+        let prefixes = [qualify(&schema, ""), format!("{schema}.")];
+        let rest = prefixes
+            .iter()
+            .find_map(|prefix| name.strip_prefix(prefix))?;
+        Some(format!("{pattern}.{rest}"))
+    }
+}
+
+/// Whether a rule's schema is a pattern.
+#[must_use]
+pub fn has_pattern(rule: &TableErasure) -> bool {
+    SchemaPattern::split(&rule.table).is_some()
+}
+
+/// The rule for one tenant: its table and those that it joins have the schema in place of the pattern.
+fn for_tenant(rule: &TableErasure, pattern: SchemaPattern<'_>, schema: &str) -> TableErasure {
+    let mut rule = rule.clone();
+    let joined = rule
+        .follow
+        .values_mut()
+        .chain(rule.referenced_by.values_mut());
+    for name in joined.chain([&mut rule.table]) {
+        if let Some((other, rest)) = SchemaPattern::split(name)
+            && other == pattern
+        {
+            *name = qualify(schema, rest);
+        }
+    }
+    rule
+}
+
+/// Refuses a rule that finds its rows through the tables of many tenants: their keys overlap, so it would match other data subjects.
+///
+/// # Errors
+/// The first such rule.
+pub fn check_sources(rules: &[TableErasure]) -> Result<(), Failure> {
+    let pattern_of = |name| SchemaPattern::split(name).map(|(pattern, _)| pattern);
+    for rule in rules {
+        let own = pattern_of(&rule.table);
+        let mut sources = rule.joined_tables();
+        if let Some(source) =
+            sources.find(|name| pattern_of(name).is_some_and(|other| Some(other) != own))
+        {
+            let detail = format!(
+                "{} finds its rows through {source}, but keys are unique only within one tenant: use the same schema pattern in both \
+                 names, or use where",
+                rule.table
+            );
+            return Err(Failure::new(Reason::Refused, detail));
+        }
+    }
+    Ok(())
+}
+
+/// Expands the rules for the schemas of a database.
+#[must_use]
+pub fn expand(rules: &[TableErasure], schemas: &SchemaTables) -> Expansion {
+    let mut expansion = Expansion::default();
+    for (origin, rule) in rules.iter().enumerate() {
+        let before = expansion.rules.len();
+        if let Some((pattern, _)) = SchemaPattern::split(&rule.table) {
+            for schema in tenants(pattern, rules, schemas) {
+                expansion.rules.push(for_tenant(rule, pattern, schema));
+                let matched = expansion.tenants.0.entry(schema.clone());
+                matched.or_insert_with(|| pattern.as_str().to_owned());
+            }
+        }
+        if expansion.rules.len() == before {
+            expansion.rules.push(rule.clone());
+        }
+        expansion.origins.resize(expansion.rules.len(), origin);
+    }
+    expansion
+}
+
+/// The schemas that a pattern stands for. `*` alone also matches schemas of extensions and tools, so there a tenant is recognized by
+/// having one of the listed tables.
+fn tenants<'s>(
+    pattern: SchemaPattern<'_>,
+    rules: &[TableErasure],
+    schemas: &'s SchemaTables,
+) -> Vec<&'s String> {
+    let same_pattern = |rule: &&TableErasure| {
+        SchemaPattern::split(&rule.table).is_some_and(|(other, _)| other == pattern)
+    };
+    let listed = rules.iter().filter(same_pattern);
+    let listed: BTreeSet<String> = listed
+        .map(|rule| table_name::split(&rule.table).1)
+        .collect();
+    let matching = schemas.iter().filter(|(schema, tables)| {
+        pattern.matches(schema) && !(pattern.matches_any() && tables.is_disjoint(&listed))
+    });
+    matching.map(|(schema, _)| schema).collect()
+}

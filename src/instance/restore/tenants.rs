@@ -1,0 +1,38 @@
+//! Resolves schema patterns against a restored backup.
+//!
+//! The erasure journal stores rules with their patterns. They are expanded for the backup's tenants, which may include some that were
+//! dropped before the erasure.
+
+use super::schema::Tables;
+use domicile_api::schema_pattern::{SchemaPattern, qualify};
+use domicile_backup::order::Order;
+use domicile_erasure::tenants::SchemaTables;
+
+/// The backup's tables by schema. Views store no rows, so they do not make a schema a tenant.
+pub fn by_schema(tables: &Tables) -> SchemaTables {
+    let mut schemas = SchemaTables::new();
+    for ((schema, name), _) in tables.iter().filter(|(_, table)| table.kind != "v") {
+        schemas
+            .entry(schema.clone())
+            .or_default()
+            .insert(name.clone());
+    }
+    schemas
+}
+
+/// Adds each tenant's name for the patterns in `absentTables` and `unrelated`.
+pub fn expand_order(order: &Order, schemas: &SchemaTables) -> Order {
+    let expand = |names: &[String]| -> Vec<String> {
+        let patterns = names.iter().filter_map(|name| SchemaPattern::split(name));
+        let expanded = patterns.flat_map(|(pattern, rest)| {
+            let matching = schemas.keys().filter(move |schema| pattern.matches(schema));
+            matching.map(move |schema| qualify(schema, rest))
+        });
+        names.iter().cloned().chain(expanded).collect()
+    };
+    Order {
+        absent_tables: expand(&order.absent_tables),
+        unrelated: expand(&order.unrelated),
+        ..order.clone()
+    }
+}
