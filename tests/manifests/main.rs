@@ -9,4 +9,5 @@
 mod api;
 mod manual;
 mod packaging;
+mod public_names;
 mod tool;

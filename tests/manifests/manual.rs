@@ -9,12 +9,12 @@ use regex::Regex;
 
 use super::packaging::read;
 
-fn root() -> &'static Path {
+pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
 /// Markdown below a folder, as paths from the root.
-fn pages_below(folder: &str) -> Vec<PathBuf> {
+pub fn pages_below(folder: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(root().join(folder)).expect("a folder") {
         let path = entry.expect("an entry").path();
@@ -166,7 +166,7 @@ fn troubleshooting_explains_every_condition_reason_and_event() {
 }
 
 /// Rust below a folder, without its tests.
-fn code_below(folder: &Path) -> Vec<(PathBuf, String)> {
+pub fn code_below(folder: &Path) -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(folder).expect("a folder") {
         let path = entry.expect("an entry").path();

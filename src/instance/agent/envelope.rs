@@ -98,4 +98,10 @@ mod tests {
             assert!(Envelope::decode(&body).unwrap().message == envelope.message);
         }
     }
+
+    #[test]
+    fn the_envelope_of_19dc5ed_is_decoded_and_encoded_unchanged() {
+        let body = br#"{"from":"s-1/a","to":"s-2/b","address":"192.0.2.1","message":{"PreVote":{"term":8}}}"#;
+        assert_eq!(Envelope::decode(body).unwrap().encode().unwrap(), body);
+    }
 }

@@ -148,4 +148,11 @@ mod tests {
         );
         assert_eq!(read(&RENEW).unwrap(), Some(Vec::new()));
     }
+
+    #[test]
+    fn the_hello_of_19dc5ed_is_decoded_and_encoded_unchanged() {
+        let frame = b"\0\0\0\x1c{\"address\":\"192.0.2.1:8009\"}";
+        let hello = Hello::parse(&frame[HEADER..]).unwrap();
+        assert_eq!(hello.frame().unwrap(), frame);
+    }
 }

@@ -13,7 +13,7 @@ use std::path::Path;
 use serde_json::Value;
 
 /// Every definition, as JSON.
-fn crds() -> Vec<Value> {
+pub fn crds() -> Vec<Value> {
     let all = domicile::api::crds::all().expect("the definitions are generated");
     let values = all
         .into_iter()
