@@ -44,6 +44,7 @@ mod measures;
 mod pooler;
 mod pooler_sessions;
 mod postgres;
+mod released;
 mod replication;
 mod report;
 mod residue;

@@ -1,5 +1,7 @@
 //! Restores from a bucket into new stores: at which moment, with whom, and when not.
 
+mod released;
+
 use std::collections::BTreeMap;
 
 use domicile::api::store_backup::RestoreRecord;
@@ -149,6 +151,15 @@ impl Backups {
 
     /// As [`Self::restore`], whatever is asked for.
     async fn carry_out(&self, into: &Bed, order: &Order) -> Result<RestoreRecord, String> {
+        self.restore_with_key(into, order, self.key.private()).await
+    }
+
+    async fn restore_with_key(
+        &self,
+        into: &Bed,
+        order: &Order,
+        key: &str,
+    ) -> Result<RestoreRecord, String> {
         let (restore, keys) = (into.path(1, "restore"), into.path(1, "keys"));
         self.minio.mount(FOLDER, "", &restore);
         if let Some(rows) = &self.unwritten {
@@ -156,7 +167,7 @@ impl Backups {
         }
         std::fs::write(restore.join(ORDER), serde_json::to_vec(order).unwrap()).unwrap();
         std::fs::create_dir_all(&keys).unwrap();
-        std::fs::write(keys.join("2026-01-01"), self.key.private()).unwrap();
+        std::fs::write(keys.join("2026-01-01"), key).unwrap();
         let report = into.path(1, "report");
         let mut command = Command::new(program());
         command.arg("restore");

@@ -10,4 +10,5 @@ mod api;
 mod manual;
 mod packaging;
 mod public_names;
+mod signed_files;
 mod tool;

@@ -16,7 +16,7 @@ use regex::Regex;
 use serde_json::{Value, json};
 
 /// What each release defined.
-const RELEASES: [(&str, &[&str]); 2] = [
+const RELEASES: [(&str, &[&str]); 3] = [
     (
         "1344a96",
         &[
@@ -30,6 +30,17 @@ const RELEASES: [(&str, &[&str]); 2] = [
         "79ec0e4",
         &[
             "backuplocations",
+            "privacydatastores",
+            "regions",
+            "residencypolicies",
+            "rightsworkflows",
+        ],
+    ),
+    (
+        "19dc5ed",
+        &[
+            "backuplocations",
+            "failoverdrills",
             "privacydatastores",
             "regions",
             "residencypolicies",

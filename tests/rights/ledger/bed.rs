@@ -25,10 +25,11 @@ use crate::clusters;
 use crate::postgres_server::{PORT, Server};
 use crate::servers::{Authority, bin, folder};
 
-/// What the schema of version 5 was made of, and what that of version 11 had beyond it: those that ledgers in the field have.
-const RELEASED: [(usize, &str); 2] = [
+/// The released schema versions. Each file holds the changes since the previous one.
+const RELEASED: [(usize, &str); 3] = [
     (5, include_str!("released/5.sql")),
     (11, include_str!("released/11.sql")),
+    (22, include_str!("released/22.sql")),
 ];
 
 /// A server of the test's own.
@@ -97,7 +98,7 @@ impl Bed {
         session
     }
 
-    /// The same with the schema that an earlier release had: 5 or 11.
+    /// The same with the schema that an earlier release had: 5, 11 or 22.
     pub async fn workflow_of_schema(&self, workflow: &str, version: usize) -> Session {
         assert!(RELEASED.iter().any(|(released, _)| *released == version));
         let session = self.roles(workflow).await;
@@ -112,7 +113,9 @@ impl Bed {
         for (_, part) in RELEASED.iter().filter(|(part, _)| *part <= version) {
             sql.push_str(part);
         }
-        for (schema, who) in [
+        let desk = [("desk", Role::Desk), ("shared", Role::Desk)];
+        let desk = desk.into_iter().filter(|_| version >= 22);
+        for (schema, who) in desk.chain([
             ("gateway", Role::Gateway),
             ("observer", Role::Gateway),
             ("shared", Role::Gateway),
@@ -120,7 +123,7 @@ impl Bed {
             ("shared", Role::Worker),
             ("observer", Role::Observer),
             ("shared", Role::Observer),
-        ] {
+        ]) {
             let who = role(workflow, who);
             sql.push_str(&format!(
                 "GRANT USAGE ON SCHEMA {schema} TO \"{who}\"; \
@@ -134,7 +137,11 @@ impl Bed {
     /// Brings a ledger from this version to this release's schema.
     pub async fn upgrade(&self, session: &mut Session, workflow: &str, from: i32) {
         let upgraded = migrate(&mut session.client, workflow).await.unwrap();
-        assert_eq!(upgraded, Migrated::From(from));
+        let expected = match from {
+            migrate::KNOWN => Migrated::Current,
+            _ => Migrated::From(from),
+        };
+        assert_eq!(upgraded, expected);
     }
 
     async fn roles(&self, workflow: &str) -> Session {

@@ -12,9 +12,9 @@ use super::{HERE, LEASE, finished};
 use crate::bounded;
 use crate::servers::bin;
 
-/// What the programs of each release call in the database: those of 1344a96 and of 79ec0e4. `compatible_since` promises that
+/// What the programs of each release call in the database: those of 1344a96, 79ec0e4 and 19dc5ed. `compatible_since` promises that
 /// it is there.
-const CALLED: [(usize, &str); 2] = [
+const CALLED: [(usize, &str); 3] = [
     (
         5,
         "gateway.approve gateway.extend gateway.file gateway.list_ended gateway.list_open gateway.read gateway.withdraw \
@@ -27,6 +27,16 @@ const CALLED: [(usize, &str); 2] = [
          observer.census observer.demand observer.targets shared.version worker.adopt worker.claim worker.claim_export \
          worker.conclude worker.deliver worker.expire worker.forget worker.give_up worker.hurry worker.keep worker.pace \
          worker.renew worker.report worker.tell",
+    ),
+    (
+        22,
+        "desk.act desk.act_on_several desk.archive desk.ended desk.fetch desk.figures desk.found desk.look desk.open \
+         desk.permit desk.person desk.pieces desk.record desk.register desk.sample desk.search desk.stopped desk.take_in \
+         desk.to_do desk.view gateway.act gateway.archive gateway.list_ended gateway.list_open gateway.pieces \
+         gateway.record gateway.retire gateway.take_in gateway.view observer.census observer.demand observer.head \
+         observer.omissions observer.sign observer.tally observer.targets shared.version worker.accept worker.adopt \
+         worker.claim worker.claim_export worker.conclude worker.deliver worker.expire worker.forget worker.give_up \
+         worker.hurry worker.keep worker.pace worker.renew worker.resume worker.survey worker.tell",
     ),
 ];
 
@@ -73,8 +83,9 @@ async fn an_upgraded_ledger_is_made_as_a_new_one() {
             let called: Vec<&str> = called.split_whitespace().collect();
             let before = signatures(&root, &called).await;
             assert_eq!(before.len(), called.len(), "{before:?}");
-            // No longer there, of another result, and with a parameter of another name.
-            root.batch_execute(&format!(
+            let from = i32::try_from(version).unwrap();
+            // No longer there, of another result, and with a parameter of another name. The last two exist in version 22.
+            if version < 22 { root.batch_execute(&format!(
                 "SET ROLE \"rights-{workflow}-owner\"; \
                  CREATE FUNCTION worker.gone(integer) RETURNS integer LANGUAGE sql AS 'SELECT 1'; \
                  CREATE FUNCTION ledger.name_of(finding jsonb) RETURNS jsonb LANGUAGE sql AS 'SELECT $1'; \
@@ -82,9 +93,8 @@ async fn an_upgraded_ledger_is_made_as_a_new_one() {
                  RESET ROLE"
             ))
             .await
-            .unwrap();
-            bed.upgrade(&mut root, &workflow, i32::try_from(version).unwrap())
-                .await;
+            .unwrap(); }
+            bed.upgrade(&mut root, &workflow, from).await;
             let upgraded = definition(&bed, &workflow).await;
             for (line, (a, b)) in upgraded.lines().zip(expected.lines()).enumerate() {
                 assert_eq!(a, b, "line {line} of a ledger of version {version}");
@@ -108,7 +118,7 @@ async fn an_upgraded_ledger_is_made_as_a_new_one() {
 /// The schema of an earlier release, with a request in every state, is brought to this one's; and all of them end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ledger_of_an_earlier_release_goes_on_where_it_was() {
-    for version in [5, 11] {
+    for (version, _) in CALLED {
         goes_on_from(version).await;
     }
 }

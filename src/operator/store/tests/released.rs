@@ -74,6 +74,7 @@ fn a_store_of_a_released_version_keeps_all_that_it_had() {
     for (text, wanted) in [
         (include_str!("released/1344a96.json"), &outgrown[..]),
         (include_str!("released/79ec0e4.json"), &[]),
+        (include_str!("released/19dc5ed.json"), &[]),
     ] {
         let before: Vec<Value> = serde_json::from_str(text).unwrap();
         let (now, mut found) = (objects(), vec![]);

@@ -1,0 +1,66 @@
+//! A witness object that an earlier release wrote to a bucket keeps its identity and its promises.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use domicile::failover::Message;
+use domicile::instance::agent::witness::{Said, Witness};
+use domicile::instance::clusters::bucket_witness::BucketWitness;
+
+use crate::backup::FOLDER;
+use crate::bed::until;
+use crate::minio::Minio;
+use crate::servers::folder;
+use crate::subnet::Subnet;
+
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Sends the request until the witness responds, as an instance does.
+async fn request(witness: &mut Witness, voter: &str, request: Message<String>) -> Message<String> {
+    let mut response = None;
+    until("the witness responds", async || {
+        witness.ask(voter.to_owned(), request.clone());
+        let event = tokio::time::timeout(RESPONSE_TIMEOUT, witness.said()).await;
+        if let Ok(Said::Answer { message, .. }) = event {
+            response = Some(message);
+        }
+        response.is_some()
+    })
+    .await;
+    response.unwrap()
+}
+
+#[tokio::test]
+async fn a_bucket_witness_of_19dc5ed_keeps_its_promise() {
+    let object = include_str!("released/19dc5ed/witness.json");
+    let minio = Minio::start(&Subnet::new(), 1).await;
+    minio
+        .bucket(FOLDER)
+        .put("witness.json", object.to_owned())
+        .await
+        .unwrap();
+    let secret = folder();
+    minio.mount(FOLDER, "", secret.path());
+    let api_server = Arc::new(crate::bed::witness::Witness::default());
+    let storage = BucketWitness::start(secret.path().to_owned(), "s-101", api_server);
+    let mut witness = Witness::start("s-101/b".to_owned(), Arc::new(storage));
+
+    let object: serde_json::Value = serde_json::from_str(object).unwrap();
+    let voter = format!("witness/{}", object["metadata"]["uid"].as_str().unwrap());
+    let response = request(&mut witness, &voter, Message::PreVote { term: 7 }).await;
+    let Message::PreVoted {
+        granted,
+        promised,
+        configuration: Some(configuration),
+        ..
+    } = response
+    else {
+        panic!("{response:?}");
+    };
+    assert_eq!((granted, promised), (false, 7));
+    assert_eq!(
+        (configuration.at(), configuration.primary.as_str()),
+        ((7, 2), "s-1/a")
+    );
+    assert_eq!(configuration.witness, Some(voter));
+}

@@ -1,0 +1,45 @@
+//! Audit logs, attestations and drill reports that earlier releases signed still verify.
+//!
+//! Each line of `released/signed-files.txt` has a file, the ID of its signing key and the hash of its last entry.
+
+use std::path::Path;
+
+use domicile::cli::attest::{Verify, verify};
+
+use super::manual::root;
+use super::packaging::read;
+
+const FOLDER: &str = "tests/manifests/released";
+
+#[test]
+fn files_signed_by_earlier_releases_verify_unless_modified() {
+    let index = read(&format!("{FOLDER}/signed-files.txt"));
+    assert!(index.lines().count() >= 4, "{index}");
+    for line in index.lines() {
+        let [name, key, head] = Vec::from_iter(line.split(' '))[..] else {
+            panic!("expected a file, a key ID and a hash: {line}");
+        };
+        let verify_file = |file: &Path| {
+            let arguments = Verify {
+                file: file.to_owned(),
+                keys: vec![key.to_owned()],
+                head: Some(head.to_owned()),
+                since: None,
+            };
+            verify(&arguments)
+                .map(drop)
+                .map_err(|error| format!("{error:#}"))
+        };
+        assert_eq!(
+            verify_file(&root().join(FOLDER).join(name)),
+            Ok(()),
+            "{name}"
+        );
+
+        // Every payload is a JSON object in Base64, so it starts with `eyJ`.
+        let modified = tempfile::NamedTempFile::new().expect("a file");
+        let text = read(&format!("{FOLDER}/{name}")).replacen("\"eyJ", "\"eyK", 1);
+        std::fs::write(modified.path(), text).expect("the file is writable");
+        assert!(verify_file(modified.path()).is_err(), "{name}");
+    }
+}
