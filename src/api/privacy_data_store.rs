@@ -83,6 +83,7 @@ const INSTANCES: &str = "(has(self.placement) ? self.placement.map(p, p.instance
     validation = Rule::new(NEVER_SMALLER).message(Message::Expression("'storage can grow but not shrink, and the volumes have ' + self.status.volumeSize + ' already: set storage.size to that or more, or make a smaller store and move the data'".into())).field_path(".spec.storage.size"),
     validation = Rule::new(RESTORED_FIRST).message("this store has begun, and nothing is restored over its data: a restore is another store. Apply spec.restore with another name, or delete this store and its volumes first").field_path(".spec.restore"),
     validation = Rule::new(RESTORED_TO_THE_END).message("a backup is being restored, and without spec.restore the store would begin empty: leave it there until the store is Ready. To restore another moment, change it; to begin empty, delete the store and its volumes first").field_path(".spec.restore"),
+    validation = Rule::new(clusters::NOT_EXTENDED_WHILE_IN_USE).message("a RightsWorkflow uses this store (see status.rights), and a failover to another cluster would revoke its database roles: keep the store in one cluster, or first stop using it in the workflow").field_path(".spec.clusters"),
     validation = Rule::new(SAME_DATABASE).message("the database's name and owner can't be changed: make another database with SQL, or another store").field_path(".spec.database")
 )]
 #[serde(rename_all = "camelCase")]

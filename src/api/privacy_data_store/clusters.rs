@@ -37,6 +37,12 @@ pub(super) fn numbers_stay() -> String {
     )
 }
 
+/// CEL rule on the object: no cluster is added while a workflow uses the store. `status.rights` exists only in the workflow's cluster, so
+/// a primary in another cluster would revoke the workflow's roles.
+pub(super) const NOT_EXTENDED_WHILE_IN_USE: &str = "!has(self.status) || !has(self.status.rights) || size(self.status.rights) == 0 \
+    || !has(self.spec.clusters) || size(self.spec.clusters) == 1 \
+    || (has(oldSelf.spec.clusters) && self.spec.clusters.all(a, oldSelf.spec.clusters.exists(b, a.name == b.name)))";
+
 /// A Kubernetes cluster with instances of the store.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -1,5 +1,7 @@
 # Where today's kinds may refuse what this release accepted, by the reason why no object is lost. Each finding of
 # tests/manifests/api/compatibility.rs stands here whole, so that the next change is found, too.
+Only updates that add a cluster are refused. They broke the workflows that used the store:
+- "privacydatastores: v1alpha1: rule is new or changed: !has(self.status) || !has(self.status.rights) || size(self.status.rights) == 0 || !has(self.spec.clusters) || size(self.spec.clusters) == 1 || (has(oldSelf.spec.clusters) && self.spec.clusters.all(a, oldSelf.spec.clusters.exists(b, a.name == b.name)))"
 Nobody means such an amount, whose unit was left out or is another:
 - "privacydatastores: v1alpha1.spec.resources.limits.cpu: rule is new or changed: isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) >= 0 && quantity(string(self)).compareTo(quantity('10k')) <= 0)"
 - "privacydatastores: v1alpha1.spec.resources.limits.memory: rule is new or changed: isQuantity(string(self)) && (quantity(string(self)).compareTo(quantity('0')) == 0 || quantity(string(self)).compareTo(quantity('1Mi')) >= 0)"

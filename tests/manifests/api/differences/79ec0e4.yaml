@@ -1,5 +1,7 @@
 # Where today's kinds may refuse what this release accepted, by the reason why no object is lost. Each finding of
 # tests/manifests/api/compatibility.rs stands here whole, so that the next change is found, too.
+Only updates that add a cluster are refused. They broke the workflows that used the store:
+- "privacydatastores: v1alpha1: rule is new or changed: !has(self.status) || !has(self.status.rights) || size(self.status.rights) == 0 || !has(self.spec.clusters) || size(self.spec.clusters) == 1 || (has(oldSelf.spec.clusters) && self.spec.clusters.all(a, oldSelf.spec.clusters.exists(b, a.name == b.name)))"
 Only changes are judged. Such a change was refused before, or not carried out:
 - "privacydatastores: v1alpha1: rule is new or changed: !has(self.spec.restore) || !has(self.status) || !has(self.status.systemIdentifier) || (has(oldSelf.spec.restore) && self.spec.restore == oldSelf.spec.restore)"
 - "privacydatastores: v1alpha1: rule is new or changed: (self.spec.database.name == oldSelf.spec.database.name && self.spec.database.owner == oldSelf.spec.database.owner) || (has(self.spec.restore) && (!has(self.status) || !has(self.status.systemIdentifier)))"

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{PRIVACY_DATA_STORE, accepted, refused};
+use super::{PRIVACY_DATA_STORE, accepted, changed, refusals, refused};
 
 /// The sample's specification with its placement in a cluster.
 fn within(cluster: &Value) -> Value {
@@ -65,4 +65,56 @@ fn what_leads_nowhere_outside_is_refused() {
     let cluster = within(&json!({ "address": "{instance}.example.com", "service": ranges }));
     let says = "are for type LoadBalancer";
     refused(PRIVACY_DATA_STORE, "/spec", &cluster, says);
+}
+
+#[test]
+fn a_store_that_a_workflow_uses_cannot_be_extended_to_more_clusters() {
+    let store = |clusters: &[&str], workflows: &[&str]| {
+        let mut spec = within(&json!({ "address": "{instance}.example.com" }));
+        let template = spec.as_object_mut().unwrap().remove("clusters").unwrap()[0].take();
+        let cluster = |(name, first): (&&str, i32)| {
+            let mut cluster = template.clone();
+            (cluster["name"], cluster["firstInstance"]) = (json!(name), json!(first));
+            cluster
+        };
+        if clusters.is_empty() {
+            spec["placement"] = template["placement"].clone();
+        } else {
+            spec["clusters"] = clusters.iter().zip([1, 101, 201]).map(cluster).collect();
+        }
+        spec["sharedSecretRef"] = json!({ "name": "shared" });
+        let mut store = changed(PRIVACY_DATA_STORE, "/spec", &spec);
+        let grants = workflows
+            .iter()
+            .map(|name| json!({ "workflow": name, "ledger": true }));
+        store["status"] = json!({ "rights": Value::from_iter(grants) });
+        store
+    };
+    for (before, after, is_extension) in [
+        (&[][..], &["west", "east"][..], true),
+        (&["west"], &["west", "east"], true),
+        (&[], &["west"], false),
+        // A store that was extended under an older CRD can be updated and shrunk.
+        (&["west", "east"], &["west", "east"], false),
+        (&["west", "east", "south"], &["west", "east"], false),
+        (&["west", "east"], &["west", "east", "south"], true),
+        (&["west", "east"], &["west", "south"], true),
+    ] {
+        let update = |workflows: &[&str]| {
+            refusals(&store(after, workflows), Some(&store(before, workflows)))
+        };
+        assert_eq!(update(&[]), [""; 0], "{before:?} to {after:?}");
+        let found = update(&["consumers"]);
+        assert_eq!(
+            found.len(),
+            usize::from(is_extension),
+            "{before:?} to {after:?}: {found:?}"
+        );
+        assert!(
+            found
+                .iter()
+                .all(|message| message.contains("would revoke its database roles")),
+            "{found:?}"
+        );
+    }
 }
