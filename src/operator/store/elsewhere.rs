@@ -41,12 +41,13 @@ pub fn look_from_here(spec: &mut PrivacyDataStoreSpec, here: &str) -> Result<(),
     }
 }
 
-/// Whether an instance is in another cluster.
+/// Whether `instance` is the name of an instance in another cluster. False for a name that is not of the form `STORE-N`.
 #[must_use]
 pub fn is_elsewhere(store: &PrivacyDataStore, instance: &str) -> bool {
     let here = store.spec.cluster().map(|cluster| cluster.first() / 100);
     !store.spec.other_clusters().is_empty()
-        && names::cluster_of(&store.name_any(), instance) != here
+        && names::cluster_of(&store.name_any(), instance)
+            .is_some_and(|cluster| Some(cluster) != here)
 }
 
 /// The instances of other clusters that serve.
@@ -120,6 +121,21 @@ pub fn lacks_witness(store: &PrivacyDataStore) -> Option<String> {
         "the witness in the bucket doesn't vote (yet), or not for each instance: without it, no half of them goes on when the other is lost. \
          The messages of the instances say what is wrong"
             .to_owned()
+    })
+}
+
+/// Describes the workflows that would lose their roles at a failover to another cluster. The CRD refuses such an extension, but a store
+/// may have been extended under an older CRD.
+#[must_use]
+pub fn workflow_conflict(store: &PrivacyDataStore) -> Option<String> {
+    let grants = store.status.iter().flat_map(|status| &status.rights);
+    let workflows: BTreeSet<&str> = grants.map(|grant| grant.workflow.as_str()).collect();
+    (!workflows.is_empty() && !store.spec.other_clusters().is_empty()).then(|| {
+        format!(
+            "a failover to another cluster would revoke the database roles of RightsWorkflow {}: remove the other clusters from \
+             spec.clusters, or stop using this store in the workflow",
+            Vec::from_iter(workflows).join(", ")
+        )
     })
 }
 

@@ -102,11 +102,17 @@ pub(super) fn troubles(of: &Situation<'_>) -> Vec<StoreTrouble> {
         needs_a_person: unreached.needs_a_person(of.now),
         ..StoreTrouble::new(Weight::Odd, None, unreached.words)
     }));
+    all.extend(
+        elsewhere::workflow_conflict(&of.observed.store).map(|message| StoreTrouble {
+            needs_a_person: true,
+            ..StoreTrouble::new(Weight::Odd, reasons::INVALID, message)
+        }),
+    );
     let odd = oddities(of).into_iter();
     all.extend(odd.map(|words| StoreTrouble::new(Weight::Odd, None, words)));
     let (ready, unready): (Vec<_>, Vec<_>) = of.instances.iter().partition(|i| of.is_ready(i));
     if unready.is_empty() {
-        all.extend(not_durable(of));
+        all.extend(not_durable(of).or_else(|| unavailable(of)));
     }
     let unready = unready.into_iter();
     all.extend(unready.map(|instance| unready_instance(of.observed, instance)));
@@ -133,12 +139,22 @@ fn undeclared(of: &Situation<'_>) -> Option<StoreTrouble> {
 /// Commits are to be on more than one volume, and aren't yet, though every instance is ready.
 fn not_durable(of: &Situation<'_>) -> Option<StoreTrouble> {
     let (observed, primary) = (of.observed, of.leader.name);
-    let missing = observed.store.spec.durability == Durability::Required
-        && entry(observed, primary)?.durable == Some(false);
+    let durable = match entry(observed, primary) {
+        Some(local) => local.durable,
+        None => elsewhere::entry(&observed.store, primary)?.durable,
+    };
+    let missing = observed.store.spec.durability == Durability::Required && durable == Some(false);
     missing.then(|| {
         let words = format!("too few standbys stream from {primary} for durability Required");
         StoreTrouble::new(Weight::Odd, None, words)
     })
+}
+
+/// The store does not accept writes although all local instances are ready, for example because its primary is in another cluster.
+fn unavailable(of: &Situation<'_>) -> Option<StoreTrouble> {
+    let condition = available(of.observed, Some(of.leader.name));
+    (condition.status != Some(true))
+        .then(|| StoreTrouble::new(Weight::Odd, None, condition.message))
 }
 
 /// An instance serves, but not as asked for (any more). Whoever has changed something waits for Ready, and would go on too soon.

@@ -19,11 +19,11 @@ use super::ask::ask;
 use domicile_api::instance_status::Status;
 use domicile_api::names;
 use domicile_api::privacy_data_store::InstanceRole;
-use domicile_rules::residency::attestation::Content;
 use domicile_rules::residency::attestation::evidence::{
     EndpointSeen, Evidence, InstanceReport, VolumeSeen,
 };
 use domicile_rules::residency::attestation::judge::judge;
+use domicile_rules::residency::attestation::{AttestedKind, Content, Unobserved};
 
 /// What instances reported.
 pub type Reports = BTreeMap<String, Result<InstanceReport, String>>;
@@ -103,21 +103,25 @@ pub fn content(observed: &Observed, reports: Reports) -> Content {
         .pods
         .iter()
         .filter_map(|p| Some((p.name_any(), node(p)?)));
-    // Each cluster attests its own copies: what leads to another's is theirs to say.
-    let here = |name: &str| !elsewhere::is_elsewhere(&observed.store, name);
+    // Each cluster attests its own instances. A client chooses its own name, so only instances that their cluster has reported are
+    // left out.
+    let is_remote = |name: &str| {
+        elsewhere::is_elsewhere(&observed.store, name)
+            && elsewhere::entry(&observed.store, name).is_some()
+    };
     let reports = reports.into_iter().map(|(name, report)| {
         let report = report.map(|mut report| {
             let far: BTreeSet<String> = elsewhere::slots(&observed.store);
             report.slots.retain(|slot, _| !far.contains(slot));
             if let Some(streams) = &mut report.streams {
-                streams.retain(|name| here(name));
+                streams.retain(|name| !is_remote(name));
             }
             report
         });
         (name, report)
     });
     let reports = reports.collect();
-    judge(&Evidence {
+    let mut content = judge(&Evidence {
         store: &store,
         deleting: observed.store.metadata.deletion_timestamp.is_some(),
         policy,
@@ -134,7 +138,17 @@ pub fn content(observed: &Observed, reports: Reports) -> Content {
             .status
             .as_ref()
             .and_then(|s| s.restored.as_ref()),
-    })
+    });
+    if !observed.store.spec.other_clusters().is_empty() {
+        content.unobserved.push(Unobserved {
+            kind: AttestedKind::Endpoint,
+            subject: None,
+            why: "addresses outside this cluster are not checked; each cluster attests its own instances".to_owned(),
+            standing: true,
+        });
+        content.unobserved.sort();
+    }
+    content
 }
 
 /// Where the store's EndpointSlices lead.

@@ -7,7 +7,7 @@
 //! from an entry that isn't the last one that it knows: what was changed by another hand begins anew, and says so.
 
 mod ask;
-mod evidence;
+pub(super) mod evidence;
 mod kept;
 
 use std::collections::HashMap;

@@ -1,5 +1,7 @@
 //! A store over several clusters, as the operator of one of them has it.
 
+mod reporting;
+
 use jiff::SignedDuration;
 use kube::ResourceExt;
 use serde_json::json;

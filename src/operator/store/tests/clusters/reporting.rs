@@ -1,0 +1,125 @@
+//! Conditions and attestations of a store that spans several clusters.
+
+use super::*;
+use crate::store::attest::evidence::content;
+use crate::store::elsewhere::is_elsewhere;
+use domicile_api::conditions::reasons;
+use domicile_api::privacy_data_store::RightsAccess;
+use domicile_rules::residency::attestation::evidence::InstanceReport;
+use domicile_rules::residency::attestation::{AttestedKind, AttestedStanding};
+
+/// A Ready store in us-east, whose primary `consumers-1` is in us-west.
+fn ready_in_east() -> World {
+    let mut east = seen_from("us-east");
+    hear(&mut east, "consumers-1", true);
+    east.settle();
+    balance(&mut east);
+    east.settle();
+    assert_eq!(east.condition(READY).0, "True");
+    east
+}
+
+#[test]
+fn an_attestation_reports_replication_clients_that_no_cluster_has_reported() {
+    let east = ready_in_east();
+    let verdicts = |client: &str| {
+        let report = InstanceReport {
+            streams: Some([client.to_owned()].into()),
+            ..InstanceReport::default()
+        };
+        let attested = content(
+            &east.seen,
+            [("consumers-101".to_owned(), Ok(report))].into(),
+        );
+        let findings = attested.findings.into_iter();
+        let standbys = findings.filter(|finding| finding.kind == AttestedKind::Standby);
+        Vec::from_iter(standbys.map(|finding| finding.verdict))
+    };
+    assert_eq!(verdicts("consumers-201"), []);
+    for foreign in ["pg_receivewal", "other-201", ""] {
+        assert_eq!(verdicts(foreign), [AttestedStanding::Outside], "{foreign}");
+        assert!(!is_elsewhere(&east.seen.store, foreign));
+    }
+    // Named like an instance of a listed cluster, and of a cluster that does not exist.
+    for lookalike in ["consumers-250", "consumers-901"] {
+        assert_eq!(
+            verdicts(lookalike),
+            [AttestedStanding::Unknown],
+            "{lookalike}"
+        );
+    }
+}
+
+#[test]
+fn an_attestation_states_that_remote_endpoints_are_not_checked() {
+    let states_it = |world: &World| {
+        let unobserved = content(&world.seen, [].into()).unobserved;
+        unobserved
+            .iter()
+            .any(|entry| entry.kind == AttestedKind::Endpoint && entry.standing)
+    };
+    let mut east = ready_in_east();
+    assert!(states_it(&east));
+    east.store(|store| store.spec.clusters.truncate(1));
+    assert!(!states_it(&east));
+}
+
+#[test]
+fn ready_is_false_while_a_remote_primary_cannot_commit_durably() {
+    type Change = fn(&mut InstanceElsewhere);
+    let cases: [(Change, &str, &str); 3] = [
+        (
+            |primary| primary.commits_wait = Some(true),
+            "False",
+            "commits wait on consumers-1",
+        ),
+        (
+            |primary| primary.ready = None,
+            "False",
+            "primary consumers-1, in another cluster",
+        ),
+        (
+            |primary| primary.durable = Some(false),
+            "True",
+            "too few standbys stream from consumers-1",
+        ),
+    ];
+    for (change, available, expected) in cases {
+        let mut east = ready_in_east();
+        east.store(|store| change(&mut store.status.as_mut().unwrap().elsewhere[0]));
+        east.settle();
+        assert_eq!(east.condition(AVAILABLE).0, available);
+        let (status, _, message) = east.condition(READY);
+        assert!(
+            status == "False" && message.contains(expected),
+            "{status}: {message}"
+        );
+        hear(&mut east, "consumers-1", true);
+        east.settle();
+        assert_eq!(east.condition(READY).0, "True");
+    }
+}
+
+#[test]
+fn a_store_that_was_extended_while_a_workflow_used_it_is_stalled_and_keeps_its_pods() {
+    let mut east = ready_in_east();
+    let pods = east.seen.pods.clone();
+    east.store(|store| {
+        store.status.as_mut().unwrap().rights = vec![RightsAccess {
+            workflow: "requests".into(),
+            ledger: true,
+            ..RightsAccess::default()
+        }];
+    });
+    east.settle();
+    let (status, reason, message) = east.condition(STALLED);
+    assert_eq!(
+        (status.as_str(), reason.as_str()),
+        ("True", reasons::INVALID)
+    );
+    assert!(
+        message.contains("roles of RightsWorkflow requests"),
+        "{message}"
+    );
+    assert_eq!(east.seen.pods, pods);
+}
