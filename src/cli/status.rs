@@ -222,6 +222,17 @@ fn role(instance: &InstanceStatus, store_term: Option<i64>) -> String {
     words
 }
 
+/// Whether an entry shows an earlier state: its cluster has stopped reporting, or it claims to serve in a term that has ended. An
+/// unreachable instance cannot correct its own entry.
+fn is_stale(store: &PrivacyDataStore, instance: &InstanceStatus) -> bool {
+    let store_term = store.status.as_ref().and_then(|status| status.term);
+    match instance.ready {
+        Some(true) => instance.term.is_some() && instance.term < store_term,
+        Some(false) => false,
+        None => elsewhere::entry(store, &instance.name).is_some(),
+    }
+}
+
 fn table(picture: &Picture, instances: &[InstanceStatus]) -> String {
     let store_term = picture.store.status.as_ref().and_then(|s| s.term);
     let mut instances = instances.to_vec();
@@ -247,7 +258,11 @@ fn table(picture: &Picture, instances: &[InstanceStatus]) -> String {
             .as_ref()
             .ok()
             .and_then(|p| p.replication.iter().find(|r| r.name == instance.name));
-        let role = role(instance, store_term);
+        let (role, ready) = match instance.ready {
+            _ if is_stale(&picture.store, instance) => ("unknown".to_owned(), "unknown"),
+            Some(true) => (role(instance, store_term), "yes"),
+            _ => (role(instance, store_term), "no"),
+        };
         rows.push([
             if last.as_ref() == Some(&region) {
                 String::new()
@@ -258,11 +273,7 @@ fn table(picture: &Picture, instances: &[InstanceStatus]) -> String {
             instance.name.clone(),
             instance.node.clone().unwrap_or_else(|| "-".to_owned()),
             role,
-            match instance.ready {
-                Some(true) => "yes",
-                _ => "no",
-            }
-            .to_owned(),
+            ready.to_owned(),
             replica.map_or_else(|| "-".to_owned(), |r| format!("{} ({})", r.state, r.sync)),
             replica.map_or_else(|| "-".to_owned(), lag),
         ]);
@@ -271,7 +282,13 @@ fn table(picture: &Picture, instances: &[InstanceStatus]) -> String {
     let mut out = columns(&rows);
     // Also of those that serve: a parameter that was left out keeps nobody from it.
     for instance in &instances {
-        if let Some(message) = instance.message.as_deref().filter(|m| !m.is_empty()) {
+        if is_stale(&picture.store, instance) {
+            let last = match instance.role {
+                Some(_) => format!("; last reported as {}", role(instance, store_term)),
+                None => String::new(),
+            };
+            let _ = writeln!(out, "  {}: no recent report{last}", instance.name);
+        } else if let Some(message) = instance.message.as_deref().filter(|m| !m.is_empty()) {
             let _ = writeln!(out, "  {}: {message}", instance.name);
         }
     }
@@ -386,5 +403,61 @@ records/consumers  1/2 instances ready
 
 ";
         assert_eq!(shown, expected);
+    }
+
+    /// The instance table of a store whose primary is `s-101` in term 3, with single spaces between columns.
+    fn table_lines(local: &serde_json::Value, remote: &serde_json::Value) -> Vec<String> {
+        let primary = serde_json::json!({ "name": "s-101", "region": "east", "role": "Primary", "ready": true, "term": 3 });
+        let mut instances = vec![primary];
+        instances.extend(local.as_array().unwrap().iter().cloned());
+        let store = serde_json::json!({
+            "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "metadata": { "name": "s" },
+            "spec": { "residencyPolicyRef": { "name": "p" }, "storage": { "size": "1Gi" } },
+            "status": { "primary": "s-101", "term": 3, "instances": instances, "elsewhere": remote },
+        });
+        let text = render(&Picture {
+            store: serde_json::from_value(store).unwrap(),
+            permissions: None,
+            primary: Ok(Status::default()),
+        });
+        let lines = crate::cli::attest::tests::squeeze(&text).into_iter();
+        let rows = lines.skip_while(|line| !line.starts_with("REGION")).skip(1);
+        rows.filter(|line| !line.is_empty()).collect()
+    }
+
+    #[test]
+    fn instances_of_a_lost_cluster_are_marked_and_one_primary_is_listed() {
+        // Readiness is cleared only some time after the cluster's last report.
+        for ready in [Some(true), None] {
+            let remote = serde_json::json!([
+                { "name": "s-1", "region": "west", "role": "Primary", "ready": ready, "term": 2 },
+                { "name": "s-201", "region": "north", "role": "Standby", "ready": true, "term": 3 },
+                { "name": "s-301", "region": "south" },
+            ]);
+            assert_eq!(
+                table_lines(&serde_json::json!([]), &remote),
+                [
+                    "east - s-101 - Primary yes - -",
+                    "north - s-201 (another cluster) Standby yes - -",
+                    "south - s-301 (another cluster) unknown unknown - -",
+                    "west - s-1 (another cluster) unknown unknown - -",
+                    "s-301: no recent report",
+                    "s-1: no recent report; last reported as Primary (term 2)",
+                ]
+            );
+        }
+    }
+
+    #[test]
+    fn a_former_primary_on_a_lost_node_is_marked() {
+        let local = serde_json::json!([{ "name": "s-102", "region": "east", "role": "Primary", "ready": true, "term": 2 }]);
+        assert_eq!(
+            table_lines(&local, &serde_json::json!([])),
+            [
+                "east - s-101 - Primary yes - -",
+                "- s-102 - unknown unknown - -",
+                "s-102: no recent report; last reported as Primary (term 2)",
+            ]
+        );
     }
 }
