@@ -89,9 +89,9 @@ pub async fn follow(
                 Err(e) => warn!("failed to update PgBouncer's peers: {e:#}"),
             }
         }
-        let listed = applied.contains_key(&own_id);
-        if (listed || started.elapsed() > MAX_DNS_LAG) && !discovered.send_replace(true) && !listed
-        {
+        if applied.contains_key(&own_id) {
+            discovered.send_replace(true);
+        } else if started.elapsed() > MAX_DNS_LAG && !discovered.send_replace(true) {
             warn!(
                 ?hosts,
                 "DNS does not list this pooler, so cancel requests can be lost; check the headless Service"

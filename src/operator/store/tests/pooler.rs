@@ -81,7 +81,7 @@ fn oversized_pools_are_reported_once_and_leave_the_store_ready() {
     let mut resize = |connections: Option<i32>| {
         let pooler = json!({ "image": "pgbouncer:1", "connections": connections });
         world.store(|s| {
-            s.spec.pooler = connections.map(|_| serde_json::from_value(pooler.clone()).unwrap())
+            s.spec.pooler = connections.map(|_| serde_json::from_value(pooler.clone()).unwrap());
         });
         world.settle();
         if connections.is_some() {
