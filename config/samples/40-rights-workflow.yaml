@@ -23,6 +23,8 @@ spec:
   targets:
   - name: accounts
     type: PostgreSQL
+    # Columns to keep out of the exports of access requests. Each must exist.
+    # withhold: [customer.password_hash]
     postgresql:
       # Workers reach it with certificates, and get rights to exactly these tables. Where one isn't there yet, the
       # store says so, and requests wait.

@@ -60,6 +60,17 @@ pub struct Target {
     #[schemars(range(min = 1, max = 3660))]
     pub residue_days: Option<i32>,
 
+    /// Columns and fields to keep out of the exports of access requests, each as TABLE.COLUMN or COLLECTION.FIELD,
+    /// such as customer.password_hash. Further names select a nested field, and * matches any one name. "*" by
+    /// itself withholds all data of the target and discloses only a count. Erasure is not affected.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 256),
+        inner(length(min = 1, max = 320), regex(pattern = crate::table_name::FIELD_PATH))
+    )]
+    #[x_kube(merge_strategy = ListMerge::Set)]
+    pub withhold: Vec<String>,
+
     /// How to erase from PostgreSQL. For type PostgreSQL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub postgresql: Option<PostgreSqlTarget>,

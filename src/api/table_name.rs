@@ -11,6 +11,23 @@ pub const TABLE: &str = concat!(
 );
 /// The form of a column's name, which is never in quotes.
 pub const COLUMN: &str = r"^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$";
+/// The form of a `withhold` entry: `*`, or at least two names separated by dots and quoted like table names.
+pub const FIELD_PATH: &str = concat!(
+    r#"^([*]|([^."\x{FFFD}]+|"([^"\x{FFFD}]|"")+")"#,
+    r#"([.]([^."\x{FFFD}]+|"([^"\x{FFFD}]|"")+"))+)$"#
+);
+
+/// Splits a [`FIELD_PATH`] into its unquoted names.
+#[must_use]
+pub fn split_path(path: &str) -> Vec<String> {
+    let (first, mut rest) = part(path);
+    let mut names = vec![first];
+    while let Some((name, after)) = rest.strip_prefix('.').map(part) {
+        names.push(name);
+        rest = after;
+    }
+    names
+}
 
 /// The schema, if there is one, and the table's own name. A column's (SCHEMA.TABLE.COLUMN) is taken for no table's: all behind the schema stays
 /// together.

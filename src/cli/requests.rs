@@ -68,22 +68,28 @@ pub async fn prove(
     cluster: &ClusterArgs,
 ) -> anyhow::Result<String> {
     let gateway = GatewaySession::open(&client, namespace, workflow, account, cluster).await?;
-    if let Some(file) = save {
-        let path = format!("/v1/requests/{request}/archive");
-        let bytes = copy::fetch(&gateway, &path, file).await?;
-        return Ok(format!(
-            "{} has the copy ({bytes} bytes). Look through it before you hand it over: it may name other people\n",
-            file.display()
-        ));
-    }
     let path = format!("/v1/requests/{request}");
-    let answer = gateway.ask(Method::GET, &path).await?;
-    let request: Request = answer
-        .json()
-        .await
-        .map_err(reqwest::Error::without_url)
-        .context("the gateway's answer is of another release: take its kubectl-domicile")?;
-    Ok(proof::render(&request, Timestamp::now()))
+    let read = async {
+        let response = gateway.ask(Method::GET, &path).await?;
+        response
+            .json::<Request>()
+            .await
+            .map_err(reqwest::Error::without_url)
+            .context("the gateway's answer is of another release: take its kubectl-domicile")
+    };
+    let Some(file) = save else {
+        return Ok(proof::render(&read.await?, Timestamp::now()));
+    };
+    // An account may have the verb `fetch` without `get`, so a failed read does not prevent the download.
+    let warnings = match read.await {
+        Ok(request) => proof::secret_warnings(&request),
+        Err(error) => format!("warning: failed to check the export for secrets: {error:#}\n"),
+    };
+    let bytes = copy::fetch(&gateway, &format!("{path}/archive"), file).await?;
+    Ok(format!(
+        "{} has the copy ({bytes} bytes). Look through it before you hand it over: it may name other people\n{warnings}",
+        file.display()
+    ))
 }
 
 /// Saves the record of what people did with a workflow's requests, as a ServiceAccount of the namespace that may audit it.

@@ -3,6 +3,7 @@
 //!
 //! - `templates`: what those with keys, subjects or names need
 //! - `several`: what those with documents need
+//! - `withholding`: the export filter that wraps every connector
 //!
 //! Owns which connector a target has. How to write another one: docs/dev/worker.md; it must pass the suite in
 //! tests/rights/connectors.
@@ -18,6 +19,7 @@ mod s3;
 mod several;
 mod templates;
 mod webhook;
+mod withholding;
 
 pub use domicile_erasure::{
     Answer, Connector, ExportWriter, Limits, Presence, Residue, Subject, bounded,
@@ -83,5 +85,6 @@ pub fn connect_within(
             Box::new(webhook::Webhook::new(target, service, credentials, limits)?)
         }
     };
+    let connector = Box::new(withholding::Withholding::new(connector, target));
     Ok(alternatives::report_unsearched(connector, target))
 }

@@ -168,6 +168,11 @@ fn answer(view: &RequestView, now: Timestamp) -> Option<Draft> {
         ),
         _ => return None,
     };
+    let omitted = omitted(view);
+    let body = match &omitted {
+        Some(list) => format!("{body}\n\nOur response does not include the following:\n{list}"),
+        None => body,
+    };
     let until = last_copies(view).map(|until| Fact::Day(day(view, until)));
     Some(Draft {
         letter: Letter::Answer,
@@ -180,9 +185,17 @@ fn answer(view: &RequestView, now: Timestamp) -> Option<Draft> {
             [
                 ("copies-until", until),
                 ("kept", kept(view).map(Fact::Text)),
+                ("omitted", omitted.map(Fact::Text)),
             ],
         ),
     })
+}
+
+/// Lists the data that the response to an access request omits, one item per line.
+fn omitted(view: &RequestView) -> Option<String> {
+    let omissions = view.export_omissions();
+    let lines: Vec<String> = omissions.iter().map(|o| format!("- {o}")).collect();
+    (!lines.is_empty() && view.state != State::Expired).then(|| lines.join("\n"))
 }
 
 /// What is gone, what leaves the last copies later, and what a law keeps.
@@ -345,6 +358,22 @@ mod tests {
             &json!({"omissions": [{"about": "orders", "accepted": accepted}]}),
         ));
         assert!(all[0].1.contains("tax law, ten years"), "{}", all[0].1);
+    }
+
+    #[test]
+    fn an_access_letter_lists_omitted_data() {
+        let accepted = json!({"reason": "KeptKnowingly", "because": "tax law, ten years"});
+        let mut request =
+            done(&json!({"omissions": [{"about": "subscriber", "accepted": accepted}]}));
+        request["kind"] = json!("access");
+        for state in ["closed", "nobody-found"] {
+            request["state"] = json!(state);
+            let text = &texts(&request)[0].1;
+            let expected = "does not include the following:\n- subscriber (a): not searched. Reason: tax law, ten years\n";
+            assert!(text.contains(expected), "{text}");
+        }
+        request["steps"] = json!([]);
+        assert!(!texts(&request)[0].1.contains("does not include"));
     }
 
     /// It would say that they are erased, while the other request is still at work.

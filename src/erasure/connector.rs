@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
-use crate::export::ExportWriter;
+use crate::export::{ExportWriter, TableColumns};
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Evidence, Finding, Identifiers};
 use domicile_ledger::workflow_file::Target;
@@ -108,6 +108,14 @@ pub trait Connector: Send + Sync {
         subject: Subject<'a>,
         to: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, Failure>>;
+
+    /// Reads the columns of the exported tables, and of the tables with these names in any schema. Only SQL targets have a catalog.
+    fn table_columns<'a>(
+        &'a self,
+        _tables: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<TableColumns>, Failure>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
+    }
 
     /// Looks at the target's rules, not at people: what fails, what they leave out, what could be better. It is done when a
     /// worker begins with the target, and every so often, so that nobody has to find out by their own deadline.

@@ -22,6 +22,30 @@ pub trait ExportWriter: Send {
     /// call of another method.
     fn file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), Failure>>;
 
+    /// Begins a file that holds a long value of the next record of `collection`. `field` is the value's path in that record,
+    /// without array indexes. Connectors must use this instead of [`ExportWriter::file`], so that `withhold` applies to the value.
+    fn value_file<'a>(
+        &'a mut self,
+        _collection: &'a str,
+        _field: &'a [&'a str],
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<(), Failure>> {
+        self.file(name)
+    }
+
     /// More of the file that began last.
     fn bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), Failure>>;
+}
+
+/// A table in the catalog of a SQL target.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TableColumns {
+    /// The schema (PostgreSQL) or database (MySQL).
+    pub schema: String,
+    /// The table name.
+    pub table: String,
+    /// The column names.
+    pub columns: Vec<String>,
+    /// Whether the rules are known to reach the table.
+    pub exported: bool,
 }

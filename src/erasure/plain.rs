@@ -47,6 +47,13 @@ pub fn in_file(name: &str) -> Value {
     json!({FILE: name})
 }
 
+/// Whether an object stands for bytes or for a file, whose content cannot be inspected.
+#[must_use]
+pub fn is_opaque(object: &Map<String, Value>) -> bool {
+    let has = |key: &str| object.get(key).is_some_and(Value::is_string);
+    object.len() == 1 && (has(BASE64) || has(FILE))
+}
+
 /// A text that is JSON. A number that would be rounded becomes a text. None: it isn't JSON.
 #[must_use]
 pub fn of_json(text: &str) -> Option<Value> {

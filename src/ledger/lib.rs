@@ -16,6 +16,7 @@
 //! - [`record`]: the record of all that as a chain, for auditors and for the operator, who signs it
 //! - `work`: what a worker and an observer do
 //! - `exports`: copies of people's data, from workers to gateways
+//! - [`export_omissions`]: the data that an export does not contain, and why
 //! - [`desk`]: what those who answer requests see; [`instances`]: from whichever instance answers, and how old that may be
 //! - [`figures`]: a year's numbers, and the register of its requests
 //! - [`demand`]: what the number of workers is reckoned from
@@ -32,6 +33,7 @@ pub mod demand;
 pub mod desk;
 pub mod erased;
 pub mod error;
+pub mod export_omissions;
 pub mod extension;
 pub mod failure;
 pub mod figures;

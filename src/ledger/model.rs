@@ -234,6 +234,19 @@ impl Evidence {
     /// earlier release wrote it.
     pub const FOUND: &'static str = "found";
 
+    /// The key of an export's `withhold` entries that matched, each with the number of withheld values.
+    pub const WITHHELD: &'static str = "withheld";
+    /// The key of the exported columns and fields whose names suggest a secret.
+    pub const POSSIBLE_SECRETS: &'static str = "possibleSecrets";
+    /// The key of the collections that an export could not search.
+    pub const NOT_READ: &'static str = "notRead";
+    /// The key of the tables that a deletion would cascade to, and that the worker may not read.
+    pub const UNREADABLE_TABLES: &'static str = "unreadableTables";
+    /// The key of the tables in which an export skips rows that may belong to another data subject.
+    pub const PARTLY_EXPORTED_TABLES: &'static str = "partlyExportedTables";
+    /// The key of the collections with rules that did not apply, each with the identifiers that the request lacks.
+    pub const NOT_SEARCHED_BY: &'static str = "notSearchedBy";
+
     /// What it says of that.
     #[must_use]
     pub fn found(&self) -> Option<bool> {

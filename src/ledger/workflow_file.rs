@@ -1,6 +1,7 @@
 //! What the operator made of a workflow, as gateways and workers read it: `workflow.json`.
 //!
 //! Owns its form. An unknown field is no error: a pod may be older than the operator that wrote it.
+//! An older worker must not ignore a field of a target, though: see [`Workflow::to_json`].
 //! Never: holds a secret; credentials are files beside it (`api::names::rights::paths`).
 
 use std::collections::BTreeMap;
@@ -77,6 +78,25 @@ pub struct LostKeys {
     pub accepted_at: Timestamp,
 }
 
+/// The key in `workflow.json` that holds the part which format 1 readers must not see.
+pub const V2_KEY: &str = "v2";
+
+/// The real revision and targets of a workflow in which a target [uses format 2](Target::uses_v2_features).
+#[derive(Serialize, Deserialize)]
+struct V2Section {
+    revision: i64,
+    targets: Vec<Target>,
+}
+
+/// The layout of `workflow.json`.
+#[derive(Serialize, Deserialize)]
+struct WorkflowFile {
+    #[serde(flatten)]
+    v1: Workflow,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    v2: Option<V2Section>,
+}
+
 impl Workflow {
     /// Whether another user must approve such a request when a staff member submits it. Empty `regimes` means all of the workflow's.
     #[must_use]
@@ -93,6 +113,41 @@ impl Workflow {
             regimes
         };
         listed && needs_approval_allowed(regimes, kind)
+    }
+
+    /// Serializes the workflow as `workflow.json`.
+    ///
+    /// Old and new pods read the same file during a rolling upgrade, and old pods ignore unknown fields. Targets that
+    /// [use format 2](Target::uses_v2_features) therefore appear only under [`V2_KEY`]. An old worker sees them as removed and
+    /// stops processing them. It also sees revision 0, so it does not publish its incomplete target list to the ledger, and
+    /// requests keep waiting for the hidden targets. If an old gateway submits a request without their steps, the ledger adds them.
+    ///
+    /// # Errors
+    /// None at present: every field can be serialized.
+    pub fn to_json(&self) -> serde_json::Result<String> {
+        let mut v1 = self.clone();
+        v1.targets.retain(|target| !target.uses_v2_features());
+        let v2 = (v1.targets.len() < self.targets.len()).then(|| V2Section {
+            revision: std::mem::take(&mut v1.revision),
+            targets: self.targets.clone(),
+        });
+        serde_json::to_string_pretty(&WorkflowFile { v1, v2 })
+    }
+
+    /// Parses `workflow.json` in either format.
+    ///
+    /// # Errors
+    /// If the text is not a workflow.
+    pub fn from_json(text: &str) -> serde_json::Result<Self> {
+        let WorkflowFile { v1, v2 } = serde_json::from_str(text)?;
+        Ok(match v2 {
+            Some(V2Section { revision, targets }) => Self {
+                revision,
+                targets,
+                ..v1
+            },
+            None => v1,
+        })
     }
 
     /// Keys without which requests may be open that nobody can read.
@@ -119,16 +174,30 @@ pub struct Target {
     /// Days that erased data may live on in copies that the target makes of itself.
     #[serde(default)]
     pub residue_days: Option<i32>,
+    /// Columns and fields that are kept out of exports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub withhold: Vec<String>,
     /// What it is.
     pub system: System,
 }
 
 impl Target {
+    /// Whether the target uses a field that format 1 workers (commit 19dc5ed and earlier) would ignore. Every new field that
+    /// changes how a target is erased or exported must be checked here.
+    #[must_use]
+    pub fn uses_v2_features(&self) -> bool {
+        !self.withhold.is_empty()
+    }
+
     /// A digest of what is a person's there, and of which system it is: what was done by other rules has to be done again.
     /// The same for the same rules in every release, or each upgrade would have all open requests looked through anew.
     #[must_use]
     pub fn rules(&self) -> String {
-        let rules = self.system.rules(|store| json!(store.place()));
+        let mut rules = self.system.rules(|store| json!(store.place()));
+        // Open requests must be exported again when the list changes, or they would keep a newly withheld value.
+        if !self.withhold.is_empty() {
+            rules = json!({"rules": rules, "withhold": self.withhold});
+        }
         let digest = Sha256::digest(rules.to_string());
         digest[..16].iter().map(|b| format!("{b:02x}")).collect()
     }
@@ -141,7 +210,7 @@ impl Target {
 pub fn read(path: &Path) -> anyhow::Result<Workflow> {
     let text =
         std::fs::read_to_string(path).with_context(|| format!("can't read {}", path.display()))?;
-    serde_json::from_str(&text).with_context(|| format!("{} is no workflow", path.display()))
+    Workflow::from_json(&text).with_context(|| format!("{} is no workflow", path.display()))
 }
 
 #[cfg(test)]
@@ -175,6 +244,46 @@ mod tests {
         };
         assert_eq!(photos("a", "r"), photos("a", "s"));
         assert_ne!(photos("a", "r"), photos("b", "r"));
+    }
+
+    fn workflow(withhold: &[&str]) -> Workflow {
+        let system = json!({"type": "Redis", "keys": ["s:{id}"]});
+        let workflow = json!({
+            "name": "w", "namespace": "n", "regimes": ["eu-gdpr"], "identifiers": ["id"], "promptnessSeconds": 1,
+            "closedRequestsMonths": 1, "revision": 7, "lostDays": {"2026-01-02": "2026-01-03T00:00:00Z"},
+            "ledger": {"hosts": ["a"], "port": 1, "name": "a"},
+            "targets": [
+                {"name": "tokens", "regions": ["r"], "withhold": withhold, "system": system},
+                {"name": "cache", "regions": ["r"], "system": system},
+            ],
+        });
+        serde_json::from_value(workflow).unwrap()
+    }
+
+    #[test]
+    fn format_1_readers_see_neither_a_v2_target_nor_a_revision() {
+        let workflow = workflow(&["*"]);
+        let text = workflow.to_json().unwrap();
+        // Format 1 pods deserialize the top level and ignore unknown keys.
+        let old: Workflow = serde_json::from_str(&text).unwrap();
+        assert_eq!((old.revision, &*old.targets), (0, &workflow.targets[1..]));
+        assert_eq!(Workflow::from_json(&text).unwrap(), workflow);
+    }
+
+    #[test]
+    fn the_file_is_unchanged_without_v2_features() {
+        let workflow = workflow(&[]);
+        let text = workflow.to_json().unwrap();
+        assert_eq!(text, serde_json::to_string_pretty(&workflow).unwrap());
+        assert!(!text.contains("withhold"), "{text}");
+        assert_eq!(Workflow::from_json(&text).unwrap(), workflow);
+    }
+
+    #[test]
+    fn the_digest_follows_withhold() {
+        let digest = |withhold| workflow(withhold).targets[0].rules();
+        assert_ne!(digest(&[]), digest(&["keys.key"]));
+        assert_ne!(digest(&["keys.key"]), digest(&["keys.value"]));
     }
 
     /// If this changes, every open request is looked through anew after an upgrade.

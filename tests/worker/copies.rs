@@ -2,6 +2,7 @@
 
 use std::io::{Cursor, Read as _};
 
+use domicile::ledger::workflow_file::Workflow;
 use serde_json::{Value, json};
 use tokio_postgres::Client as Postgres;
 
@@ -113,6 +114,67 @@ async fn who_asks_for_a_copy_gets_everything_and_loses_nothing() {
         !bed.logged().contains("canary-copy"),
         "an identifier is in a log"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_archive_withholds_secrets_and_lists_its_omissions() {
+    let _alone = ALONE.read().await;
+    let mut accounts = shop();
+    accounts["withhold"] = json!(["customers.password_hash"]);
+    let mut tokens = cache(0);
+    tokens["withhold"] = json!(["*"]);
+    let bed = Bed::new(1, &json!([accounts, tokens])).await;
+    let mut config: Value = serde_json::from_slice(&std::fs::read(&bed.config).unwrap()).unwrap();
+    config["acceptedOmissions"].as_array_mut().unwrap().push(
+        json!({"target": "shop", "omission": "subscriber", "reason": "KeptKnowingly", "because": "tax law, ten years"}),
+    );
+    let workflow: Workflow = serde_json::from_value(config).unwrap();
+    std::fs::write(&bed.config, workflow.to_json().unwrap()).unwrap();
+    let person = Person::new("withhold".to_owned());
+    let (shop, mut redis) = (bed.shop_admin().await, bed.redis().await.unwrap());
+    plant(&shop, &mut redis, std::slice::from_ref(&person)).await;
+    shop.batch_execute(
+        "ALTER TABLE customers ADD password_hash text DEFAULT 'not-a-real-hash', ADD ssn text DEFAULT '000-00-0000';
+         CREATE TABLE subscriber (email text PRIMARY KEY)",
+    )
+    .await
+    .unwrap();
+    bed.gateway.start();
+    bed.start();
+    let mut desk = bed.desk();
+    let path = ask(&mut desk, &person).await;
+    ready(&mut desk, &path).await;
+    let request = desk.get(&path).await.body;
+    let mut steps = request["steps"].as_array().unwrap().iter();
+    let step = steps.find(|step| step["target"] == "shop").unwrap();
+    assert_eq!(step["possibleSecrets"], json!(["customers.ssn"]));
+
+    let archive = desk.get(&format!("{path}/archive")).await.bytes;
+    let text = |name: &str| String::from_utf8(file(&archive, name)).unwrap();
+    for name in zip::ZipArchive::new(Cursor::new(&archive))
+        .unwrap()
+        .file_names()
+    {
+        assert!(
+            !name.starts_with("cache/") && !text(name).contains("not-a-real-hash"),
+            "{name}"
+        );
+    }
+    let customer = &records(&archive, "shop/customers.json")[0];
+    assert_eq!(customer["password_hash"], json!({"withheld": true}));
+    assert!(text("shop/shop.html").contains("<td><em>withheld</em></td>"));
+    let index = text("index.html");
+    for expected in [
+        "<td>cache: see below</td>",
+        "<li>All data in cache: we hold ",
+        "<li>customers.password_hash (shop): we hold 1 item, withheld",
+        "<li>subscriber (shop): not searched. Reason: tax law, ten years</li>",
+    ] {
+        assert!(index.contains(expected), "{expected}: {index}");
+    }
+    let manifest: Value = serde_json::from_str(&text("manifest.json")).unwrap();
+    let withheld = json!({"target": "shop", "name": "customers.password_hash", "cause": "withheld", "count": 1});
+    assert_eq!(manifest["omitted"][1], withheld);
 }
 
 /// Who is held up by `hold_up`, in this database.

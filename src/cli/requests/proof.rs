@@ -51,6 +51,25 @@ pub fn render(request: &Request, now: Timestamp) -> String {
             page.line(format!("    not covered: {}", left_out(omission)));
         }
     }
+    page.text() + &secret_warnings(request)
+}
+
+/// Returns one warning line for each target whose export may contain secrets.
+#[must_use]
+pub fn secret_warnings(request: &Request) -> String {
+    let mut page = Page::default();
+    for step in request
+        .steps
+        .iter()
+        .filter(|s| !s.possible_secrets.is_empty())
+    {
+        page.line(format!(
+            "warning: the export of target {} may contain secrets: {}. Remove them before you deliver the archive, and add them to the \
+             target's withhold list",
+            step.target,
+            step.possible_secrets.join(", ")
+        ));
+    }
     page.text()
 }
 

@@ -265,3 +265,18 @@ fn a_request_is_shown_with_its_proof() {
 "
     );
 }
+
+#[test]
+fn possible_secrets_in_an_export_are_a_warning() {
+    let request = json!({
+        "id": "019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11", "kind": "access", "state": "ready", "regimes": ["eu-gdpr"], "channel": "api",
+        "receivedAt": "2027-01-01T00:00:00Z", "answerBy": "2027-02-01T00:00:00Z",
+        "steps": [{
+            "target": "accounts", "regions": ["r"], "state": "done", "attempts": 1, "failures": 0, "outcome": "exported",
+            "possibleSecrets": ["customer.password_hash", "customer.ssn"],
+        }],
+    });
+    let text = proof::render(&serde_json::from_value(request).unwrap(), now());
+    let warning = "\nwarning: the export of target accounts may contain secrets: customer.password_hash, customer.ssn. ";
+    assert!(text.contains(warning), "{text}");
+}

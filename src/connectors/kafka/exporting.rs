@@ -47,7 +47,7 @@ impl Kafka {
         evidence.insert("records".into(), records.into());
         evidence.insert("readAt".into(), json!(at));
         if !unread.is_empty() {
-            evidence.insert("notRead".into(), json!(unread));
+            evidence.insert(Evidence::NOT_READ.into(), json!(unread));
         }
         if found || unread.is_empty() {
             evidence.insert(Evidence::FOUND.into(), json!(found));
@@ -86,7 +86,7 @@ async fn hand_on(
             let mut shown = shown(partition, &record, key);
             let (form, value) = if value.len() > PIECE {
                 let name = format!("{}/{partition}/{}", topic.name, record.offset);
-                to.file(&name).await?;
+                to.value_file(&topic.name, &["file"], &name).await?;
                 for piece in value.chunks(PIECE) {
                     to.bytes(piece).await?;
                 }

@@ -25,7 +25,7 @@ impl Server {
         to: &mut dyn ExportWriter,
         limits: &Limits,
     ) -> Result<Vec<u64>, Failure> {
-        let mut counts = Vec::with_capacity(rules.len());
+        let mut counts: Vec<u64> = Vec::with_capacity(rules.len());
         for (number, (rule, query)) in rules.iter().zip(queries).enumerate() {
             // Those that an earlier rule found in the same collection are there already, unless it was for a part of them.
             let earlier = rules.iter().zip(queries).take(number);
@@ -37,8 +37,9 @@ impl Server {
             if !earlier.is_empty() {
                 filter.push(doc! {"$nor": earlier});
             }
+            let exported = counts.iter().sum();
             counts.push(
-                self.hand_on(rule, query, doc! {"$and": filter}, to, limits)
+                self.hand_on(rule, query, doc! {"$and": filter}, exported, to, limits)
                     .await?,
             );
         }
@@ -50,6 +51,7 @@ impl Server {
         rule: &CollectionErasure,
         query: &Query,
         filter: Document,
+        exported: u64,
         to: &mut dyn ExportWriter,
         limits: &Limits,
     ) -> Result<u64, Failure> {
@@ -70,10 +72,11 @@ impl Server {
                 let theirs = elements.only_theirs(document);
                 document = theirs.ok_or_else(|| unseen(rule))?;
             }
-            let (record, files) = record(&rule.collection, document);
-            for (name, bytes) in files {
-                to.file(&name).await?;
-                for piece in bytes.chunks(PIECE) {
+            let (record, files) = record(&rule.collection, exported + count + 1, document);
+            for file in files {
+                let field: Vec<&str> = file.field.iter().map(String::as_str).collect();
+                to.value_file(&rule.collection, &field, &file.name).await?;
+                for piece in file.bytes.chunks(PIECE) {
                     to.bytes(piece).await?;
                 }
             }

@@ -9,25 +9,34 @@ use serde_json::{Value, json};
 
 use domicile_erasure::plain::{PIECE, in_file, of_json};
 
-/// Files that a record refers to, by their names.
-pub type Files = Vec<(String, Vec<u8>)>;
+/// A long value that is exported as a file.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ValueFile {
+    /// The name by which the record refers to the file.
+    pub name: String,
+    /// The value's path in the document, without array indexes.
+    pub field: Vec<String>,
+    /// The value.
+    pub bytes: Vec<u8>,
+}
 
-/// A document of this collection.
+type Files = Vec<ValueFile>;
+
+/// Converts the document with this number in the export. Files are named after the number, because `_id` may be withheld.
 #[must_use]
-pub fn record(collection: &str, document: Document) -> (Value, Files) {
+pub fn record(collection: &str, number: u64, document: Document) -> (Value, Files) {
     let mut files = Files::new();
-    let id = document.get("_id").cloned().unwrap_or_default();
-    let id = match of(id, "", &mut files) {
-        Value::String(text) => text,
-        other => other.to_string(),
-    };
-    let record = fields(document, &format!("{collection}/{id}"), &mut files);
+    let record = fields(document, &format!("{collection}/{number}"), &mut files);
     (record, files)
 }
 
 fn fields(document: Document, at: &str, files: &mut Files) -> Value {
     let fields = document.into_iter().map(|(name, value)| {
+        let before = files.len();
         let value = of(value, &format!("{at}/{name}"), files);
+        for file in files.iter_mut().skip(before) {
+            file.field.insert(0, name.clone());
+        }
         (name, value)
     });
     Value::Object(fields.collect())
@@ -76,7 +85,11 @@ fn bytes(binary: Binary, at: &str, files: &mut Files) -> Value {
 }
 
 fn apart(bytes: Vec<u8>, at: &str, files: &mut Files) -> Value {
-    files.push((at.to_owned(), bytes));
+    files.push(ValueFile {
+        name: at.to_owned(),
+        field: Vec::new(),
+        bytes,
+    });
     in_file(at)
 }
 
@@ -103,22 +116,31 @@ mod tests {
             "_id": "507f1f77bcf86cd799439011", "uuid": uuid, "at": "1970-01-01T00:00:00Z", "n": 7, "price": 1.5,
             "none": null, "tags": ["a", true], "photo": {"base64": "YWJj"}, "lost": "NaN", "exact": 12.5,
         });
-        assert_eq!(record("orders", document), (expected, Vec::new()));
+        assert_eq!(record("orders", 1, document), (expected, Vec::new()));
     }
 
     #[test]
     fn what_is_long_is_a_file() {
         let (photo, story) = (vec![7; PIECE + 1], "é".repeat(PIECE));
         let pages = [doc! {"story": &story}];
-        let document = doc! {"_id": 7, "photo": binary(photo.clone()), "pages": pages};
-        let (value, files) = record("people", document);
+        let document = doc! {"_id": "a", "photo": binary(photo.clone()), "pages": pages};
+        let (value, files) = record("people", 7, document);
         let expected = json!({
-            "_id": 7, "photo": {"file": "people/7/photo"}, "pages": [{"story": {"file": "people/7/pages/0/story"}}],
+            "_id": "a", "photo": {"file": "people/7/photo"}, "pages": [{"story": {"file": "people/7/pages/0/story"}}],
         });
         assert_eq!(value, expected);
+        let file = |name: &str, field: &[&str], bytes| ValueFile {
+            name: name.into(),
+            field: field.iter().map(|name| (*name).to_owned()).collect(),
+            bytes,
+        };
         let expected = [
-            ("people/7/photo".into(), photo),
-            ("people/7/pages/0/story".into(), story.into_bytes()),
+            file("people/7/photo", &["photo"], photo),
+            file(
+                "people/7/pages/0/story",
+                &["pages", "story"],
+                story.into_bytes(),
+            ),
         ];
         assert_eq!(files, expected);
     }

@@ -29,7 +29,7 @@ impl Server {
             for order in [-1, 1] {
                 let documents = self.sample(rule, field, order, limits).await?;
                 let lists = documents.into_iter().filter_map(|document| {
-                    let (document, _) = record(&rule.collection, document);
+                    let (document, _) = record(&rule.collection, 1, document);
                     shared_list(&document, field)
                 });
                 let lost = lists.filter_map(|list| Some((loss(rule, field, &list)?, list)));

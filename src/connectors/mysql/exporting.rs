@@ -262,7 +262,9 @@ impl Table<'_> {
             let here = value.first().unwrap_or(&Sql::NULL);
             let plain = if length > LONGEST {
                 let file = format!("{}/{}/{name}", self.rule.name, self.rows + 1);
-                to.file(&file).await.map_err(Fault::whole)?;
+                to.value_file(&self.rule.name, &[name.as_str()], &file)
+                    .await
+                    .map_err(Fault::whole)?;
                 self.hand_on(name, column, &key, to, patience).await?;
                 plain::in_file(&file)
             } else {

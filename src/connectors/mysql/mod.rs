@@ -20,6 +20,7 @@ mod reading;
 mod related_tables;
 mod rules;
 mod shared_rows;
+mod table_columns;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -38,7 +39,7 @@ use domicile_api::table_name;
 use domicile_erasure::connector::{
     Answer, Connector, Limits, Presence, Residue, Subject, residue_of,
 };
-use domicile_erasure::export::ExportWriter;
+use domicile_erasure::export::{ExportWriter, TableColumns};
 use domicile_erasure::halving::{Answers, Fault, Person, sort_out};
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Evidence, Finding};
@@ -201,6 +202,13 @@ impl Connector for MySql {
         to: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, Failure>> {
         self.export_all(subject, to).boxed()
+    }
+
+    fn table_columns<'a>(
+        &'a self,
+        tables: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<TableColumns>, Failure>> {
+        self.read_table_columns(tables).boxed()
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, Failure>> {

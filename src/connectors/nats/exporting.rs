@@ -74,7 +74,7 @@ impl Nats {
         let bytes = decoded(&message.data)?;
         let (form, value) = if bytes.len() > PIECE {
             let name = format!("{}/{}", self.stream, message.seq);
-            to.file(&name).await?;
+            to.value_file(&self.stream, &["file"], &name).await?;
             for piece in bytes.chunks(PIECE) {
                 to.bytes(piece).await?;
             }

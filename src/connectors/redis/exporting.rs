@@ -137,7 +137,7 @@ impl Export<'_> {
             return Ok(true);
         }
         let name = format!("{KEYS}/{}", self.seen.len() + 1);
-        self.to.file(&name).await?;
+        self.to.value_file(KEYS, &["value"], &name).await?;
         let (mut piece, mut from) = (first, 0);
         while !piece.is_empty() {
             self.to.bytes(&piece).await?;

@@ -196,7 +196,7 @@ pub(super) fn examples(letter: Letter) -> Facts {
     let more: &[(&str, &Fact)] = match letter {
         Letter::Receipt | Letter::Extension => &[("answer-by", &day)],
         Letter::Refusal => &[("section", &text)],
-        Letter::Answer => &[("copies-until", &day), ("kept", &text)],
+        Letter::Answer => &[("copies-until", &day), ("kept", &text), ("omitted", &text)],
     };
     let all = always.iter().chain(more);
     all.map(|(name, fact)| (*name, Some((*fact).clone())))

@@ -97,10 +97,15 @@ async fn copied(desk: &Desk, visitor: &Visitor, id: Uuid) -> Result<Response, Bo
     let who = deeds::recorded(&visitor.user);
     let (ledger, who) = (&desk.writing, &*who);
     let archive = patiently(LEDGER, || ledger.copy(id, who)).await;
-    let archive = archive.map_err(|e| away(&e))?.ok_or_else(|| {
-        let why = "There is no copy: it isn't ready yet, or was deleted when the request ended.";
-        refused(id, why, StatusCode::GONE)
-    })?;
+    let archive = archive.map_err(|e| away(&e))?;
+    // The omissions come from `case`, which a lagging standby may have returned from before the export finished.
+    let archive = archive
+        .filter(|_| case.view.fetch_by.is_some())
+        .ok_or_else(|| {
+            let why =
+                "There is no copy: it isn't ready yet, or was deleted when the request ended.";
+            refused(id, why, StatusCode::GONE)
+        })?;
     let keyring = keyring(desk, &format!("/requests/{id}"))?;
     let key = keyring.piece_key(id, archive.key_epoch, &archive.wrapped_key);
     let key = key.map_err(|why| unreadable(id, &why))?;
@@ -110,6 +115,7 @@ async fn copied(desk: &Desk, visitor: &Visitor, id: Uuid) -> Result<Response, Bo
         received_on: received_on(&case.view.regimes, case.view.kind, case.view.received_at),
         ready_at: archive.ready_at,
         parts: archive.parts,
+        omitted: case.view.export_omissions(),
     };
     let ledger = desk.writing.clone();
     let fetch = move |lane, first| {

@@ -22,11 +22,15 @@ pub(super) struct Step {
     pub(super) detail: Option<String>,
     pub(super) next_try: Option<Moment>,
     pub(super) omissions: Vec<String>,
+    pub(super) withheld: Vec<String>,
+    pub(super) possible_secrets: Vec<String>,
 }
 
 impl Step {
     pub(super) fn of(step: StepView, request_ended: bool, now: Timestamp) -> Self {
         let seen = step.evidence.as_ref().map(Seen::of).unwrap_or_default();
+        let withheld = step.withheld().map(|(entry, _)| entry.to_owned()).collect();
+        let possible_secrets = step.possible_secrets().map(str::to_owned).collect();
         let (class, standing, until) = match &step.outcome {
             None if request_ended && !step.settling => ("open", "not carried out".to_owned(), None),
             None => open(&step),
@@ -70,6 +74,8 @@ impl Step {
                 .map(Moment::from),
             obstacle,
             omissions: step.omissions.iter().map(left_out).collect(),
+            withheld,
+            possible_secrets,
             target: step.target,
         }
     }

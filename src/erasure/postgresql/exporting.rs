@@ -237,7 +237,8 @@ impl Table<'_> {
         if let Some(column) = place.and_then(|place| columns.get(place)) {
             if !self.files.contains_key(column.name.as_str()) {
                 let name = format!("{}/{}/{}", self.name, self.rows + 1, column.name);
-                to.file(&name).await?;
+                to.value_file(self.name, &[column.name.as_str()], &name)
+                    .await?;
                 self.files.insert(&column.name, name);
             }
             return to.bytes(bytes).await;

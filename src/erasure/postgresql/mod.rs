@@ -26,6 +26,7 @@ mod rules;
 mod statement_groups;
 mod statements;
 mod survey;
+mod table_columns;
 mod tenants;
 mod values;
 
@@ -49,7 +50,7 @@ use self::rules::{Rule, understand};
 use self::statement_groups::statement_groups;
 use crate::connector::{Answer, Connector, Limits, Presence, Residue, Subject, residue_of};
 use crate::credentials::url_and_authority;
-use crate::export::ExportWriter;
+use crate::export::{ExportWriter, TableColumns};
 use crate::halving::{Answers, Person, finished, sort_out};
 use crate::tenants::{Expansion, TenantSchemas};
 use domicile_api::rights_targets::{IdentifierRequirements, TableErasure};
@@ -150,6 +151,7 @@ impl PostgreSql {
             regions: Vec::new(),
             settle_seconds: 0,
             residue_days: None,
+            withhold: Vec::new(),
             system: System::PostgreSql {
                 store: None,
                 erase: rules.to_vec(),
@@ -415,6 +417,13 @@ impl Connector for PostgreSql {
     ) -> BoxFuture<'a, Result<Evidence, Failure>> {
         let export = self.export_all(subject, to);
         async move { Ok(self.without_empty_tenants(export.await?)) }.boxed()
+    }
+
+    fn table_columns<'a>(
+        &'a self,
+        tables: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<TableColumns>, Failure>> {
+        self.read_table_columns(tables).boxed()
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, Failure>> {

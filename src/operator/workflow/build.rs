@@ -92,16 +92,6 @@ pub fn metadata_of_kept(workflow: &RightsWorkflow, name: &str) -> Value {
     metadata
 }
 
-/// What the workflow's ConfigMap says.
-///
-/// # Errors
-/// None at present: everything in it can be written.
-pub fn config_text(
-    config: &domicile_ledger::workflow_file::Workflow,
-) -> serde_json::Result<String> {
-    serde_json::to_string_pretty(config)
-}
-
 /// Labels that select the pods of a component, of one region or of all.
 #[must_use]
 pub fn selector(workflow: &str, component: &str, region: Option<&str>) -> Value {

@@ -17,6 +17,7 @@ use domicile_api::privacy_data_store::Resources;
 use domicile_api::rights_targets::files;
 use domicile_api::rights_workflow::WorkerPool;
 use domicile_api::{RightsWorkflow, labels};
+use domicile_ledger::workflow_file::V2_KEY;
 
 /// Name of the gateway's port.
 pub const HTTPS: &str = "https";
@@ -193,6 +194,9 @@ fn hash(config: &str) -> String {
     let mut content: Value = serde_json::from_str(config).unwrap_or_else(|_| json!(config));
     if let Value::Object(fields) = &mut content {
         fields.remove(REVISION);
+        if let Some(Value::Object(section)) = fields.get_mut(V2_KEY) {
+            section.remove(REVISION);
+        }
     }
     object_parts::hash(&content)
 }

@@ -59,7 +59,8 @@ fn with_requests(open: i64) -> World {
 
 fn config_of(world: &World) -> workflow_file::Workflow {
     let found = &world.seen.children[&(ChildKind::ConfigMap, names::config("consumers"))];
-    serde_json::from_str(found.data["data"]["workflow.json"].as_str().unwrap()).unwrap()
+    workflow_file::Workflow::from_json(found.data["data"]["workflow.json"].as_str().unwrap())
+        .unwrap()
 }
 
 #[test]
@@ -320,6 +321,28 @@ fn a_later_state_of_the_workflow_has_a_higher_number() {
     });
     world.settle();
     assert!(config_of(&world).revision > second.revision);
+}
+
+#[test]
+fn a_target_with_withhold_is_hidden_from_old_pods() {
+    let mut world = settled();
+    world.workflow(|w| w.spec.targets[0].withhold = vec!["*".into()]);
+    world.settle();
+    let config = config_of(&world);
+    assert_eq!(config.targets[0].withhold, ["*"]);
+    let map = &world.seen.children[&(ChildKind::ConfigMap, names::config("consumers"))];
+    let text = map.data["data"]["workflow.json"].as_str().unwrap();
+    let old: workflow_file::Workflow = serde_json::from_str(text).unwrap();
+    assert_eq!((old.revision, &*old.targets), (0, &config.targets[1..]));
+
+    // A new revision alone must not replace the pods.
+    let gateway = (ChildKind::Deployment, names::gateway("consumers"));
+    let template = |world: &World| world.seen.children[&gateway].data["spec"]["template"].clone();
+    let before = template(&world);
+    world.workflow(|w| w.metadata.generation = Some(99));
+    world.settle();
+    assert!(config_of(&world).revision > config.revision);
+    assert_eq!(template(&world), before);
 }
 
 #[test]

@@ -300,6 +300,7 @@ fn resolve_target(
         regions,
         settle_seconds: target.settle_seconds.unwrap_or(0),
         residue_days: target.residue_days,
+        withhold: target.withhold.clone(),
         system,
     }))
 }

@@ -161,6 +161,11 @@ pub struct Step {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>, required = false)]
     pub evidence: Option<serde_json::Map<String, Value>>,
+    /// Exported columns and fields whose names suggest a secret, such as a password hash. Review them before you deliver the
+    /// archive, and add them to the target's `withhold`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub possible_secrets: Vec<String>,
     /// What the target's rules leave out: neither outcome nor evidence speaks of it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
@@ -336,6 +341,7 @@ impl From<RequestView> for Request {
 
 impl From<StepView> for Step {
     fn from(s: StepView) -> Self {
+        let possible_secrets = s.possible_secrets().map(str::to_owned).collect();
         let state = match s.state {
             StepState::Parked => "parked",
             StepState::Ready => "ready",
@@ -374,6 +380,7 @@ impl From<StepView> for Step {
             until,
             section,
             found: s.evidence.as_ref().and_then(Evidence::found),
+            possible_secrets,
             evidence: s.evidence.map(|e| e.0),
             omissions: s.omissions.into_iter().map(Omission::from).collect(),
             finished_at: s.finished_at,

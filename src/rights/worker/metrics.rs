@@ -359,6 +359,7 @@ mod tests {
             regions: vec!["eu".to_owned()],
             settle_seconds: 0,
             residue_days: Some(2),
+            withhold: Vec::new(),
             system: System::Redis { keys: Vec::new() },
         };
         let m = metrics.of(&target, "eu");

@@ -54,6 +54,7 @@ mod tests {
                 regions: regions.into_iter().map(|r| format!("r{r}")).collect(),
                 settle_seconds,
                 residue_days: None,
+                withhold: Vec::new(),
                 system: System::Redis {
                     keys: if more {
                         vec!["a:{id}".to_owned(), "b:{id}".to_owned()]

@@ -19,7 +19,9 @@ use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use super::kafka_client::{Client, PARTITIONS, record};
-use super::suite::{CANARY, LIMITS, Piece, Trouble, World, identifiers};
+use super::suite::{
+    CANARY, LIMITS, Piece, Trouble, World, identifiers, secret_document, with_withhold,
+};
 use crate::servers::{Authority, folder, until};
 use crate::subnet::Subnet;
 
@@ -210,6 +212,7 @@ impl Kafka {
             regions: vec!["here".into()],
             settle_seconds: 0,
             residue_days: None,
+            withhold: Vec::new(),
             system: System::Kafka(KafkaCluster {
                 brokers: vec![format!("{}:{port}", self.server.address)],
                 tls,
@@ -246,6 +249,7 @@ impl World for Kafka {
     /// Readers are led to the leader, and no other broker answers them.
     const HAS_COPIES: bool = false;
     const EXPORTS: bool = true;
+    const LONG_VALUE: usize = 300_000;
 
     async fn new() -> Self {
         let authority = Authority::new();
@@ -262,14 +266,24 @@ impl World for Kafka {
         world
     }
 
-    fn connector(&self) -> Box<dyn Connector> {
+    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector> {
         let topics = [
             topic("profiles", Some("customer-{customerId}")),
             topic("mails", Some("{email}")),
             topic("kept", Some("{customerId}")),
         ];
         let target = self.target("events", SaslMechanism::Plain, true, &topics);
-        self.connector_to(&target, LIMITS)
+        self.connector_to(&with_withhold(target, entries), LIMITS)
+    }
+
+    async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
+        let [_, (mails, key), _] = keys(subject);
+        let records = [record(&key, Some(secret_document(repeats).as_bytes()))];
+        self.server
+            .client()
+            .put(mails, 0, &records, Compression::None)
+            .await;
+        &["mails.json.pin"]
     }
 
     async fn plant(&self, person: &Identifiers) {

@@ -40,6 +40,7 @@ mod redis_keyspace;
 pub mod s3;
 mod s3_faults;
 mod s3_versions;
+mod sql_withholding;
 pub mod suite;
 mod tls;
 pub mod webhook;

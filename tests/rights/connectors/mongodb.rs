@@ -17,7 +17,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
-use super::suite::{CANARY, LIMITS, Piece, Trouble, World, identifiers};
+use super::suite::{CANARY, LIMITS, Piece, SECRET, Trouble, World, identifiers, with_withhold};
 use crate::servers::{folder, until};
 use crate::subnet::Subnet;
 
@@ -159,6 +159,7 @@ pub fn target(erase: Vec<CollectionErasure>) -> Target {
         regions: vec!["here".into()],
         settle_seconds: 0,
         residue_days: None,
+        withhold: Vec::new(),
         system: System::MongoDb { erase },
     }
 }
@@ -305,8 +306,14 @@ impl World for MongoDb {
         world
     }
 
-    fn connector(&self) -> Box<dyn Connector> {
-        self.connector_to(&target(rules()))
+    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector> {
+        self.connector_to(&with_withhold(target(rules()), entries))
+    }
+
+    async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
+        let order = doc! {"customerId": kept(of(subject, "customerId")), "cards": [{"pin": SECRET.repeat(repeats)}]};
+        self.collection("orders").insert_one(order).await.unwrap();
+        &["orders.cards.pin"]
     }
 
     async fn plant(&self, person: &Identifiers) {

@@ -20,7 +20,9 @@ use tokio::sync::{MappedMutexGuard, Mutex as AsyncMutex, MutexGuard};
 
 use super::postgres::rule;
 use super::redis::write_url;
-use super::suite::{CANARY, LIMITS, Piece, Trouble, World, identifiers};
+use super::suite::{
+    CANARY, LIMITS, Piece, SECRET, Trouble, World, identifiers, secret_document, with_withhold,
+};
 use crate::servers::{Authority, folder, until};
 use crate::subnet::Subnet;
 
@@ -84,6 +86,7 @@ pub fn target(name: &str, erase: Vec<TableErasure>) -> Target {
         regions: vec!["here".into()],
         settle_seconds: 0,
         residue_days: None,
+        withhold: Vec::new(),
         system: System::MySql { erase },
     }
 }
@@ -357,8 +360,25 @@ impl<const IS_ORIGINAL: bool> World for Database<IS_ORIGINAL> {
         world
     }
 
-    fn connector(&self) -> Box<dyn Connector> {
-        self.by(rules())
+    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector> {
+        self.of(&with_withhold(target("shop", rules()), entries))
+    }
+
+    async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
+        let widen = "ALTER TABLE Profiles MODIFY Bio longtext; ALTER TABLE invoices MODIFY address longtext";
+        self.server.sql(widen).await;
+        let column = "UPDATE Profiles SET Bio = ? WHERE Account = ?";
+        self.server
+            .run_with(column, &[&SECRET.repeat(repeats), &of(subject, "account")])
+            .await;
+        let nested = "UPDATE invoices SET address = ? WHERE customer_id = ?";
+        self.server
+            .run_with(
+                nested,
+                &[&secret_document(repeats), &of(subject, "customerId")],
+            )
+            .await;
+        &["Profiles.Bio", "shop.invoices.address.pin"]
     }
 
     async fn plant(&self, person: &Identifiers) {

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::redis::write_url;
-use super::suite::{LIMITS, Piece, Trouble, World, identifiers};
+use super::suite::{LIMITS, Piece, Trouble, World, identifiers, secret_document, with_withhold};
 use crate::servers::{folder, until};
 use crate::subnet::Subnet;
 
@@ -198,6 +198,7 @@ pub fn target(name: &str, stream: &str, subjects: &[&str]) -> Target {
         regions: vec!["here".into()],
         settle_seconds: 0,
         residue_days: None,
+        withhold: Vec::new(),
         system: System::Nats {
             stream: stream.into(),
             subjects: subjects.iter().map(|s| (*s).to_owned()).collect(),
@@ -288,13 +289,28 @@ fn is_of(subject: &str, person: &Identifiers) -> bool {
 
 impl World for Nats {
     const EXPORTS: bool = true;
+    const LONG_VALUE: usize = 300_000;
 
     async fn new() -> Self {
         Self::with(orders()).await
     }
 
-    fn connector(&self) -> Box<dyn Connector> {
-        self.connect(&target("orders", "ORDERS", &SUBJECTS))
+    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector> {
+        self.connect(&with_withhold(
+            target("orders", "ORDERS", &SUBJECTS),
+            entries,
+        ))
+    }
+
+    async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
+        let profile = format!("profile.{}", subject.values("customerId")[0]);
+        publish(
+            &self.server.admin().await,
+            &profile,
+            &secret_document(repeats),
+        )
+        .await;
+        &["ORDERS.json.pin"]
     }
 
     async fn plant(&self, person: &Identifiers) {

@@ -22,7 +22,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::redis::write_url;
-use super::suite::{CANARY, LIMITS, Piece, Trouble, World, identifiers};
+use super::suite::{CANARY, LIMITS, Piece, SECRET, Trouble, World, identifiers, with_withhold};
 use crate::servers::{folder, until};
 use crate::subnet::Subnet;
 
@@ -51,6 +51,7 @@ pub fn target(name: &str, rules: &[IndexErasure]) -> Target {
         regions: vec!["here".into()],
         settle_seconds: 0,
         residue_days: None,
+        withhold: Vec::new(),
         system: System::OpenSearch { erase },
     }
 }
@@ -327,6 +328,7 @@ fn is_of(document: &Value, person: &Identifiers) -> bool {
 
 impl World for OpenSearch {
     const EXPORTS: bool = true;
+    const LONG_VALUE: usize = 300_000;
 
     async fn new() -> Self {
         let subnet = Subnet::new();
@@ -361,10 +363,18 @@ impl World for OpenSearch {
         world
     }
 
-    fn connector(&self) -> Box<dyn Connector> {
+    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector> {
         let (none, folder) = (Path::new("/nonexistent"), self.credentials.path());
-        let target = target("search", &Self::rules());
+        let target = with_withhold(target("search", &Self::rules()), entries);
         connect_within(&target, none, folder, "x", LIMITS).unwrap()
+    }
+
+    async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
+        let customer = json!({"id": subject.values("customerId")[0], "pin": format!("{SECRET} ").repeat(repeats)});
+        self.server
+            .put(&[("orders-1", json!({"customer": customer}))])
+            .await;
+        &["*.customer.pin"]
     }
 
     async fn plant(&self, person: &Identifiers) {

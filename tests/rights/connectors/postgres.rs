@@ -18,7 +18,9 @@ use tokio::sync::{MappedMutexGuard, Mutex as AsyncMutex, MutexGuard};
 use tokio_postgres::Client;
 use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 
-use super::suite::{CANARY, LIMITS, Piece, Trouble, World, identifiers};
+use super::suite::{
+    CANARY, LIMITS, Piece, SECRET, Trouble, World, identifiers, secret_document, with_withhold,
+};
 use crate::clusters;
 use crate::postgres_server::{self, PORT, connect};
 use crate::servers::{Authority, bin, folder, until};
@@ -89,6 +91,7 @@ pub fn target(name: &str, store: Option<Database>, erase: Vec<TableErasure>) -> 
         regions: vec!["here".into()],
         settle_seconds: 0,
         residue_days: None,
+        withhold: Vec::new(),
         system: System::PostgreSql { store, erase },
     }
 }
@@ -342,8 +345,32 @@ impl World for Postgres {
         world
     }
 
-    fn connector(&self) -> Box<dyn Connector> {
-        self.by(rules())
+    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector> {
+        let store = self.database(&[&self.server.address]);
+        self.of(
+            &with_withhold(target("app", Some(store), rules()), entries),
+            LIMITS,
+        )
+    }
+
+    async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
+        let (id, account) = (
+            &subject.values("customerId")[0],
+            &subject.values("account")[0],
+        );
+        let admin = self.own().await;
+        let column = "UPDATE \"Profiles\" SET \"Bio\" = $2 WHERE \"Account\"::text = $1";
+        let nested = "UPDATE shop.invoices SET address = $2 WHERE customer_id::text = $1";
+        for (sql, key, value) in [
+            (column, account, SECRET.repeat(repeats)),
+            (nested, id, secret_document(repeats)),
+        ] {
+            admin
+                .execute(sql, &[&Quiet(key.clone()), &Quiet(value)])
+                .await
+                .unwrap();
+        }
+        &["Profiles.Bio", "shop.invoices.address.pin"]
     }
 
     async fn plant(&self, person: &Identifiers) {

@@ -15,7 +15,10 @@ use redis::AsyncCommands as _;
 use redis::aio::MultiplexedConnection;
 use tempfile::TempDir;
 
-use super::suite::{CANARY, LIMITS, Piece, Trouble, World, identifiers, person};
+use super::suite::{
+    CANARY, LIMITS, Piece, SECRET, Trouble, World, identifiers, person, secret_document,
+    with_withhold,
+};
 use crate::servers::{PATIENCE, folder, until};
 use crate::subnet::Subnet;
 
@@ -181,6 +184,7 @@ pub fn target(name: &str, keys: &[&str]) -> Target {
         regions: vec!["here".into()],
         settle_seconds: 0,
         residue_days: None,
+        withhold: Vec::new(),
         system: System::Redis {
             keys: keys.iter().map(|k| (*k).to_owned()).collect(),
         },
@@ -252,16 +256,23 @@ impl World for Redis {
         Self::with(&[]).await
     }
 
-    fn connector(&self) -> Box<dyn Connector> {
+    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector> {
+        let target = with_withhold(target("cache", &KEYS), entries);
         let none = Path::new("/nonexistent");
-        connect_within(
-            &target("cache", &KEYS),
-            none,
-            self.credentials.path(),
-            "x",
-            LIMITS,
-        )
-        .unwrap()
+        connect_within(&target, none, self.credentials.path(), "x", LIMITS).unwrap()
+    }
+
+    async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
+        let (mut admin, id) = (self.server.admin().await, &subject.values("customerId")[0]);
+        let _: () = admin
+            .set(format!("profile:{id}"), secret_document(repeats))
+            .await
+            .unwrap();
+        let _: () = admin
+            .hset(format!("session:{id}:1"), "pin", SECRET.repeat(repeats))
+            .await
+            .unwrap();
+        &["keys.value.pin"]
     }
 
     async fn plant(&self, person: &Identifiers) {

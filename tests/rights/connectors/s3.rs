@@ -23,7 +23,9 @@ use rusty_s3::{Method, UrlStyle, signing};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 
-use super::suite::{CANARY, LIMITS, Piece, Trouble, World, identifiers};
+use super::suite::{
+    CANARY, LIMITS, Piece, Trouble, World, identifiers, secret_document, with_withhold,
+};
 use crate::clusters;
 use crate::servers::{folder, until};
 use crate::subnet::Subnet;
@@ -88,6 +90,7 @@ pub fn target(endpoint: &str) -> Target {
         regions: vec!["here".into()],
         settle_seconds: 0,
         residue_days: None,
+        withhold: Vec::new(),
         system: System::S3(ObjectStore {
             bucket: BUCKET.into(),
             endpoint: Some(endpoint.into()),
@@ -378,8 +381,15 @@ impl World for Bucket {
         Self::with(&[("x-amz-bucket-object-lock-enabled", "true")]).await
     }
 
-    fn connector(&self) -> Box<dyn Connector> {
-        self.connector_to(&target(&self.endpoint()))
+    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector> {
+        self.connector_to(&with_withhold(target(&self.endpoint()), entries))
+    }
+
+    async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
+        let object = format!("uploads/{}/login.json", of(subject, "customerId"));
+        self.done(Method::Put, &object, &[], &[], &secret_document(repeats))
+            .await;
+        &["*"]
     }
 
     async fn plant(&self, person: &Identifiers) {

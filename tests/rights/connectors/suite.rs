@@ -5,6 +5,7 @@
 
 mod exports;
 mod trouble;
+mod withholding;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -21,6 +22,7 @@ use crate::servers::until;
 
 pub use self::exports::*;
 pub use self::trouble::*;
+pub use self::withholding::*;
 
 /// Stands in every identifier of a person who is nobody's business.
 pub const CANARY: &str = "canary7301994";
@@ -41,10 +43,24 @@ pub trait World: Sized {
     const HAS_COPIES: bool = true;
     /// Its connector hands on what it has of a person. Until it does, the tests of that pass.
     const EXPORTS: bool = false;
+    /// The size in bytes of a long value that the system accepts.
+    const LONG_VALUE: usize = 5_000_000;
     /// A system of its own.
     async fn new() -> Self;
     /// A connector to it, as a worker has one.
-    fn connector(&self) -> Box<dyn Connector>;
+    fn connector(&self) -> Box<dyn Connector> {
+        self.withholding(&[])
+    }
+    /// The same, with these `withhold` entries.
+    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector>;
+    /// Stores [`SECRET`], repeated, for a planted subject. Returns the `withhold` entries that cover it.
+    async fn plant_secret(
+        &self,
+        _subject: &Identifiers,
+        _repeats: usize,
+    ) -> &'static [&'static str] {
+        &[]
+    }
     /// Puts there everything that such a system may hold of a person.
     async fn plant(&self, person: &Identifiers);
     /// How many things of this person are there.
@@ -574,6 +590,7 @@ macro_rules! conformance {
                 what_is_changed_meanwhile_goes
                 an_export_has_everything_and_nobody_elses
                 an_export_that_cant_go_on_ends
+                withheld_values_are_not_exported
             );
         }
     };

@@ -187,6 +187,7 @@ async fn ask(kind: &str, known: &str, system: System, url: &str) -> Failure {
         regions: vec!["here".into()],
         settle_seconds: 0,
         residue_days: None,
+        withhold: Vec::new(),
         system,
     };
     // Some say why only when the time for a connection is over: then there must be time left for the answer.

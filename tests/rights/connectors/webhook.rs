@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 
-use super::suite::{CANARY, LIMITS, Trouble, World, identifiers};
+use super::suite::{CANARY, LIMITS, Trouble, World, identifiers, with_withhold};
 use crate::servers::{Authority, folder, until};
 use crate::subnet::Subnet;
 use crate::volume::Volume;
@@ -49,6 +49,7 @@ pub fn target(url: &str) -> Target {
         regions: vec!["here".into()],
         settle_seconds: 0,
         residue_days: None,
+        withhold: Vec::new(),
         system: System::Webhook(Service {
             erase_url: format!("{url}/erase"),
             probe_url: format!("{url}/probe"),
@@ -190,8 +191,9 @@ impl World for Example {
         example
     }
 
-    fn connector(&self) -> Box<dyn Connector> {
-        connector(&target(&self.url()), self.credentials.path(), LIMITS)
+    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector> {
+        let target = with_withhold(target(&self.url()), entries);
+        connector(&target, self.credentials.path(), LIMITS)
     }
 
     async fn plant(&self, person: &Identifiers) {

@@ -357,6 +357,20 @@ async fn an_export_is_handed_on_line_by_line() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fields_of_a_webhook_export_are_withheld() {
+    let line = r#"{"collection": "user", "record": {"pin": "1234", "token": "t"}}"#;
+    let service = Fake::new(move |_| (200, format!("{line}\n{{\"end\": true}}"))).await;
+    let connector = service.with(|target| target.withhold = vec!["user.pin".into()]);
+    let (people, mut kept) = ([person(1)], Kept::default());
+    let evidence = connector
+        .export(subjects(&people)[0], &mut kept)
+        .await
+        .unwrap();
+    assert_eq!(kept.0, [r#"user {"pin":{"withheld":true},"token":"t"}"#]);
+    assert_eq!(evidence.0["possibleSecrets"], json!(["user.token"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn half_an_export_is_none() {
     let record = r#"{"collection": "a", "record": {}}"#;
     for (body, fine) in [

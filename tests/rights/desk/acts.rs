@@ -350,6 +350,30 @@ async fn a_copy_is_looked_through_before_it_is_handed_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn possible_secrets_are_shown_before_an_export_is_delivered() {
+    bounded(async {
+        let mut bed = Bed::new().await;
+        bed.visitor(lead("ada"));
+        let id = bed.ledger.file(&canary(Kind::Access), &bed.targets()).await;
+        for target in bed.targets() {
+            bed.ledger.export(&target, &[b""], true).await;
+        }
+        let address = format!("/requests/{id}");
+        assert!(!bed.get(&address).await.text.contains("may contain secrets"));
+        let flag = r#"UPDATE ledger.step SET evidence = evidence || '{"possibleSecrets": ["customer.ssn"], "withheld": {"customer.pin": 1}}'"#;
+        bed.ledger.root.batch_execute(flag).await.unwrap();
+        let page = bed.get(&address).await;
+        for expected in ["may contain secrets", ">customer.ssn</b>", "Withheld: customer.pin"] {
+            assert!(page.text.contains(expected), "{expected}: {}", page.text);
+        }
+        bed.press(&page, &format!("{address}/hand-over"), "").await;
+        let letters = bed.get(&format!("{address}/letters")).await.text;
+        assert!(letters.contains("- customer.pin ("), "{letters}");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn several_are_approved_at_once_and_others_are_left_alone() {
     bounded(async {
         let mut bed = Bed::new().await;

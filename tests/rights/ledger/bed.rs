@@ -314,6 +314,7 @@ pub fn target(name: &str, regions: &[&str]) -> Target {
         regions: regions.iter().map(|r| (*r).to_owned()).collect(),
         settle_seconds: 0,
         residue_days: None,
+        withhold: Vec::new(),
         system: System::PostgreSql {
             store: None,
             erase: Vec::<TableErasure>::new(),

@@ -94,7 +94,7 @@ pub(super) fn targets_of(workflow: &RightsWorkflow, store: &str) -> BTreeSet<Str
 /// The targets that a workflow's workers are told of.
 fn told(config: &ConfigMap) -> BTreeSet<String> {
     let text = config.data.as_ref().and_then(|data| data.get(CONFIG_KEY));
-    let workflow = text.and_then(|text| serde_json::from_str::<Workflow>(text).ok());
+    let workflow = text.and_then(|text| Workflow::from_json(text).ok());
     let targets = workflow.into_iter().flat_map(|workflow| workflow.targets);
     targets.map(|target| target.name).collect()
 }

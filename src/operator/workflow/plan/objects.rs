@@ -59,7 +59,7 @@ pub(super) fn furnish(
     };
     // What is there stays in force while nobody can say what should be.
     let config = match &lawful.config {
-        Some(config) => build::config_text(config).ok(),
+        Some(config) => config.to_json().ok(),
         None => there(ChildKind::ConfigMap, names::config(&name))
             .and_then(|found| found.data["data"][CONFIG_KEY].as_str().map(str::to_owned)),
     };

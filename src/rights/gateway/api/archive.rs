@@ -108,6 +108,7 @@ pub async fn fetch(
         received_on: received_on(&view.regimes, view.kind, view.received_at),
         ready_at: archive.ready_at,
         parts: archive.parts,
+        omitted: view.export_omissions(),
     };
     let settings = gateway.settings.clone();
     let fetch = move |lane, first| {

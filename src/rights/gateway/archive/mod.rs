@@ -6,7 +6,7 @@
 //!
 //! | file | has |
 //! |---|---|
-//! | `index.html` | where to begin |
+//! | `index.html` | where to begin, and the data that is omitted |
 //! | `TARGET/TARGET.html` | what a target has of the person, as tables; several pages if it is much |
 //! | `TARGET/COLLECTION.json` | the same for programs, collection by collection |
 //! | `TARGET/files/…` | files, as they are |
@@ -29,6 +29,7 @@ use zeroize::Zeroizing;
 
 use crate::pieces::{Frame, Frames, malformed};
 use domicile_ledger::ArchivePart;
+use domicile_ledger::export_omissions::ExportOmission;
 use domicile_shared::html::escaped;
 use files::{ArchiveFiles, WrittenFile};
 use pages::{HtmlTable, link};
@@ -58,6 +59,8 @@ pub struct Contents {
     pub ready_at: Timestamp,
     /// What each target had.
     pub parts: Vec<ArchivePart>,
+    /// The data that the archive does not contain.
+    pub omitted: Vec<ExportOmission>,
 }
 
 /// What came of a target.
@@ -79,6 +82,7 @@ struct Manifest<'a> {
     received_at: Timestamp,
     ready_at: Timestamp,
     targets: &'a [Summary],
+    omitted: &'a [ExportOmission],
     files: &'a [WrittenFile],
 }
 
@@ -144,6 +148,7 @@ fn write_all<W: Write>(
         received_at: contents.received_at,
         ready_at: contents.ready_at,
         targets: &targets,
+        omitted: &contents.omitted,
         files: &written,
     };
     serde_json::to_writer_pretty(files, &all)?;
@@ -295,7 +300,9 @@ fn write_index(out: &mut impl Write, contents: &Contents, targets: &[Summary]) -
         day(contents.ready_at),
     )?;
     for target in targets {
+        let incomplete = contents.omitted.iter().any(|o| o.target == target.target);
         let name = match target.pages.split_first() {
+            None if incomplete => format!("{}: see below", escaped(&target.target)),
             None => format!("{}: nothing", escaped(&target.target)),
             Some((first, more)) => {
                 let more = more.iter().zip(2..);
@@ -315,7 +322,15 @@ fn write_index(out: &mut impl Write, contents: &Contents, targets: &[Summary]) -
         out,
         "</table>\n<p>Files that end in <code>.json</code> have the same for programs. {} lists every file with its length and SHA-256.</p>",
         link("manifest.json", "manifest.json")
-    )
+    )?;
+    if contents.omitted.is_empty() {
+        return Ok(());
+    }
+    writeln!(out, "<h2>Not included</h2>\n<ul>")?;
+    for omission in &contents.omitted {
+        writeln!(out, "<li>{}</li>", escaped(&omission.to_string()))?;
+    }
+    writeln!(out, "</ul>")
 }
 
 fn day(at: Timestamp) -> String {

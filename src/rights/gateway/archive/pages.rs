@@ -5,6 +5,7 @@
 
 use std::io::{self, Write};
 
+use domicile_ledger::export_omissions::is_withheld_marker;
 use domicile_shared::html::escaped;
 use serde_json::{Map, Value};
 
@@ -105,6 +106,7 @@ fn cell(out: &mut impl Write, value: &Value) -> io::Result<()> {
             }
             write!(out, "</ul>")
         }
+        Value::Object(_) if is_withheld_marker(value) => write!(out, "<em>withheld</em>"),
         Value::Object(fields) => {
             write!(out, "<table>")?;
             for (name, value) in fields {

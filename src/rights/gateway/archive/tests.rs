@@ -54,6 +54,7 @@ fn archive(targets: &[(&str, Vec<Frame>)]) -> (Contents, Kept) {
         received_on: "2027-01-01".parse().unwrap(),
         ready_at: at("2027-01-02T10:00:00Z"),
         parts,
+        omitted: Vec::new(),
     };
     (contents, kept)
 }

@@ -189,6 +189,7 @@ async fn run_under(lease: &Lease, fake: &Fake, people: &[PersonStep], worked: bo
         regions: vec!["r".to_owned()],
         settle_seconds: 0,
         residue_days: None,
+        withhold: Vec::new(),
         system: System::Redis { keys: Vec::new() },
     };
     let stop = CancellationToken::new();

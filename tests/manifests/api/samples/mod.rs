@@ -134,6 +134,7 @@ spec:
   - name: accounts
     type: PostgreSQL
     residueDays: 30
+    withhold: [customer.password_hash]
     postgresql:
       storeRef: {name: consumers}
       erase:

@@ -278,6 +278,28 @@ fn a_rule_that_would_match_more_than_one_person_is_refused() {
 }
 
 #[test]
+fn a_withhold_entry_names_a_field_or_everything() {
+    let at = "/spec/targets/0/withhold";
+    let valid = json!([
+        "*",
+        "customer.ssn",
+        "*.a.*.größe",
+        r#"shop."eu.orders"."a""b""#
+    ]);
+    accepted(RIGHTS_WORKFLOW, at, &valid);
+    for entry in [
+        "ssn",
+        "customer.",
+        "customer..ssn",
+        "\"customer.ssn",
+        "gr\u{FFFD}n.pin",
+    ] {
+        let found = refusals(&changed(RIGHTS_WORKFLOW, at, &json!([entry])), None);
+        assert!(!found.is_empty(), "{entry}");
+    }
+}
+
+#[test]
 fn collections_indices_and_their_fields_have_any_name() {
     let w = RIGHTS_WORKFLOW;
     for (at, value) in [

@@ -1,0 +1,185 @@
+//! Recognizes columns and fields whose names suggest a password, token, government ID or account number.
+//!
+//! Results are written as `withhold` entries. They are stored in the evidence, so they must not contain personal data.
+
+use std::collections::{BTreeSet, HashSet};
+use std::sync::LazyLock;
+
+use serde_json::Value;
+
+use super::redaction::embedded_json;
+use super::selectors::{Layout, Selector, WILDCARD};
+use domicile_api::table_name::split;
+use domicile_erasure::export::TableColumns;
+use domicile_ledger::model::{Finding, Identifiers, Weight};
+
+/// Terms that match one word of a name, or two adjacent words.
+const SECRET_TERMS: &str = "passphrase passcode pwd pwhash passhash bcrypt salt secret credential credentials token apitoken \
+    authtoken accesstoken refreshtoken jwt authorization apikey accesskey privatekey sessionkey authkey activationkey \
+    encryptionkey otp totp pin recoverycode recoverycodes backupcodes securityanswer ssn socialsecurity taxid taxpayerid \
+    nationalid nationalinsurance passport driverlicense driverslicense drivinglicence cardnumber cardno ccnumber creditcard \
+    cvv cvc iban accountnumber bankaccount";
+/// Final words of names that describe a secret without holding it, such as `password_changed_at`.
+const METADATA_SUFFIXES: &str = "at on date time count attempts type id expires expiry expiration enabled required changed \
+    updated last4 brand country status";
+/// Bounds the size of the evidence and of the advice.
+const MAX_REPORTED: usize = 30;
+const MAX_NAME_LENGTH: usize = 48;
+/// A name with more digits is likely to contain an ID.
+const MAX_NAME_DIGITS: usize = 3;
+
+/// Splits `snake_case`, `camelCase` and `SSNNumber` into lowercase words.
+fn split_words(name: &str) -> Vec<String> {
+    let mut spaced = String::with_capacity(name.len() + 4);
+    let (mut previous, mut chars) = (' ', name.chars().peekable());
+    while let Some(c) = chars.next() {
+        let ends_acronym = chars.peek().is_some_and(|next| next.is_lowercase());
+        if c.is_uppercase() && (previous.is_lowercase() || ends_acronym) {
+            spaced.push(' ');
+        }
+        spaced.push(if c.is_alphanumeric() {
+            c.to_ascii_lowercase()
+        } else {
+            ' '
+        });
+        previous = c;
+    }
+    spaced.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Whether the name of a column or field suggests a secret.
+pub fn looks_secret(name: &str) -> bool {
+    static TERMS: LazyLock<HashSet<&str>> = LazyLock::new(|| SECRET_TERMS.split(' ').collect());
+    let words = split_words(name);
+    let Some((last, before)) = words.split_last() else {
+        return false;
+    };
+    let is_term = |word: &String| {
+        TERMS.contains(word.as_str()) || word.contains("password") || word.contains("passwd")
+    };
+    let is_pair = |pair: &[String]| TERMS.contains(pair.concat().as_str());
+    // `tax_id` is a secret although `token_id` is not.
+    if words.windows(2).next_back().is_some_and(is_pair) || (before.is_empty() && last == "pass") {
+        return true;
+    }
+    (words.iter().any(is_term) || words.windows(2).any(is_pair))
+        && !METADATA_SUFFIXES.split(' ').any(|suffix| suffix == last)
+}
+
+/// Quotes a table or column name if an entry would otherwise split it.
+fn quote(name: &str) -> String {
+    match name.contains(['.', '"']) {
+        true => format!("\"{}\"", name.replace('"', "\"\"")),
+        false => name.to_owned(),
+    }
+}
+
+/// Returns advice about exported columns that look like secrets and are not withheld.
+pub fn unwithheld_secrets(catalog: &[TableColumns], selectors: &[Selector<'_>]) -> Option<Finding> {
+    let mut names = BTreeSet::new();
+    for table in catalog.iter().filter(|table| table.exported) {
+        for column in table.columns.iter().filter(|column| looks_secret(column)) {
+            if !selectors.iter().any(|s| s.matches_column(table, column)) {
+                names.insert(format!("{}.{}", quote(&table.table), quote(column)));
+            }
+        }
+    }
+    let names: Vec<String> = names.into_iter().take(MAX_REPORTED).collect();
+    (!names.is_empty()).then(|| {
+        let advice = format!(
+            "access requests export columns that look like secrets: {}. Add them to the target's withhold list",
+            names.join(", ")
+        );
+        Finding::new(Weight::Advice, advice)
+    })
+}
+
+/// Collects the possible secrets that one export discloses.
+pub struct SecretScanner<'a> {
+    layout: &'a Layout,
+    subject: &'a Identifiers,
+    /// The `withhold` entries that would cover them.
+    pub found: BTreeSet<String>,
+}
+
+impl<'a> SecretScanner<'a> {
+    /// Returns a scanner for the export of `subject`.
+    pub fn new(layout: &'a Layout, subject: &'a Identifiers) -> Self {
+        Self {
+            layout,
+            subject,
+            found: BTreeSet::new(),
+        }
+    }
+
+    /// Scans a record after redaction.
+    pub fn scan(&mut self, collection: &str, record: &Value) {
+        self.scan_value(collection, &[], record);
+    }
+
+    fn scan_value(&mut self, collection: &str, path: &[&str], value: &Value) {
+        match value {
+            Value::Object(fields) => {
+                for (name, value) in fields {
+                    let path = [path, &[name.as_str()]].concat();
+                    if !looks_secret(name) {
+                        self.scan_value(collection, &path, value);
+                    } else if discloses_data(value) && self.found.len() < MAX_REPORTED {
+                        self.found.insert(self.entry(collection, &path));
+                    }
+                }
+            }
+            Value::Array(items) => {
+                for item in items {
+                    self.scan_value(collection, path, item);
+                }
+            }
+            Value::String(text) => {
+                if let Some(json) = embedded_json(text) {
+                    self.scan_value(collection, path, &json);
+                }
+            }
+            Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        }
+    }
+
+    /// Writes a path as an entry. The keys of a map can be personal data, so only the outermost and the innermost name are kept.
+    fn entry(&self, collection: &str, path: &[&str]) -> String {
+        let collection = match self.layout {
+            Layout::Tables => quote(&split(collection).1),
+            Layout::Indices => WILDCARD.to_owned(),
+            Layout::Service => self.masked(collection),
+            _ => collection.to_owned(),
+        };
+        let names = path.iter().enumerate().map(|(depth, name)| match depth {
+            0 if *self.layout == Layout::Tables => quote(name),
+            _ if depth == 0 || depth + 1 == path.len() => self.masked(name),
+            _ => WILDCARD.to_owned(),
+        });
+        format!("{collection}.{}", names.collect::<Vec<_>>().join("."))
+    }
+
+    /// Replaces a name with the wildcard unless it looks like a name that a programmer chose.
+    fn masked(&self, name: &str) -> String {
+        let lowercase = name.to_lowercase();
+        let mut identifiers = self.subject.iter().map(|(_, value)| value.to_lowercase());
+        let plain = name.len() <= MAX_NAME_LENGTH
+            && name
+                .chars()
+                .all(|c| c.is_alphanumeric() || ['_', '-', '.'].contains(&c))
+            && name.chars().filter(char::is_ascii_digit).count() <= MAX_NAME_DIGITS
+            && !identifiers.any(|value| lowercase.contains(&value));
+        String::from(if plain { name } else { WILDCARD })
+    }
+}
+
+/// Whether a value has content beyond nulls and flags. The marker of a withheld value is a flag.
+fn discloses_data(value: &Value) -> bool {
+    match value {
+        Value::Null | Value::Bool(_) => false,
+        Value::Number(_) => true,
+        Value::String(text) => !text.is_empty(),
+        Value::Array(items) => items.iter().any(discloses_data),
+        Value::Object(fields) => fields.values().any(discloses_data),
+    }
+}

@@ -1,0 +1,235 @@
+//! Parses `withhold` entries and validates them against the target's rules or catalog.
+
+use super::redaction::Cursor;
+use domicile_api::table_name::{split, split_path};
+use domicile_erasure::export::TableColumns;
+use domicile_ledger::export_omissions::WITHHOLD_ALL;
+use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::workflow_file::System;
+
+/// Matches any one name in an entry.
+pub const WILDCARD: &str = "*";
+
+/// How a target names the collections and fields of its exported records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Layout {
+    /// SQL tables, which the catalog describes.
+    Tables,
+    /// MongoDB collections with these names.
+    Collections(Vec<String>),
+    /// OpenSearch indices. Documents are exported under the concrete index, which the rules may not name.
+    Indices,
+    /// Redis keys.
+    Keys,
+    /// NATS streams or Kafka topics with these names, and the fields of their records.
+    Messages(Vec<String>, &'static [&'static str]),
+    /// Objects, which have no fields.
+    Objects,
+    /// A webhook, which chooses its own names.
+    Service,
+}
+
+impl Layout {
+    /// Returns the layout of a system's exports.
+    pub fn of(system: &System) -> Self {
+        match system {
+            System::PostgreSql { .. } | System::MySql { .. } => Self::Tables,
+            System::MongoDb { erase } => {
+                Self::Collections(erase.iter().map(|rule| rule.collection.clone()).collect())
+            }
+            System::OpenSearch { .. } => Self::Indices,
+            System::Redis { .. } => Self::Keys,
+            System::Nats { stream, .. } => Self::Messages(
+                vec![stream.clone()],
+                &["json", "headers", "subject", "sequence", "time"],
+            ),
+            System::Kafka(cluster) => Self::Messages(
+                cluster
+                    .topics
+                    .iter()
+                    .map(|topic| topic.name.clone())
+                    .collect(),
+                &["json", "headers", "key", "partition", "offset", "time"],
+            ),
+            System::S3(_) => Self::Objects,
+            System::Webhook(_) => Self::Service,
+        }
+    }
+
+    /// Whether a selector can match an exported record.
+    fn accepts(&self, selector: &Selector<'_>, catalog: &[TableColumns]) -> bool {
+        let in_any =
+            |names: &[String]| names.iter().any(|name| matches(&selector.collection, name));
+        match self {
+            Self::Tables => selector.is_in_catalog(catalog),
+            Self::Collections(names) => in_any(names),
+            Self::Indices => selector.collection == WILDCARD,
+            Self::Keys => {
+                matches(&selector.collection, "keys")
+                    && ["key", "type", "value"]
+                        .iter()
+                        .any(|name| selector.starts_with(name))
+            }
+            Self::Messages(names, fields) => {
+                in_any(names) && fields.iter().any(|name| selector.starts_with(name))
+            }
+            Self::Objects => false,
+            Self::Service => true,
+        }
+    }
+
+    fn rejection(&self, entry: &str) -> Failure {
+        let cause = match self {
+            Self::Tables => "the worker's database role finds no such column. Write TABLE.COLUMN or SCHEMA.TABLE.COLUMN, in the case \
+                             of the catalog"
+                .to_owned(),
+            Self::Collections(_) => "no rule lists this collection. Write COLLECTION.FIELD".to_owned(),
+            Self::Indices => "aliases and rollover change the names of indices. Write *.FIELD".to_owned(),
+            Self::Keys => "write keys.value.FIELD, keys.value or keys.key".to_owned(),
+            Self::Messages(_, fields) => format!(
+                "write the name of a stream or topic of this target, a dot, and one of: json.FIELD, {}",
+                fields.join(", ")
+            ),
+            Self::Objects => "objects have no fields. Only \"*\" is supported".to_owned(),
+            Self::Service => "write COLLECTION.FIELD".to_owned(),
+        };
+        Failure::new(
+            Reason::Missing,
+            format!(
+                "failed to apply withhold entry {entry}, so access requests cannot complete: {cause}"
+            ),
+        )
+    }
+}
+
+/// One interpretation of an entry. `a.b.c` can be a schema, table and column, or a table, column and nested field.
+#[derive(Clone, Debug)]
+pub struct Selector<'a> {
+    entry: &'a str,
+    schema: Option<String>,
+    collection: String,
+    /// Never empty.
+    field: Vec<String>,
+}
+
+/// Whether one name of an entry matches a name in the target.
+pub fn matches(pattern: &str, name: &str) -> bool {
+    pattern == WILDCARD || pattern == name
+}
+
+impl Selector<'_> {
+    fn starts_with(&self, name: &str) -> bool {
+        self.field.first().is_some_and(|first| matches(first, name))
+    }
+
+    /// A missing schema on either side matches any schema, because rules may or may not qualify their tables.
+    fn matches_table(&self, schema: Option<&str>, table: &str) -> bool {
+        let schemas = self.schema.as_deref().zip(schema);
+        matches(&self.collection, table)
+            && schemas.is_none_or(|(pattern, schema)| matches(pattern, schema))
+    }
+
+    /// Whether the selector names this column or a field in it.
+    pub fn matches_column(&self, table: &TableColumns, column: &str) -> bool {
+        self.matches_table(Some(&table.schema), &table.table) && self.starts_with(column)
+    }
+
+    fn is_in_catalog(&self, catalog: &[TableColumns]) -> bool {
+        let named = || {
+            catalog
+                .iter()
+                .filter(|t| self.matches_table(Some(&t.schema), &t.table))
+        };
+        // A table of the same name in another schema must not hide that the exported table lacks the column.
+        let exported = named().any(|table| table.exported);
+        let mut columns = named()
+            .filter(|table| table.exported == exported)
+            .flat_map(|table| &table.columns);
+        columns.any(|column| self.starts_with(column))
+    }
+
+    /// A message payload is exported as `json`, `text`, `base64` or `file`, depending on its content and size. Returns the
+    /// selectors for the other three forms. The last two cannot be inspected, so they are selected whole.
+    fn payload_variants(&self) -> [Self; 3] {
+        let nested = self.field.get(1..).unwrap_or_default();
+        [("text", nested), ("base64", &[][..]), ("file", &[][..])].map(|(form, nested)| Self {
+            field: [&[form.to_owned()][..], nested].concat(),
+            ..self.clone()
+        })
+    }
+}
+
+/// Returns every way to split an entry into a collection and a field.
+fn interpretations<'a>(entry: &'a str, layout: &Layout) -> Vec<Selector<'a>> {
+    let names = split_path(entry);
+    let splits = (1..names.len()).filter_map(|at| names.split_at_checked(at));
+    let selectors = splits.filter_map(|(collection, field)| {
+        let (schema, collection) = match (layout, collection) {
+            (Layout::Tables, [schema, table]) => (Some(schema.clone()), table.clone()),
+            (Layout::Tables, [_, _, _, ..]) => return None,
+            _ => (None, collection.join(".")),
+        };
+        Some(Selector {
+            entry,
+            schema,
+            collection,
+            field: field.to_vec(),
+        })
+    });
+    selectors.collect()
+}
+
+/// Returns the names that the entries may use for tables.
+pub fn table_names(entries: &[String]) -> Vec<String> {
+    let selectors = entries
+        .iter()
+        .flat_map(|entry| interpretations(entry, &Layout::Tables));
+    selectors.map(|selector| selector.collection).collect()
+}
+
+/// Resolves all entries except `*` to selectors.
+///
+/// # Errors
+/// If an entry cannot match anything: a misspelled name must not disclose the value that it was meant to withhold.
+pub fn resolve<'a>(
+    entries: &'a [String],
+    layout: &Layout,
+    catalog: &[TableColumns],
+) -> Result<Vec<Selector<'a>>, Failure> {
+    let mut resolved = Vec::new();
+    for entry in entries.iter().filter(|entry| *entry != WITHHOLD_ALL) {
+        let mut selectors = interpretations(entry, layout);
+        selectors.retain(|selector| layout.accepts(selector, catalog));
+        if selectors.is_empty() {
+            return Err(layout.rejection(entry));
+        }
+        for selector in selectors {
+            if matches!(layout, Layout::Messages(..)) && selector.starts_with("json") {
+                resolved.extend(selector.payload_variants());
+            }
+            resolved.push(selector);
+        }
+    }
+    Ok(resolved)
+}
+
+/// Returns a cursor at the record's root for each selector of this collection.
+pub fn cursors<'a>(
+    selectors: &'a [Selector<'a>],
+    layout: &Layout,
+    collection: &str,
+) -> Vec<Cursor<'a>> {
+    let (schema, name) = match layout {
+        Layout::Tables => split(collection),
+        _ => (None, collection.to_owned()),
+    };
+    let selectors = selectors
+        .iter()
+        .filter(|s| s.matches_table(schema.as_deref(), &name));
+    selectors
+        .map(|s| Cursor {
+            entry: s.entry,
+            rest: &s.field,
+        })
+        .collect()
+}

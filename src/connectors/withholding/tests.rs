@@ -1,0 +1,199 @@
+use super::secrets::looks_secret;
+use super::*;
+use domicile_ledger::model::Identifiers;
+
+fn strings(names: &[&str]) -> Vec<String> {
+    names.iter().map(|name| (*name).to_owned()).collect()
+}
+
+fn table(schema: &str, table: &str, columns: &[&str], exported: bool) -> TableColumns {
+    TableColumns {
+        schema: schema.into(),
+        table: table.into(),
+        columns: strings(columns),
+        exported,
+    }
+}
+
+fn catalog() -> Vec<TableColumns> {
+    vec![
+        table("public", "customer", &["id", "ssn", "address"], true),
+        table("public", "address", &["street"], true),
+        table("archive", "customer", &["password"], false),
+        table("eu", "a.b", &["c.d"], false),
+    ]
+}
+
+fn messages() -> Layout {
+    Layout::Messages(strings(&["eu.orders"]), &["json", "headers"])
+}
+
+fn redacted(layout: &Layout, entry: &str, collection: &str, record: &Value) -> Value {
+    let entries = strings(&[entry]);
+    let selectors = resolve(&entries, layout, &catalog()).unwrap();
+    let cursors = cursors(&selectors, layout, collection);
+    Redactor::new(*layout == Layout::Keys).redact_record(record, &cursors)
+}
+
+fn marker() -> Value {
+    json!({"withheld": true})
+}
+
+#[test]
+fn a_column_is_withheld_with_or_without_its_schema() {
+    let row = json!({"id": 1, "ssn": "s"});
+    for entry in [
+        "customer.ssn",
+        "public.customer.ssn",
+        "*.ssn",
+        "*.customer.ssn",
+    ] {
+        for collection in ["customer", "public.customer", "\"public\".\"customer\""] {
+            let row = redacted(&Layout::Tables, entry, collection, &row);
+            assert_eq!(
+                row,
+                json!({"id": 1, "ssn": marker()}),
+                "{entry} {collection}"
+            );
+        }
+    }
+    assert_eq!(
+        redacted(&Layout::Tables, "customer.ssn", "address", &row),
+        row
+    );
+    let quoted = redacted(
+        &Layout::Tables,
+        r#"eu."a.b"."c.d""#,
+        r#"eu."a.b""#,
+        &json!({"c.d": 1}),
+    );
+    assert_eq!(quoted, json!({"c.d": marker()}));
+}
+
+#[test]
+fn the_catalog_decides_between_a_schema_and_a_nested_field() {
+    let (entry, row) = ("customer.address.street", json!({"street": "s"}));
+    assert_eq!(redacted(&Layout::Tables, entry, "address", &row), row);
+    let customer = redacted(&Layout::Tables, entry, "customer", &json!({"address": row}));
+    assert_eq!(customer, json!({"address": {"street": marker()}}));
+}
+
+#[test]
+fn nested_fields_are_withheld_in_every_encoding() {
+    for (value, expected) in [
+        (
+            json!([{"pin": 1, "n": 2}, {"pin": null}]),
+            json!([{"pin": marker(), "n": 2}, {"pin": null}]),
+        ),
+        (
+            json!(r#"{"\u0070in": 1}"#),
+            json!(r#"{"pin":{"withheld":true}}"#),
+        ),
+        (json!(r#"{"n": 1.50}"#), json!(r#"{"n": 1.50}"#)),
+        (json!("pin: 1"), marker()),
+        (json!("n: 1"), json!("n: 1")),
+        (json!(format!("{}\"pin\"", "[".repeat(100_000))), marker()),
+        (json!({"base64": "AA=="}), marker()),
+        (json!({"file": "keys/1"}), marker()),
+        (
+            json!([{"name": "pin", "value": "1"}]),
+            json!([{"name": "pin", "value": marker()}]),
+        ),
+    ] {
+        let record = redacted(
+            &Layout::Keys,
+            "keys.value.pin",
+            "keys",
+            &json!({"value": value}),
+        );
+        assert_eq!(record["value"], expected);
+    }
+    let dotted = json!({"user.pin": 1, "user.name": "n"});
+    let expected = json!({"user.pin": marker(), "user.name": "n"});
+    assert_eq!(
+        redacted(&Layout::Indices, "*.user.pin", "users-01", &dotted),
+        expected
+    );
+}
+
+#[test]
+fn a_message_payload_is_withheld_in_every_form() {
+    for form in ["text", "base64", "file"] {
+        let value = if form == "text" { "pin=1" } else { "AA==" };
+        let record = json!({"offset": 1, form: value});
+        let record = redacted(&messages(), "eu.orders.json.pin", "eu.orders", &record);
+        assert_eq!(record, json!({"offset": 1, form: marker()}));
+    }
+}
+
+#[test]
+fn a_file_is_withheld_if_it_is_or_may_contain_a_selected_field() {
+    let entries = strings(&["users.login.pin"]);
+    let layout = Layout::Collections(strings(&["users"]));
+    let selectors = resolve(&entries, &layout, &[]).unwrap();
+    let covered =
+        |collection, field: &[&str]| covers(cursors(&selectors, &layout, collection), field);
+    assert!(covered("users", &["login"]));
+    assert!(covered("users", &["login", "pin"]));
+    assert!(covered("users", &["login", "pin", "old"]));
+    assert!(!covered("users", &["login", "photo"]));
+    assert!(!covered("orders", &["login", "pin"]));
+}
+
+#[test]
+fn an_entry_that_cannot_match_is_rejected() {
+    for (layout, entry) in [
+        (Layout::Tables, "customer.SSN"),
+        (Layout::Tables, "customers.ssn"),
+        (Layout::Tables, "eu.customer.ssn"),
+        (Layout::Tables, "customer.password"),
+        (Layout::Collections(strings(&["users"])), "user.pin"),
+        (Layout::Indices, "users.pin"),
+        (Layout::Keys, "keys.pin"),
+        (Layout::Keys, "session.value"),
+        (messages(), "eu.orders.pin"),
+        (messages(), "orders.json"),
+        (Layout::Objects, "*.pin"),
+        (Layout::Service, "pin"),
+    ] {
+        let entries = strings(&[entry]);
+        let failure = resolve(&entries, &layout, &catalog()).expect_err(entry);
+        assert!(failure.detail.contains(entry), "{failure}");
+    }
+}
+
+#[test]
+fn secrets_are_recognized_by_name() {
+    let secrets = "password_hash encrypted_password PasswordDigest userpassword pass passwd reset_password_token apiKey API_KEY \
+        ssn SSNNumber social_security_number tax_id passport_no card_number cardNumber cvv iban otp_secret Authorization";
+    for name in secrets.split(' ') {
+        assert!(looks_secret(name), "{name}");
+    }
+    let others = "id email key shipping pinned secretary classname boarding_pass password_changed_at token_id credit_card_type \
+        tax_rate card_last4 _";
+    for name in others.split(' ') {
+        assert!(!looks_secret(name), "{name}");
+    }
+}
+
+#[test]
+fn the_scanner_reports_field_names_without_personal_data() {
+    let subject: Identifiers = [("login", "Ada")].into_iter().collect();
+    let mut scanner = SecretScanner::new(&Layout::Tables, &subject);
+    let row = json!({
+        "password_hash": "h", "ssn": marker(), "pin": null, "has_password": true,
+        "settings": r#"{"grace": {"api_key": "k"}}"#,
+        "a": {"token:grace@example.com": "t"}, "b": {"token_ada": "t"}, "c": [{"token_20417": "t"}],
+    });
+    scanner.scan("shop.customer", &row);
+    assert_eq!(
+        Vec::from_iter(scanner.found),
+        [
+            "customer.a.*",
+            "customer.b.*",
+            "customer.c.*",
+            "customer.password_hash",
+            "customer.settings.*.api_key"
+        ]
+    );
+}

@@ -1,0 +1,77 @@
+//! Reads the column names against which `withhold` is validated and possible secrets are reported.
+
+use tokio_postgres::types::Type;
+
+use super::PostgreSql;
+use super::catalogue::split;
+use super::connection::Parameter;
+use super::fault::Fault;
+use crate::export::TableColumns;
+use domicile_ledger::failure::Failure;
+
+/// Parameters: the schemas and tables of the rules, whether each rule deletes rows, and further table names.
+///
+/// A partition counts only if a rule lists it: its rows are otherwise exported under the parent's name, so a `withhold` entry
+/// with the partition's name would match nothing.
+const TABLE_COLUMNS_SQL: &str = "WITH RECURSIVE reached(oid, deletes) AS ( \
+       SELECT c.oid, r.deletes \
+       FROM ROWS FROM (pg_catalog.unnest($1), pg_catalog.unnest($2), pg_catalog.unnest($3)) AS r(s, t, deletes) \
+       JOIN pg_catalog.pg_namespace AS n ON n.nspname OPERATOR(pg_catalog.=) r.s::pg_catalog.name \
+       JOIN pg_catalog.pg_class AS c ON c.relnamespace OPERATOR(pg_catalog.=) n.oid \
+         AND c.relname OPERATOR(pg_catalog.=) r.t::pg_catalog.name \
+       UNION SELECT k.conrelid, true FROM reached AS r \
+       JOIN pg_catalog.pg_constraint AS k ON k.confrelid OPERATOR(pg_catalog.=) r.oid \
+       WHERE r.deletes AND k.confdeltype OPERATOR(pg_catalog.=) 'c' AND k.conparentid OPERATOR(pg_catalog.=) 0), \
+     chosen(oid, exported) AS ( \
+       SELECT oid, true FROM reached \
+       UNION ALL SELECT c.oid, false FROM pg_catalog.pg_class AS c \
+       WHERE c.relname OPERATOR(pg_catalog.=) ANY ($4::pg_catalog.name[]) AND NOT c.relispartition \
+         AND c.relkind OPERATOR(pg_catalog.=) ANY ('{r,p,f}')) \
+     SELECT n.nspname::pg_catalog.text, c.relname::pg_catalog.text, \
+       ARRAY(SELECT a.attname::pg_catalog.text FROM pg_catalog.pg_attribute AS a \
+         WHERE a.attrelid OPERATOR(pg_catalog.=) c.oid AND a.attnum OPERATOR(pg_catalog.>) 0 AND NOT a.attisdropped), \
+       t.exported \
+     FROM (SELECT oid, pg_catalog.bool_or(exported) AS exported FROM chosen GROUP BY oid) AS t \
+     JOIN pg_catalog.pg_class AS c ON c.oid OPERATOR(pg_catalog.=) t.oid \
+     JOIN pg_catalog.pg_namespace AS n ON n.oid OPERATOR(pg_catalog.=) c.relnamespace";
+
+impl PostgreSql {
+    pub(super) async fn read_table_columns(
+        &self,
+        more_tables: &[String],
+    ) -> Result<Vec<TableColumns>, Failure> {
+        let action = "reading column names";
+        let (schemas, tables): (Vec<String>, Vec<String>) =
+            self.rules.iter().map(|rule| split(&rule.table)).unzip();
+        let deletes: Vec<bool> = self
+            .rules
+            .iter()
+            .map(|rule| rule.clear_columns.is_empty())
+            .collect();
+        let parameters: [Parameter<'_>; 4] = [
+            (&schemas, Type::TEXT_ARRAY),
+            (&tables, Type::TEXT_ARRAY),
+            (&deletes, Type::BOOL_ARRAY),
+            (&more_tables, Type::TEXT_ARRAY),
+        ];
+        let connection = Box::pin(self.connect("domicile-rights-catalog")).await?;
+        let query = connection
+            .session
+            .client
+            .query_typed(TABLE_COLUMNS_SQL, &parameters);
+        let rows = self
+            .asked(query, action)
+            .await
+            .map_err(|fault| fault.failure)?;
+        let tables = rows.iter().map(|row| {
+            Ok(TableColumns {
+                schema: row.try_get(0)?,
+                table: row.try_get(1)?,
+                columns: row.try_get(2)?,
+                exported: row.try_get(3)?,
+            })
+        });
+        let tables: Result<_, tokio_postgres::Error> = tables.collect();
+        tables.map_err(|error| Fault::of(&error, action).failure)
+    }
+}

@@ -1,0 +1,109 @@
+//! `withhold` and the detection of secrets against the catalogs of PostgreSQL and MariaDB.
+
+use domicile::connectors::{Connector, Reason};
+use domicile::ledger::model::{Evidence, Weight};
+use serde_json::json;
+
+use super::postgres::rule;
+use super::suite::{LIMITS, Piece, export, exported, identifiers, with_withhold};
+use super::{mysql, postgres};
+
+const SCHEMA: &str = "
+    CREATE TABLE customer (id int PRIMARY KEY, password_hash text, ssn text, settings json);
+    CREATE TABLE device (id int PRIMARY KEY, owner int, fingerprint text, FOREIGN KEY (owner) REFERENCES customer (id) ON DELETE CASCADE);
+    INSERT INTO customer VALUES (1, 'not-a-real-hash', '000-00-0000', '{\"api_key\": \"not-a-real-key\", \"theme\": \"dark\"}')";
+
+async fn secret_advice(connector: &dyn Connector) -> Vec<String> {
+    let findings = connector.check().await.unwrap().into_iter();
+    let advice = findings.filter(|f| f.weight == Weight::Advice && f.detail.contains("secrets"));
+    advice.map(|finding| finding.detail).collect()
+}
+
+async fn secrets_are_flagged_until_withheld(
+    connect: impl Fn(&[&str]) -> Box<dyn Connector>,
+    execute: impl AsyncFn(&str),
+) {
+    let subject = identifiers(&[("id", "1")]);
+    let unfiltered = connect(&[]);
+    let (evidence, _) = exported(&*unfiltered, &subject).await;
+    assert_eq!(
+        evidence.0[Evidence::POSSIBLE_SECRETS],
+        json!([
+            "customer.password_hash",
+            "customer.settings.api_key",
+            "customer.ssn"
+        ])
+    );
+    let advice = secret_advice(&*unfiltered).await.concat();
+    assert!(
+        advice.contains("secrets: customer.password_hash, customer.ssn. "),
+        "{advice}"
+    );
+
+    // No rule lists `device`.
+    let filtered = connect(&[
+        "customer.password_hash",
+        "customer.ssn",
+        "customer.settings.api_key",
+        "device.fingerprint",
+    ]);
+    let (evidence, pieces) = exported(&*filtered, &subject).await;
+    assert_eq!(evidence.0.get(Evidence::POSSIBLE_SECRETS), None);
+    assert_eq!(secret_advice(&*filtered).await, [""; 0]);
+    let [Piece::Record(_, row)] = &pieces[..] else {
+        panic!("{pieces:?}");
+    };
+    assert_eq!(
+        (&row["id"], &row["ssn"]),
+        (&json!(1), &json!({"withheld": true}))
+    );
+    let row = row.to_string();
+    assert!(row.contains("dark") && !row.contains("not-a-real"), "{row}");
+
+    execute("ALTER TABLE customer RENAME COLUMN ssn TO tin").await;
+    let (result, pieces) = export(&*filtered, &subject, usize::MAX).await;
+    let failure = result.unwrap_err();
+    assert_eq!((failure.reason, pieces.len()), (Reason::Missing, 0));
+    assert!(failure.detail.contains("customer.ssn"), "{failure}");
+}
+
+fn postgres_connector(world: &postgres::Postgres, withhold: &[&str]) -> Box<dyn Connector> {
+    let store = world.database(&[&world.server.address]);
+    let target = postgres::target("app", Some(store), vec![rule("customer", "id", "id", &[])]);
+    world.of(&with_withhold(target, withhold), LIMITS)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn postgresql_secrets_are_flagged_until_withheld() {
+    let world = postgres::world(SCHEMA).await;
+    let connect = |withhold: &[&str]| postgres_connector(&world, withhold);
+    secrets_are_flagged_until_withheld(connect, async |sql| world.server.sql(sql).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mariadb_secrets_are_flagged_until_withheld() {
+    let world = mysql::MariaDb::with(&[], SCHEMA).await;
+    let connect = |withhold: &[&str]| {
+        let target = mysql::target("shop", vec![rule("customer", "id", "id", &[])]);
+        world.of(&with_withhold(target, withhold))
+    };
+    secrets_are_flagged_until_withheld(connect, async |sql| world.server.sql(sql).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cascading_tables_are_checked_under_the_name_of_their_partitioned_parent() {
+    let world = postgres::world(
+        "CREATE TABLE customer (id int PRIMARY KEY);
+         CREATE TABLE login (owner int REFERENCES customer ON DELETE CASCADE, token text) PARTITION BY LIST (owner);
+         CREATE TABLE login_all PARTITION OF login DEFAULT;
+         CREATE TABLE staff (password text)",
+    )
+    .await;
+    let advice = secret_advice(&*postgres_connector(&world, &[]))
+        .await
+        .concat();
+    assert!(advice.contains("secrets: login.token. "), "{advice}");
+    let by_partition = postgres_connector(&world, &["login_all.token"]);
+    let (result, _) = export(&*by_partition, &identifiers(&[("id", "1")]), usize::MAX).await;
+    assert_eq!(result.unwrap_err().reason, Reason::Missing);
+}

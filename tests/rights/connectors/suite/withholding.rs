@@ -1,0 +1,90 @@
+//! Conformance tests for `withhold`.
+
+use domicile::connectors::Reason;
+use domicile::ledger::model::{Evidence, Weight};
+use domicile::ledger::workflow_file::Target;
+
+use super::{Piece, World, export, exported, person};
+
+/// The text of a planted secret. A long secret repeats it.
+pub const SECRET: &str = "s3cr3t-pw_";
+
+/// Returns a JSON document whose field `pin` holds the secret.
+pub fn secret_document(repeats: usize) -> String {
+    format!(
+        r#"{{"pin": "{}", "theme": "dark"}}"#,
+        SECRET.repeat(repeats)
+    )
+}
+
+/// Returns the target with these `withhold` entries.
+pub fn with_withhold(target: Target, entries: &[&str]) -> Target {
+    let withhold = entries.iter().map(|entry| (*entry).to_owned()).collect();
+    Target { withhold, ..target }
+}
+
+fn has_secret(piece: &Piece) -> bool {
+    match piece {
+        Piece::Record(_, record) => record.to_string().contains(SECRET),
+        Piece::File(_, bytes) => String::from_utf8_lossy(bytes).contains(SECRET),
+    }
+}
+
+/// A planted secret is in no export, whether it is a value in a record or long enough to become a file.
+pub async fn withheld_values_are_not_exported<W: World>() {
+    if !W::EXPORTS {
+        return;
+    }
+    let world = W::new().await;
+    for (subject, repeats) in [(person(1), 1), (person(2), W::LONG_VALUE / SECRET.len())] {
+        world.plant(&subject).await;
+        let entries = world.plant_secret(&subject, repeats).await;
+        let (_, unfiltered) = exported(&*world.withholding(&[]), &subject).await;
+        assert!(
+            unfiltered.iter().any(has_secret),
+            "the secret was not planted"
+        );
+
+        let (evidence, pieces) = exported(&*world.withholding(entries), &subject).await;
+        assert!(
+            !pieces.iter().any(has_secret),
+            "a secret of {repeats} repeats is exported"
+        );
+        for entry in entries {
+            assert!(
+                evidence.0[Evidence::WITHHELD][entry].is_u64(),
+                "{entry}: {evidence:?}"
+            );
+        }
+        if entries != ["*"] {
+            let records = |all: &[Piece]| {
+                all.iter()
+                    .filter(|p| matches!(p, Piece::Record(..)))
+                    .count()
+            };
+            assert_eq!(records(&pieces), records(&unfiltered));
+            assert!(
+                format!("{pieces:?}").contains("withheld"),
+                "no record marks the field"
+            );
+        }
+
+        let (evidence, pieces) = exported(&*world.withholding(&["*"]), &subject).await;
+        assert_eq!((evidence.found(), pieces.len()), (Some(true), 0));
+        assert!(
+            evidence.0[Evidence::WITHHELD]["*"].as_u64() > Some(1),
+            "{evidence:?}"
+        );
+    }
+
+    let misspelled = world.withholding(&["nowhere.pin"]);
+    let (result, pieces) = export(&*misspelled, &person(1), usize::MAX).await;
+    let failure = result.unwrap_err();
+    assert_eq!((failure.reason, pieces.len()), (Reason::Missing, 0));
+    assert!(failure.detail.contains("nowhere.pin"), "{failure}");
+    let finding = misspelled.check().await.unwrap().remove(0);
+    assert_eq!(
+        (finding.weight, finding.detail),
+        (Weight::Fails, failure.detail)
+    );
+}
