@@ -12,9 +12,6 @@ use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
 
-/// Evidence key: by collection, the identifiers that the request lacks.
-const NOT_SEARCHED_BY: &str = "notSearchedBy";
-
 /// Wraps the connector of a target that has alternative rules.
 pub fn report_unsearched(inner: Box<dyn Connector>, target: &Target) -> Box<dyn Connector> {
     let requirements = target.system.requirements();
@@ -37,7 +34,9 @@ impl UnsearchedReporter {
         let has = |name: &str| subject.identifiers.has(name);
         let unsearched = self.requirements.unsearched(has);
         if !unsearched.is_empty() {
-            evidence.0.insert(NOT_SEARCHED_BY.into(), json!(unsearched));
+            evidence
+                .0
+                .insert(Evidence::NOT_SEARCHED_BY.into(), json!(unsearched));
         }
     }
 }

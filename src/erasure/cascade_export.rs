@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 
 use crate::joins::{Exclusions, Join, RuleJoins};
 use crate::rule_graph::{ForeignKey, ReadAccess, RuleGraph, reachable};
+use domicile_ledger::model::Evidence;
 
 /// Each other key doubles the number of rules for a table. Keys beyond this number must be NULL.
 const MAX_OPTIONAL_KEYS: usize = 3;
@@ -36,16 +37,11 @@ pub struct CascadeExport {
 }
 
 impl CascadeExport {
-    /// The evidence key for [`Self::unreadable`].
-    pub const UNREADABLE: &'static str = "unreadableTables";
-    /// The evidence key for [`Self::partial`].
-    pub const PARTIAL: &'static str = "partlyExportedTables";
-
     /// Records in an export's evidence which tables it omits.
     pub fn record_omissions(&self, evidence: &mut Map<String, Value>) {
         for (key, tables) in [
-            (Self::UNREADABLE, &self.unreadable),
-            (Self::PARTIAL, &self.partial),
+            (Evidence::UNREADABLE_TABLES, &self.unreadable),
+            (Evidence::PARTLY_EXPORTED_TABLES, &self.partial),
         ] {
             if !tables.is_empty() {
                 evidence.insert(key.into(), json!(tables));

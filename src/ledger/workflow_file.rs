@@ -16,8 +16,9 @@ use sha2::{Digest as _, Sha256};
 
 use crate::model::Kind;
 use domicile_api::rights_desk::RequestKind;
-use domicile_api::rights_targets;
+use domicile_api::rights_targets::{self, TableErasure};
 use domicile_api::rights_workflow::{AcceptedOmission, NobodyFound, Regime};
+use domicile_api::schema_pattern::SchemaPattern;
 use domicile_rules::deadlines::needs_approval_allowed;
 use domicile_shared::postgres::Database;
 
@@ -186,7 +187,14 @@ impl Target {
     /// changes how a target is erased or exported must be checked here.
     #[must_use]
     pub fn uses_v2_features(&self) -> bool {
-        !self.withhold.is_empty()
+        let table_rules: &[TableErasure] = match &self.system {
+            System::PostgreSql { erase, .. } | System::MySql { erase } => erase,
+            _ => &[],
+        };
+        let is_v2 = |rule: &TableErasure| {
+            !rule.referenced_by.is_empty() || SchemaPattern::split(&rule.table).is_some()
+        };
+        !self.withhold.is_empty() || table_rules.iter().any(is_v2)
     }
 
     /// A digest of what is a person's there, and of which system it is: what was done by other rules has to be done again.
@@ -277,6 +285,20 @@ mod tests {
         assert_eq!(text, serde_json::to_string_pretty(&workflow).unwrap());
         assert!(!text.contains("withhold"), "{text}");
         assert_eq!(Workflow::from_json(&text).unwrap(), workflow);
+    }
+
+    #[test]
+    fn referenced_by_and_schema_patterns_are_v2_features() {
+        for (rule, expected) in [
+            (json!({"table": "shop.a", "where": {"id": "id"}}), false),
+            (json!({"table": "tenant_*.a", "where": {"id": "id"}}), true),
+            (json!({"table": "a", "referencedBy": {"a_id": "b"}}), true),
+        ] {
+            let system = json!({"type": "PostgreSQL", "erase": [rule]});
+            let target = json!({"name": "a", "regions": ["r"], "system": system});
+            let target: Target = serde_json::from_value(target).unwrap();
+            assert_eq!(target.uses_v2_features(), expected, "{rule}");
+        }
     }
 
     #[test]

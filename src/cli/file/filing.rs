@@ -158,7 +158,11 @@ fn outcome(result: &Value) -> Outcome {
         Some(201) => Outcome {
             reference,
             result: "filed".to_owned(),
-            reason: if result["awaitingApproval"] == true { AWAITING_APPROVAL.to_owned() } else { String::new() },
+            reason: if result["awaitingApproval"] == true {
+                AWAITING_APPROVAL.to_owned()
+            } else {
+                String::new()
+            },
         },
         Some(200) => Outcome {
             reference,

@@ -41,10 +41,13 @@ impl PostgreSql {
         more_tables: &[String],
     ) -> Result<Vec<TableColumns>, Failure> {
         let action = "reading column names";
+        let connection = Box::pin(self.connect("domicile-rights-catalog")).await?;
+        // The rule check and the export report a pattern that cannot be expanded.
+        let expansion = Box::pin(self.expand(&connection)).await.ok().flatten();
+        let rules = expansion.as_ref().map_or(&self.rules, |e| &e.rules);
         let (schemas, tables): (Vec<String>, Vec<String>) =
-            self.rules.iter().map(|rule| split(&rule.table)).unzip();
-        let deletes: Vec<bool> = self
-            .rules
+            rules.iter().map(|rule| split(&rule.table)).unzip();
+        let deletes: Vec<bool> = rules
             .iter()
             .map(|rule| rule.clear_columns.is_empty())
             .collect();
@@ -54,7 +57,6 @@ impl PostgreSql {
             (&deletes, Type::BOOL_ARRAY),
             (&more_tables, Type::TEXT_ARRAY),
         ];
-        let connection = Box::pin(self.connect("domicile-rights-catalog")).await?;
         let query = connection
             .session
             .client

@@ -11,7 +11,8 @@ use super::{mysql, postgres};
 const SCHEMA: &str = "
     CREATE TABLE customer (id int PRIMARY KEY, password_hash text, ssn text, settings json);
     CREATE TABLE device (id int PRIMARY KEY, owner int, fingerprint text, FOREIGN KEY (owner) REFERENCES customer (id) ON DELETE CASCADE);
-    INSERT INTO customer VALUES (1, 'not-a-real-hash', '000-00-0000', '{\"api_key\": \"not-a-real-key\", \"theme\": \"dark\"}')";
+    INSERT INTO customer VALUES (1, 'not-a-real-hash', '000-00-0000', '{\"api_key\": \"not-a-real-key\", \"theme\": \"dark\"}');
+    INSERT INTO device VALUES (7, 1, 'not-a-real-fingerprint')";
 
 async fn secret_advice(connector: &dyn Connector) -> Vec<String> {
     let findings = connector.check().await.unwrap().into_iter();
@@ -40,7 +41,7 @@ async fn secrets_are_flagged_until_withheld(
         "{advice}"
     );
 
-    // No rule lists `device`.
+    // No rule lists `device`: only the cascade reaches it.
     let filtered = connect(&[
         "customer.password_hash",
         "customer.ssn",
@@ -50,12 +51,16 @@ async fn secrets_are_flagged_until_withheld(
     let (evidence, pieces) = exported(&*filtered, &subject).await;
     assert_eq!(evidence.0.get(Evidence::POSSIBLE_SECRETS), None);
     assert_eq!(secret_advice(&*filtered).await, [""; 0]);
-    let [Piece::Record(_, row)] = &pieces[..] else {
+    let [Piece::Record(_, row), Piece::Record(_, device)] = &pieces[..] else {
         panic!("{pieces:?}");
     };
     assert_eq!(
         (&row["id"], &row["ssn"]),
         (&json!(1), &json!({"withheld": true}))
+    );
+    assert_eq!(
+        *device,
+        json!({"id": 7, "owner": 1, "fingerprint": {"withheld": true}})
     );
     let row = row.to_string();
     assert!(row.contains("dark") && !row.contains("not-a-real"), "{row}");
