@@ -18,7 +18,7 @@ use crate::subnet::Subnet;
 
 pub const FOLDER: &str = "n/s/";
 /// Bytes of a file of the log.
-const SEGMENT: u64 = 4 << 20;
+pub const SEGMENT: u64 = 4 << 20;
 
 /// A bucket that all instances know, and the key that opens what they keep there.
 async fn bucket(bed: &Bed, instances: u32) -> (Minio, KeyPair) {
@@ -54,18 +54,19 @@ pub async fn log(line: &Bucket) -> Log {
     Log::new(&objects, SEGMENT)
 }
 
-/// Until the bucket has all that is written now.
+/// Waits until the archive has all WAL written so far. Segments are uploaded in parallel, so the last one may arrive before others.
 pub async fn until_archived(node: &Node, line: &Bucket) {
     let end = node.sql("SELECT pg_current_wal_flush_lsn()").await.unwrap();
     let end = parse_lsn(&end).unwrap();
     until("the bucket has the log", async || {
-        log(line).await.end().is_some_and(|(at, _)| at >= end)
+        let reached = log(line).await.end().is_some_and(|(at, _)| at >= end);
+        reached && gap(line).await.is_none()
     })
     .await;
 }
 
 /// Where the log in the bucket has a gap.
-async fn gap(line: &Bucket) -> Option<(u64, u64)> {
+pub async fn gap(line: &Bucket) -> Option<(u64, u64)> {
     let objects = line.list("wal/", "").await.unwrap();
     let first = LogObject::parse(&objects[0].name).unwrap();
     let (_, first) = segment(&first.file, SEGMENT).unwrap();
@@ -295,7 +296,6 @@ async fn writes_go_on_while_the_bucket_is_away_and_then_all_gets_there() {
     write_much().await;
     minio.run().await;
     until_archived(&node, &line).await;
-    assert_eq!(gap(&line).await, None);
     // Nor is anything lost if nobody may write there for a while: rights that were changed take minutes to be everywhere.
     let file = |name: &str| bed.path(1, "backup").join(name);
     let place = std::fs::read(file("place.json")).unwrap();
@@ -311,7 +311,6 @@ async fn writes_go_on_while_the_bucket_is_away_and_then_all_gets_there() {
     std::fs::write(file("place.json"), place).unwrap();
     std::fs::remove_file(file("resting.json")).unwrap();
     until_archived(&node, &line).await;
-    assert_eq!(gap(&line).await, None);
     // Without a bucket, nothing is held back for one.
     let slots = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'domicile_archive'";
     assert_eq!(node.sql(slots).await.as_deref(), Ok("1"));
