@@ -27,6 +27,7 @@ mod subnet;
 )]
 mod volume;
 
+mod archive_gap;
 mod backup;
 mod blocked;
 mod buckets;

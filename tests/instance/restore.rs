@@ -31,8 +31,8 @@ const NOW: &str =
 
 /// A bucket, and what opens it.
 pub struct Backups {
-    minio: Minio,
-    key: KeyPair,
+    pub minio: Minio,
+    pub key: KeyPair,
     /// How many stores have been restored one from the other.
     stores: u32,
     /// What a restore is told of who was erased, beside what the bucket has.
@@ -136,7 +136,7 @@ impl Backups {
     }
 
     /// Restores onto the volume of a new store's first instance. In words why not.
-    async fn restore(
+    pub async fn restore(
         &self,
         into: &Bed,
         moment: Moment,

@@ -144,7 +144,12 @@ impl LineSeen {
             else {
                 continue;
             };
-            let (from, to) = (done.finished_at, written.max(done.finished_at));
+            let from = done.finished_at;
+            // After an interrupted parallel upload, the segment before the hole may have been uploaded later than the commits inside
+            // the hole were made, so its upload time is no bound for what can be restored.
+            let interrupted =
+                self.log.gap(done.start).is_some() && self.log.goes_on_at() == Some(end);
+            let to = if interrupted { from } else { written.max(from) };
             match all.last_mut() {
                 Some((known, span)) if *known == end => span.to = span.to.max(to),
                 _ => all.push((end, Span { from, to })),
@@ -621,6 +626,26 @@ mod tests {
         assert!(found.newest.is_none() && found.backups.is_empty() && found.spans.is_empty());
         let unreadable = found.unreadable.unwrap();
         assert_eq!((unreadable.count, unreadable.to), (2, at(2)));
+    }
+
+    #[test]
+    fn commits_inside_a_hole_from_an_interrupted_upload_are_not_restorable() {
+        // The segments of days 2 to 4 are uploaded on day 4, after an outage. That of day 3 has not arrived.
+        let mut all = objects(1, 1..=1);
+        let late = objects(1, 2..=4).into_iter();
+        let late = late.filter(|object| object.name.starts_with("wal/"));
+        all.extend(late.map(|object| BucketObject {
+            written: at(4),
+            ..object
+        }));
+        let spans = |all: &[BucketObject]| look(&[seen("u", 1, all)], "u", &keys(), 30, 4).spans;
+        let until = |day| Span {
+            from: at(1),
+            to: at(day),
+        };
+        assert_eq!(spans(&all), [until(4)]);
+        all.retain(|object| !object.name.contains(&segment_name(1, 3, BYTES)));
+        assert_eq!(spans(&all), [until(1)]);
     }
 
     #[test]
