@@ -301,12 +301,14 @@ fn default_image() -> String {
 pub struct Database {
     /// Name of the database.
     #[serde(default = "default_database")]
-    #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_]*$"))]
+    #[schemars(length(min = 1, max = 63))]
+    #[x_kube(validation = Rule::new(declared::SQL_NAME_RULE).message(declared::SQL_NAME_MESSAGE))]
     pub name: String,
 
     /// Role that owns it and with which the application connects.
     #[serde(default = "default_database")]
-    #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_]*$"))]
+    #[schemars(length(min = 1, max = 63))]
+    #[x_kube(validation = Rule::new(declared::SQL_NAME_RULE).message(declared::SQL_NAME_MESSAGE))]
     pub owner: String,
 
     /// Where the role's password comes from. Absent: one is made. Applications connect with the Secret STORE-app in

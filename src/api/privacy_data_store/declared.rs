@@ -11,13 +11,19 @@ use sha2::{Digest as _, Sha256};
 use super::PrivacyDataStoreSpec;
 use crate::secrets::PasswordRef;
 
+/// CEL rule for names of databases and owners. A schema pattern cannot carry a message. Hyphens are reserved for the operator's own
+/// databases and roles (`rights-…`, `drill-…`).
+pub(super) const SQL_NAME_RULE: &str = "self.matches('^[a-z_][a-z0-9_]*$')";
+pub(super) const SQL_NAME_MESSAGE: &str = "use only lower-case letters, digits and '_', not beginning with a digit: write my_app instead of my-app";
+
 /// A database beside the application's.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("!(self.name in ['postgres', 'template0', 'template1']) && !self.name.startsWith('domicile')").message("that database's name is PostgreSQL's or Domicile's own: choose another").field_path(".name"))]
 pub struct DeclaredDatabase {
-    /// Name of the database.
-    #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_]*$"))]
+    /// Name of the database: lower-case letters, digits and '_'.
+    #[schemars(length(min = 1, max = 63))]
+    #[x_kube(validation = Rule::new(SQL_NAME_RULE).message(SQL_NAME_MESSAGE))]
     pub name: String,
 
     /// Role that owns it: one of spec.roles, or the application's. Absent: the application's, or whoever owns it already.
@@ -73,10 +79,8 @@ fn refused_groups() -> String {
 #[x_kube(validation = Rule::new("self.name != 'postgres' && !self.name.startsWith('pg_') && !self.name.startsWith('domicile')").message("that role's name is PostgreSQL's or Domicile's own: choose another").field_path(".name"))]
 pub struct DeclaredRole {
     /// Name of the role. Applications connect with the Secret STORE-role-NAME, in which '-' stands for '_'.
-    #[schemars(
-        length(min = 1, max = 63),
-        regex(pattern = r"^[a-z]([a-z0-9_]*[a-z0-9])?$")
-    )]
+    #[schemars(length(min = 1, max = 63))]
+    #[x_kube(validation = Rule::new("self.matches('^[a-z]([a-z0-9_]*[a-z0-9])?$')").message("use only lower-case letters, digits and '_', beginning with a letter and not ending with '_': write my_app instead of my-app"))]
     pub name: String,
 
     /// Where its password comes from. Absent: one is made. Its Secret follows within a minute when the password changes.

@@ -81,3 +81,8 @@ A store with a placement is judged as before. Only those can have clusters inste
 - "privacydatastores: v1alpha1.spec: rule is new or changed: (has(self.placement) ? self.placement.map(p, p.instances).sum() : 0) + (has(self.clusters) ? self.clusters.map(c, c.placement.map(p, p.instances).sum()).sum() : 0) <= 9"
 - "privacydatastores: v1alpha1.spec: rule is new or changed: has(self.placement) != has(self.clusters)"
 - "privacydatastores: v1alpha1.spec: rule is new or changed: self.durability != 'Required' || (has(self.placement) ? self.placement.map(p, p.instances).sum() : 0) + (has(self.clusters) ? self.clusters.map(c, c.placement.map(p, p.instances).sum()).sum() : 0) != 1"
+The rule replaces an identical pattern, so that the error names the permitted characters:
+- "privacydatastores: v1alpha1.spec.database.name: rule is new or changed: self.matches('^[a-z_][a-z0-9_]*$')"
+- "privacydatastores: v1alpha1.spec.database.owner: rule is new or changed: self.matches('^[a-z_][a-z0-9_]*$')"
+- "privacydatastores: v1alpha1.spec.database.name: rule is new or changed: !self.contains('\\uFFFD')"
+- "privacydatastores: v1alpha1.spec.database.owner: rule is new or changed: !self.contains('\\uFFFD')"

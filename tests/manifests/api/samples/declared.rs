@@ -16,7 +16,7 @@ fn what_cannot_be_made_is_refused() {
         ("app", "has the name of the application's"),
         ("postgres", "PostgreSQL's or Domicile's own"),
         ("domicile_x", "PostgreSQL's or Domicile's own"),
-        ("rights-consumers", "doesn't match"),
+        ("rights-consumers", "write my_app instead of my-app"),
     ] {
         let databases = json!([{ "name": name }]);
         refused(PRIVACY_DATA_STORE, "/spec/databases", &databases, says);
@@ -69,9 +69,24 @@ fn a_role_that_could_get_around_the_promises_is_refused() {
         ("pg_x", "PostgreSQL's or Domicile's own"),
         ("domicile_declared", "PostgreSQL's or Domicile's own"),
         ("app", "has the name of the application's"),
-        ("rights-consumers-worker", "doesn't match"),
-        ("ends_", "doesn't match"),
+        ("rights-consumers-worker", "write my_app instead of my-app"),
+        ("ends_", "not ending with '_'"),
     ] {
         refused(PRIVACY_DATA_STORE, "/spec/roles", &role(name, &[]), says);
+    }
+}
+
+#[test]
+fn the_error_for_an_invalid_name_lists_the_permitted_characters() {
+    let message = "use only lower-case letters, digits and '_'";
+    for name in ["my-app", "MyApp", "1app", "app\n"] {
+        for (path, value) in [
+            ("/spec/databases", json!([{ "name": name }])),
+            ("/spec/roles", json!([{ "name": name }])),
+            ("/spec/database/name", json!(name)),
+            ("/spec/database/owner", json!(name)),
+        ] {
+            refused(PRIVACY_DATA_STORE, path, &value, message);
+        }
     }
 }
