@@ -307,15 +307,23 @@ spec:
                     description: Name of the database.
                     maxLength: 63
                     minLength: 1
-                    pattern: ^[a-z_][a-z0-9_]*$
                     type: string
+                    x-kubernetes-validations:
+                    - message: "use only lower-case letters, digits and '_', not beginning with a digit: write my_app instead of my-app"
+                      rule: self.matches('^[a-z_][a-z0-9_]*$')
+                    - message: "there are signs in it that could not be read, since the file isn't UTF-8: save it as UTF-8 (\"ANSI\" isn't), and apply it again"
+                      rule: "!self.contains('\\uFFFD')"
                   owner:
                     default: app
                     description: Role that owns it and with which the application connects.
                     maxLength: 63
                     minLength: 1
-                    pattern: ^[a-z_][a-z0-9_]*$
                     type: string
+                    x-kubernetes-validations:
+                    - message: "use only lower-case letters, digits and '_', not beginning with a digit: write my_app instead of my-app"
+                      rule: self.matches('^[a-z_][a-z0-9_]*$')
+                    - message: "there are signs in it that could not be read, since the file isn't UTF-8: save it as UTF-8 (\"ANSI\" isn't), and apply it again"
+                      rule: "!self.contains('\\uFFFD')"
                   passwordSecretRef:
                     description: "Where the role's password comes from. Absent: one is made. Applications connect with the Secret STORE-app in either case, which follows within a minute when the password changes. May name STORE-app itself, if that is there before the store."
                     properties:
@@ -357,11 +365,15 @@ spec:
                       type: array
                       x-kubernetes-list-type: set
                     name:
-                      description: Name of the database.
+                      description: "Name of the database: lower-case letters, digits and '_'."
                       maxLength: 63
                       minLength: 1
-                      pattern: ^[a-z_][a-z0-9_]*$
                       type: string
+                      x-kubernetes-validations:
+                      - message: "use only lower-case letters, digits and '_', not beginning with a digit: write my_app instead of my-app"
+                        rule: self.matches('^[a-z_][a-z0-9_]*$')
+                      - message: "there are signs in it that could not be read, since the file isn't UTF-8: save it as UTF-8 (\"ANSI\" isn't), and apply it again"
+                        rule: "!self.contains('\\uFFFD')"
                     owner:
                       description: "Role that owns it: one of spec.roles, or the application's. Absent: the application's, or whoever owns it already."
                       maxLength: 63
@@ -829,8 +841,12 @@ spec:
                         which '-' stands for '_'.
                       maxLength: 63
                       minLength: 1
-                      pattern: ^[a-z]([a-z0-9_]*[a-z0-9])?$
                       type: string
+                      x-kubernetes-validations:
+                      - message: "use only lower-case letters, digits and '_', beginning with a letter and not ending with '_': write my_app instead of my-app"
+                        rule: self.matches('^[a-z]([a-z0-9_]*[a-z0-9])?$')
+                      - message: "there are signs in it that could not be read, since the file isn't UTF-8: save it as UTF-8 (\"ANSI\" isn't), and apply it again"
+                        rule: "!self.contains('\\uFFFD')"
                     passwordSecretRef:
                       description: "Where its password comes from. Absent: one is made. Its Secret follows within a minute when the password changes."
                       properties:
@@ -1563,6 +1579,14 @@ spec:
                       - message
                       type: object
                       x-kubernetes-map-type: atomic
+                    failoverSlots:
+                      description: >-
+                        How many of logicalSlots have the failover option (PostgreSQL 17 and later). A
+                        standby counts a slot once it is synchronized and would survive a promotion.
+                        Written by the instance.
+                      format: int32
+                      minimum: 0
+                      type: integer
                     fenced:
                       description: >-
                         Whether it has stopped PostgreSQL as the annotation domicile.dev/fence asks. By
@@ -1583,6 +1607,13 @@ spec:
                       maxItems: 64
                       type: array
                       x-kubernetes-list-type: atomic
+                    logicalSlots:
+                      description: >-
+                        Number of usable logical replication slots on this instance. Unset if there are
+                        none. Written by the instance.
+                      format: int32
+                      minimum: 0
+                      type: integer
                     mayBePrimary:
                       description: >-
                         Whether the policy permits a primary where it is, and where it is is certain.
@@ -1761,6 +1792,13 @@ spec:
                     description: "When enough voters had cut themselves off from it: it could acknowledge nothing any more."
                     format: date-time
                     type: string
+                  lostLogicalSlots:
+                    description: >-
+                      Number of logical replication slots that the previous primary had and the new
+                      primary lacks. Unset if none were lost.
+                    format: int32
+                    minimum: 0
+                    type: integer
                   previousPrimary:
                     description: The primary before it, if there was one.
                     maxLength: 63

@@ -4,7 +4,7 @@ use domicile::api::PrivacyDataStore;
 use domicile::api::privacy_data_store::{PrivacyDataStoreSpec, declared_fingerprint};
 use serde_json::{Value, json};
 
-use crate::bed::{Bed, Node, PASSWORD, in_time, psql, until};
+use crate::bed::{Bed, Node, PASSWORD, bin, in_time, psql, until};
 use crate::rights::conninfo;
 
 /// As a tool applies it.
@@ -180,4 +180,59 @@ async fn a_new_primary_makes_what_the_last_one_has_not() {
     let node = &nodes[usize::try_from(primary).unwrap() - 2];
     assert_eq!(extensions(node, "app").await, "hstore public");
     assert_eq!(extensions(node, "crm").await, "citext public");
+}
+
+#[tokio::test]
+async fn the_application_database_returns_to_its_owner() {
+    // Nothing is declared: the application's database must be repaired regardless.
+    let bed = Bed::new(1, "Preferred");
+    let node = bed.start(1);
+    bed.until_ready(1).await;
+    node.sql("CREATE ROLE crm").await.unwrap();
+    let owner = "SELECT datdba::regrole FROM pg_database WHERE datname = 'app'";
+    for change in [
+        "REASSIGN OWNED BY app TO crm",
+        "ALTER DATABASE app OWNER TO postgres",
+    ] {
+        node.sql(change).await.unwrap();
+        until("the owner is restored", async || {
+            node.sql(owner).await.as_deref() == Ok("app")
+        })
+        .await;
+        let migration = "CREATE TABLE next_migration (id int); DROP TABLE next_migration";
+        node.app_sql(migration).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn the_documented_dump_and_restore_works_with_declared_extensions() {
+    let bed = Bed::new(1, "Preferred");
+    let node = bed.start(1);
+    let extensions = ["citext", "pg_trgm"];
+    let second = json!([{ "name": "second", "extensions": extensions }]);
+    apply(&bed, &extensions, &second);
+    until_looked(&bed, 1, &[]).await;
+    let table = "CREATE TABLE customer AS SELECT 'Ann'::citext AS name; COMMENT ON TABLE customer IS 'kept'";
+    node.app_sql(table).await.unwrap();
+
+    let manual = include_str!("../../docs/stores.md");
+    let (_, section) = manual.split_once("## Dump and restore").unwrap();
+    let (_, commands) = section.split_once("```sh").unwrap();
+    let (commands, _) = commands.split_once("```").unwrap();
+    let target = conninfo(&bed, &node, "second", "app", None);
+    let output = tokio::process::Command::new("/bin/sh")
+        .args(["-ec", commands])
+        .current_dir(bed.dir.path())
+        .env_clear()
+        .env("PATH", format!("{}:/usr/bin:/bin", bin().display()))
+        .env("PGPASSWORD", PASSWORD)
+        .env("DATABASE_URL", node.app(""))
+        .env("OTHER_DATABASE_URL", &target)
+        .output();
+    let output = output.await.unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{errors}");
+    let restored =
+        "SELECT name, obj_description('customer'::regclass) FROM customer WHERE name = 'ANN'";
+    assert_eq!(psql(&target, restored).await.as_deref(), Ok("Ann|kept"));
 }

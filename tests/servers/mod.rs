@@ -71,6 +71,14 @@ pub fn bin() -> PathBuf {
         .expect("PostgreSQL 15 to 18: install the package postgresql")
 }
 
+/// The programs of PostgreSQL 17 or later, for features that older versions lack.
+#[allow(dead_code, reason = "only the instance tests use it")]
+pub fn bin_17() -> PathBuf {
+    let candidates = [bin(), "/opt/domicile/postgresql-17/bin".into()];
+    let found = (candidates.into_iter()).find(|dir| dir.join("pg_createsubscriber").exists());
+    found.expect("PostgreSQL 17 or later: run make setup")
+}
+
 /// The program, also for a test process that has become another user since and can't reach its path any more.
 pub fn program() -> PathBuf {
     static PROGRAM: OnceLock<std::fs::File> = OnceLock::new();

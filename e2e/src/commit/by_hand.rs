@@ -80,7 +80,7 @@ impl ByHand<'_> {
         // As the store's manager does it, so that both have the same sort order, checksums and files of the log.
         let make = format!(
             "initdb -D {DATA} --data-checksums --wal-segsize=4 --encoding=UTF8 --username=postgres --auth=trust \
-             --locale-provider=builtin --builtin-locale=C.UTF-8 --locale=C"
+             --locale-provider=builtin --builtin-locale=C.UTF-8 --locale=C --lc-ctype=C.UTF-8"
         );
         self.server(
             PRIMARY,

@@ -297,6 +297,11 @@ pub struct LastFailover {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "date_time_schema")]
     pub routed_at: Option<MicroTime>,
+
+    /// Number of logical replication slots that the previous primary had and the new primary lacks. Unset if none were lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    pub lost_logical_slots: Option<i32>,
 }
 
 /// Values of [`LastFailover::reason`].
@@ -413,6 +418,17 @@ pub struct InstanceStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub volume_wanted: Option<String>,
+
+    /// Number of usable logical replication slots on this instance. Unset if there are none. Written by the instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    pub logical_slots: Option<i32>,
+
+    /// How many of logicalSlots have the failover option (PostgreSQL 17 and later). A standby counts a slot once it is synchronized
+    /// and would survive a promotion. Written by the instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    pub failover_slots: Option<i32>,
 
     /// The certificate authorities that it trusts, by their key identifiers. By the instance.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -26,16 +26,20 @@ struct Senders {
     /// To whoever is to take over, while that one is waited for.
     heir: Option<Proc>,
     others: Vec<Proc>,
+    /// To consumers of logical slots.
+    logical: Vec<Proc>,
 }
 
 impl Senders {
-    async fn read(session: &Session, heir: &str) -> anyhow::Result<Self> {
+    async fn read(session: &Session, heir: Option<&str>) -> anyhow::Result<Self> {
         let mut all = Self::default();
         for row in session.rows(SENDERS).await? {
             let Some(sender) = Proc::of(u32::try_from(row.try_get::<_, i32>(0)?)?) else {
                 continue;
             };
-            if row.try_get::<_, &str>(1)? == heir {
+            if row.try_get(2)? {
+                all.logical.push(sender);
+            } else if Some(row.try_get::<_, &str>(1)?) == heir {
                 all.heir = Some(sender);
             } else {
                 all.others.push(sender);
@@ -71,9 +75,9 @@ impl LocalPostgres {
             let mut last = None;
             let mut held = self.session.lock().await;
             if let Ok(session) = self.connected(&mut held).await {
-                if let Some(heir) = heir {
-                    senders = Senders::read(session, &heir).await.unwrap_or_default();
-                }
+                senders = Senders::read(session, heir.as_deref())
+                    .await
+                    .unwrap_or_default();
                 // So that the shutdown's own checkpoint, during which nobody can connect, is short. Last: a long one is given
                 // up, but holds up whatever this session is asked next.
                 let done = session.execute_within("CHECKPOINT", limit / 2).await;
@@ -89,6 +93,11 @@ impl LocalPostgres {
         };
         let process = family.postmaster();
         let _ = process.signal(Signal::SIGINT);
+        // The shutdown checkpoint would wait until each logical consumer has confirmed everything, which some never do. They resume
+        // from their slots.
+        for sender in &senders.logical {
+            let _ = sender.signal(Signal::SIGTERM);
+        }
         while process.alive() {
             if begun.elapsed() >= limit {
                 warn!("the graceful stop takes too long: stops PostgreSQL at once");
@@ -115,5 +124,6 @@ impl LocalPostgres {
     }
 }
 
-const SENDERS: &str =
-    "SELECT pid, application_name FROM pg_stat_replication WHERE state = 'streaming'";
+/// Only a logical WAL sender is connected to a database.
+const SENDERS: &str = "SELECT pid, r.application_name, a.datid IS NOT NULL FROM pg_stat_replication r JOIN pg_stat_activity a USING (pid) \
+    WHERE r.state = 'streaming' OR a.datid IS NOT NULL";

@@ -61,6 +61,18 @@ impl Agent {
         }
     }
 
+    /// Reconnects a WAL receiver that started without its slot during an election, if its upstream is the serving primary by now.
+    pub(super) fn follow_with_slot(&mut self) {
+        if !self.operations.running()
+            && self.following.upstream.is_some()
+            && let Local::Following { upstream, .. } = self.node.local()
+            && self.node.primary(boottime_ms()) == Some(upstream)
+        {
+            let voter = upstream.clone();
+            self.follow(&voter, None);
+        }
+    }
+
     /// `copy_end`: if that is certain: not what was received meanwhile, which may be half a record.
     fn follow(&mut self, voter: &str, copy_end: Option<Level>) {
         let instance = voter_names::instance_of(voter);

@@ -144,6 +144,11 @@ impl Agent {
                 return Some(Event::Rebuilt { history });
             }
             AgentInput::Stranded => return Some(Event::Stranded),
+            AgentInput::UseSlot => self.follow_with_slot(),
+            AgentInput::SlotsReadyOn(target) => {
+                self.requests.slots_ready_on = Some(target);
+                return self.act_on_requests();
+            }
             AgentInput::Leave => {
                 self.departure.ask();
                 if self.node.serving().is_some() {

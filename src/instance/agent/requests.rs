@@ -15,6 +15,8 @@ use domicile_failover::{Event, Local, Role};
 
 /// What came to nothing is tried again after this.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// How long a requested switchover waits for its target's failover slots. A slot without a consumer may never synchronize.
+const SLOT_SYNC_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What was acted on.
 #[derive(Default)]
@@ -25,6 +27,27 @@ pub(super) struct Requests {
     accept_loss: Option<Instant>,
     /// This instance takes no part as a candidate.
     pub(super) fenced: bool,
+    /// The target of the pending switchover request, and when this primary first saw it.
+    requested: Option<(String, Instant)>,
+    /// The target for which the manager has confirmed that it has all failover slots.
+    pub(super) slots_ready_on: Option<String>,
+}
+
+impl Requests {
+    /// Records the present switchover request, and returns whether it still waits for slot synchronization.
+    fn waits_for_slots(&mut self, target: Option<&str>, now: Instant) -> bool {
+        self.requested
+            .take_if(|(known, _)| Some(known.as_str()) != target);
+        self.slots_ready_on
+            .take_if(|ready| Some(ready.as_str()) != target);
+        let Some(target) = target else {
+            return false;
+        };
+        let (_, since) = self
+            .requested
+            .get_or_insert_with(|| (target.to_owned(), now));
+        self.slots_ready_on.is_none() && now.duration_since(*since) < SLOT_SYNC_TIMEOUT
+    }
 }
 
 impl Agent {
@@ -52,12 +75,16 @@ impl Agent {
 
     /// A planned switchover that the store's annotation asks for, once per wish and term, and again after a while.
     fn switch_over(&mut self, store: &PrivacyDataStore) -> Option<Event<String>> {
+        let requested = self.node.serving().and(store_view::promote(store));
+        let waits = self
+            .requests
+            .waits_for_slots(requested.as_deref(), Instant::now());
         let configuration = self.node.serving()?;
         let target = if store_view::leaving(store, &self.config.instance) {
             None
         } else {
             let target = store_view::promote(store)?;
-            if target == self.config.instance {
+            if target == self.config.instance || waits {
                 return None;
             }
             Some(target)
@@ -82,5 +109,21 @@ impl Agent {
         self.requests.switchover = Some((wish.0, wish.1, Instant::now()));
         info!(target, "hands over as the store asks");
         Some(Event::HandOver(voter))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_switchover_waits_a_limited_time_for_the_slots_of_its_own_target() {
+        let (mut requests, start) = (Requests::default(), Instant::now());
+        assert!(requests.waits_for_slots(Some("s-2"), start));
+        requests.slots_ready_on = Some("s-2".into());
+        assert!(!requests.waits_for_slots(Some("s-2"), start));
+        let later = start + SLOT_SYNC_TIMEOUT;
+        assert!(requests.waits_for_slots(Some("s-3"), later));
+        assert!(!requests.waits_for_slots(Some("s-3"), later + SLOT_SYNC_TIMEOUT));
     }
 }

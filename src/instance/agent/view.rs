@@ -40,6 +40,10 @@ pub enum AgentInput {
     Copied(History),
     /// This standby can't go on with its copy.
     Stranded,
+    /// Slot synchronization needs the WAL receiver to use its replication slot, which it does not.
+    UseSlot,
+    /// This instance, the target of a requested switchover, has all of the primary's failover slots.
+    SlotsReadyOn(String),
     /// The instance is told to stop: hand over.
     Leave,
 }

@@ -111,6 +111,8 @@ fn told(entry: &InstanceStatus, status: &PrivacyDataStoreStatus) -> InstanceStat
             .declared
             .clone()
             .filter(|_| entry.declared_troubles.is_empty()),
+        logical_slots: entry.logical_slots,
+        failover_slots: entry.failover_slots,
         witness_silent: entry.witness_silent,
         shared_secret: entry.shared_secret.clone(),
         ..InstanceStatus::default()
@@ -155,6 +157,8 @@ mod tests {
             leaving: Some(false),
             volume_wanted: long(32),
             declared: long(64),
+            logical_slots: Some(20),
+            failover_slots: Some(20),
             witness_silent: Some(false),
             shared_secret: long(64),
             message: long(512),

@@ -111,6 +111,7 @@ impl Manager {
                 self.note_streaming(&vitals);
                 self.note_complete(mode, &vitals);
                 self.measure_log().await;
+                self.track_primary_slots(&vitals);
                 self.update_conf(mode);
                 let refusal = self.make_roles(mode).await.err().map(|e| format!("{e:#}"));
                 if let Some(why) = &refusal
@@ -133,6 +134,7 @@ impl Manager {
             RunMode::Standby if vitals.in_recovery => {
                 self.note_complete(mode, &vitals);
                 self.measure_log().await;
+                self.track_standby_slots(&vitals).await;
                 self.update_conf(mode);
                 if let Err(e) = self.prepare_slots(&vitals).await {
                     warn!("can't keep the replication slots ready: {e:#}");
@@ -191,6 +193,7 @@ impl Manager {
             user: &self.parameters.in_use,
             floors: &self.upkeep.floors,
             counts_statements: self.upkeep.counts_statements,
+            standby_slots: self.slot_sync.standby_slots.as_ref(),
         });
         let (text, mark) = settings::marked(text);
         if text == self.upkeep.conf {
@@ -221,10 +224,11 @@ impl Manager {
         let Some(session) = self.postgres.as_ref().and_then(RunningPostgres::session) else {
             return;
         };
-        if let Ok(log) = vitals::log_bytes(session).await {
+        if let Ok(log) = vitals::log_bytes(session).await
+            && let Some((free, size)) = self.ground.volume.space_without_temp_files()
+        {
             self.upkeep.log_asked = Some(Instant::now());
             let before = self.upkeep.log_fits;
-            let (free, size) = self.disk.space;
             self.upkeep.log_fits = Some(log_size::fits(free, log, before));
             let held = Held { size, free, log };
             self.upkeep.volume_wanted = self.upkeep.growth.look(Instant::now(), held);
@@ -356,6 +360,9 @@ impl Manager {
                 return Ok(());
             }
             roles::database(session, &store.spec.database).await?;
+        }
+        if due {
+            roles::restore_database_owner(session, &store.spec.database).await?;
         }
         self.upkeep.roles_made = true;
         Ok(())

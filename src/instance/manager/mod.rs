@@ -5,6 +5,7 @@
 //! - `apply`: takes it; `maintain` and `slots` look after a PostgreSQL that runs
 //! - `report`, [`own_entry`]: says how it is; `abroad` what it hears of other clusters
 //! - `archiving`: the process that sends log and backups to a bucket
+//! - `logical_slots`: keeps failover slots across a change of primary
 //! - `job`: long work beside the loop, which wakes it when it's done
 //! - `shut_down`: the end
 //!
@@ -17,6 +18,7 @@ mod archiving;
 mod copying;
 mod job;
 mod known_store;
+mod logical_slots;
 mod maintain;
 mod mounted;
 mod observe;
@@ -41,6 +43,7 @@ use self::archiving::Archiving;
 use self::copying::CopyState;
 use self::job::{Job, Task};
 use self::known_store::KnownStore;
+use self::logical_slots::SlotSync;
 use self::maintain::Upkeep;
 use self::mounted::Mounted;
 use self::parameters::Parameters;
@@ -114,6 +117,7 @@ pub struct Manager {
     job: Option<Job>,
     upkeep: Upkeep,
     archiving: Archiving,
+    slot_sync: SlotSync,
 }
 
 /// Why a turn begins.
@@ -182,6 +186,7 @@ impl Manager {
                 content: volume.content(),
                 space: volume.space().unwrap_or((0, 0)),
             },
+            slot_sync: SlotSync::recall(known.store.as_deref(), &config.instance),
             known,
             parameters: Parameters::recall(&volume),
             ground: Ground {

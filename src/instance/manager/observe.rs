@@ -74,6 +74,7 @@ impl Manager {
             self.parameters.begin_trial(&asked, tools);
         }
         self.query_postgres().await;
+        self.release_switchover();
         self.summarize()
     }
 

@@ -243,6 +243,7 @@ mod tests {
                 state: "streaming".into(),
                 host: "s-1".into(),
                 silent: Duration::from_secs(1),
+                uses_slot: true,
             }),
             ..Vitals::default()
         };

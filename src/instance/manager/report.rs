@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::Manager;
 use super::abroad;
+use super::logical_slots::SlotSync;
 use super::own_entry::{self, MESSAGE_MAX, Readiness};
 use super::plan::{self, NextStep};
 use crate::agent::AgentView;
@@ -50,7 +51,7 @@ fn agreed_configuration(c: &Configuration<String>) -> AgreedConfiguration {
 }
 
 /// The failover that made this instance primary.
-fn won_failover(view: &AgentView, instance: &str) -> Option<LastFailover> {
+fn won_failover(view: &AgentView, instance: &str, slots: &SlotSync) -> Option<LastFailover> {
     let last = view.failover.as_ref().filter(|_| view.serving)?;
     let at = |t: Option<jiff::Timestamp>| t.map(MicroTime);
     Some(LastFailover {
@@ -63,6 +64,7 @@ fn won_failover(view: &AgentView, instance: &str) -> Option<LastFailover> {
         elected_at: at(last.elected),
         promoted_at: at(last.promoted),
         routed_at: None,
+        lost_logical_slots: slots.lost_in(last.term),
     })
 }
 
@@ -169,7 +171,7 @@ impl Manager {
             entry,
             create: true,
             configuration: agreed.map(agreed_configuration),
-            failover: won_failover(&view, &self.ground.config.instance),
+            failover: won_failover(&view, &self.ground.config.instance, &self.slot_sync),
             elsewhere: abroad.as_ref().map(|a| a.instances.clone()),
             read_write: read_write.or(abroad.as_ref().and_then(|a| a.read_write.clone())),
             read_only: read_only.or(abroad.and_then(|a| a.read_only)),
@@ -270,6 +272,7 @@ impl Manager {
             notes.push("its copy doesn't count until it is level with the primary".to_owned());
         }
         drop(view);
+        notes.extend(self.slot_sync.pending_note());
         notes.extend(self.parameters.troubles(&self.upkeep.floors));
         notes.extend(self.parameters.notes(self.log_volume()));
         let pending = self.pending_restart();
@@ -352,6 +355,8 @@ impl Manager {
                 .map(|c| c.voters.contains(&view.me)),
             no_primary: view.primary.is_none().then_some(true),
             fenced: view.fenced.then_some(true),
+            logical_slots: self.slot_sync.local.logical(),
+            failover_slots: self.slot_sync.local.failover(),
             trusts: self.mounted.trusted.clone(),
             strangers: self.upkeep.strangers.recent(),
             rights_troubles: [

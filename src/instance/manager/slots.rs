@@ -39,7 +39,10 @@ impl Manager {
         );
         for slot in &wanted {
             let present = vitals.slots.iter().find(|s| s.name == *slot);
-            if due && streaming.contains(slot) && present.is_some_and(|s| !s.active && s.reserves) {
+            // Logical consumers take the position of an awaited slot for what its standby has flushed.
+            let idle =
+                present.is_some_and(|s| !s.active && s.reserves) && !self.slot_sync.awaits(slot);
+            if due && streaming.contains(slot) && idle {
                 // It began to stream during the election, without its slot, and goes on so.
                 session.any(ADVANCE, &[slot]).await?;
             }
@@ -103,9 +106,14 @@ impl Manager {
         );
         let unused = vitals.slots.iter().filter(|s| !s.active && due);
         for slot in unused.filter(|s| is_instance_slot(&self.ground.config.store, &s.name)) {
-            if slot.lost || !wanted.contains(&slot.name) {
+            // An xmin left from this instance's time as primary would reach the new primary as feedback, and block vacuum there.
+            if slot.lost || slot.holds_xmin || !wanted.contains(&slot.name) {
                 info!(slot = slot.name, "drops a slot of an earlier life");
                 drop_slot(session, &slot.name).await?;
+                // Recreate it in the same tick, or it would be missing from `synchronized_standby_slots` in between.
+                if wanted.contains(&slot.name) {
+                    session.any(agent::postgres::SLOT, &[&slot.name]).await?;
+                }
             } else {
                 session.any(ADVANCE, &[&slot.name]).await?;
             }
@@ -118,7 +126,7 @@ impl Manager {
     }
 }
 
-async fn drop_slot(session: &Session, slot: &str) -> anyhow::Result<()> {
+pub(super) async fn drop_slot(session: &Session, slot: &str) -> anyhow::Result<()> {
     session
         .any("SELECT pg_drop_replication_slot($1::text::name)", &[slot])
         .await

@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use super::rewind::DATABASE;
 use domicile_api::names;
 
 /// The instance to stream from.
@@ -45,8 +46,8 @@ pub const DIRECT_TLS_SINCE: u32 = 17;
 /// The connection string for replication.
 #[must_use]
 pub fn render(up: &Upstream, down: &Downstream) -> String {
-    // Ignored by physical replication; keeps libpq from looking for a database of the user's name.
-    render_database(up, down, "replication")
+    // Physical replication ignores the database. The slot sync worker uses the same string and connects to it.
+    render_database(up, down, DATABASE)
 }
 
 /// The connection string for questions to a database.
@@ -97,7 +98,7 @@ pub fn render_local(folder: &Path, port: u16, name: &str, timeout_seconds: u32) 
         ("host", folder.display().to_string()),
         ("port", port.to_string()),
         ("user", names::REPLICATION_ROLE.to_owned()),
-        ("dbname", "replication".to_owned()),
+        ("dbname", DATABASE.to_owned()),
         ("gssencmode", "disable".to_owned()),
         ("application_name", name.to_owned()),
         ("connect_timeout", timeout_seconds.max(2).to_string()),
@@ -151,7 +152,7 @@ mod tests {
         assert_eq!(
             render(&up, &down),
             "host='consumers-1' hostaddr='10.0.0.7' port='5432' user='domicile_replication' \
-             dbname='replication' sslmode='verify-full' sslrootcert='/run/ca.crt' sslcert='/run/tls.crt' \
+             dbname='postgres' sslmode='verify-full' sslrootcert='/run/ca.crt' sslcert='/run/tls.crt' \
              sslkey='/run/tls.key' gssencmode='disable' application_name='consumers-2' connect_timeout='6' \
              keepalives='1' keepalives_idle='2' keepalives_interval='2' keepalives_count='3' \
              tcp_user_timeout='6000'"
@@ -162,7 +163,7 @@ mod tests {
     fn a_relay_is_a_folder() {
         assert_eq!(
             render_local(Path::new("/run/relay/s-1"), 5432, "s-2/v", 6),
-            "host='/run/relay/s-1' port='5432' user='domicile_replication' dbname='replication' \
+            "host='/run/relay/s-1' port='5432' user='domicile_replication' dbname='postgres' \
              gssencmode='disable' application_name='s-2/v' connect_timeout='6'"
         );
     }

@@ -20,7 +20,7 @@ const TODAY: (Duration, Duration) = (HOUR, Duration::from_secs(20 * 60));
 pub struct Held {
     /// What fits on the volume.
     pub size: u64,
-    /// What is free.
+    /// Free space, plus the size of temporary files.
     pub free: u64,
     /// PostgreSQL's log, which is part of what isn't free.
     pub log: u64,

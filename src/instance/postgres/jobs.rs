@@ -76,14 +76,14 @@ pub async fn initdb(tools: &Tools) -> Result<(), String> {
 fn locales(major: u32) -> Vec<Vec<&'static str>> {
     let mut all = vec![vec!["--locale=C.UTF-8"], vec!["--locale=C"]];
     if major >= 17 {
-        all.insert(
-            0,
-            vec![
-                "--locale-provider=builtin",
-                "--builtin-locale=C.UTF-8",
-                "--locale=C",
-            ],
-        );
+        let builtin = vec![
+            "--locale-provider=builtin",
+            "--builtin-locale=C.UTF-8",
+            "--locale=C",
+        ];
+        // pg_trgm and full-text search classify characters by LC_CTYPE whatever the provider. Under C only ASCII has letters.
+        let unicode = [builtin.as_slice(), &["--lc-ctype=C.UTF-8"]].concat();
+        all.splice(..0, [unicode, builtin]);
     }
     all
 }

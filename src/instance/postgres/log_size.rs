@@ -10,6 +10,8 @@ const MEGABYTE: u64 = 1024 * 1024;
 const LEAST: u64 = 32;
 /// PostgreSQL's own default for `max_wal_size`.
 const MOST: u64 = 1024;
+/// In MiB. PostgreSQL rejects a `temp_file_limit` of 2 TiB or more.
+const MAX_TEMP_FILE_LIMIT: u64 = 1024 * 1024;
 
 /// What the log may take, as far as it is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +73,16 @@ impl VolumeRoom {
     #[must_use]
     pub fn held_back(self) -> u64 {
         self.within((self.megabytes() / 4).max(64))
+    }
+
+    /// The default `temp_file_limit` in MiB: a quarter of the volume, and at most a quarter of the space that the data leaves. The limit
+    /// is per process, and a parallel query has three by default.
+    #[must_use]
+    pub fn temp_file_limit(self) -> u64 {
+        let available = self.fits.map_or(u64::MAX, |fits| fits / 2);
+        (self.megabytes() / 4)
+            .min(available)
+            .clamp(LEAST / 2, MAX_TEMP_FILE_LIMIT)
     }
 
     /// Of the user's parameters those that are more than fits, with what they are instead, in MiB.
@@ -139,6 +151,17 @@ mod tests {
             [full.most(), full.ready(), full.limit(), full.held_back()],
             [64; 4]
         );
+    }
+
+    #[test]
+    fn temp_file_limit_follows_volume_size_and_free_space() {
+        let limits = [0, 1, 100, 16384].map(|size| volume(size).temp_file_limit());
+        assert_eq!(limits, [16, 256, 25600, 1024 * 1024]);
+        let nearly_full = VolumeRoom {
+            bytes: 100 * GIB,
+            fits: Some(fits(7 * GIB, GIB, None)),
+        };
+        assert_eq!(nearly_full.temp_file_limit(), 2048);
     }
 
     #[test]

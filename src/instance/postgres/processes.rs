@@ -12,6 +12,8 @@ use super::proc::{self, Proc};
 pub enum ProcessKind {
     /// It receives the log, or is about to.
     Receiver,
+    /// The worker that copies failover slots from the primary (PostgreSQL 17 and later).
+    SlotSync,
     /// It was forked, and hasn't said yet what it is: of a client's, until the client has said who it is.
     Unnamed,
     /// Something else.
@@ -70,6 +72,8 @@ fn classify(title: &[u8], postmaster: &[u8]) -> ProcessKind {
         .any(|word| word == "walreceiver" || word == "wal_receiver")
     {
         ProcessKind::Receiver
+    } else if text.contains(": slotsync worker") {
+        ProcessKind::SlotSync
     } else {
         ProcessKind::Other
     }
@@ -108,6 +112,10 @@ mod tests {
         assert_eq!(
             of(b"postgres: s-2: startup recovering 0001"),
             ProcessKind::Other
+        );
+        assert_eq!(
+            of(b"postgres: s-2: slotsync worker \0"),
+            ProcessKind::SlotSync
         );
         assert_eq!(of(postmaster), ProcessKind::Unnamed);
     }

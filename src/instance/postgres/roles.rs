@@ -4,9 +4,10 @@
 //! Never: grants anything else, sends a password in clear to PostgreSQL (its SCRAM verifier is made here), or changes a role of
 //! PostgreSQL's own.
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use postgres_protocol::password::scram_sha_256;
+use tracing::info;
 
 use super::scram;
 use super::session::Session;
@@ -186,6 +187,29 @@ pub async fn database(session: &Session, database: &Database) -> anyhow::Result<
             std::time::Duration::from_secs(60),
         )
         .await
+}
+
+/// Returns the application's database to `spec.database.owner`. `REASSIGN OWNED` moves every database of a role, in whichever database
+/// it is run, and the application then loses its privileges on the schema `public`.
+///
+/// # Errors
+/// If PostgreSQL rejects the change.
+pub async fn restore_database_owner(session: &Session, database: &Database) -> anyhow::Result<()> {
+    const OWNER_DIFFERS: &str = "SELECT 1 FROM pg_database d, pg_roles r \
+        WHERE d.datname = $1 AND r.rolname = $2 AND d.datdba <> r.oid";
+    let Database { name, owner, .. } = database;
+    if !session.any(OWNER_DIFFERS, &[name, owner]).await? {
+        return Ok(());
+    }
+    check(database)?;
+    info!(
+        database = name,
+        owner, "restoring the owner of the application's database"
+    );
+    let (name, owner) = (escape_identifier(name), escape_identifier(owner));
+    let sql = format!("ALTER DATABASE {name} OWNER TO {owner}");
+    let altered = session.execute(&sql).await;
+    altered.context("failed to restore the owner of the application's database")
 }
 
 /// The schema refuses these names, but an object may be older than its schema, and giving the superuser the

@@ -20,7 +20,7 @@ const OPTIONS: &str = "-c search_path=pg_catalog -c synchronous_commit=local \
     -c default_transaction_read_only=off -c statement_timeout=0 -c lock_timeout=2s \
     -c idle_in_transaction_session_timeout=0 -c log_statement=none -c log_min_error_statement=panic \
     -c log_min_duration_statement=-1 -c client_min_messages=warning -c DateStyle=ISO \
-    -c pg_stat_statements.track=none";
+    -c pg_stat_statements.track=none -c temp_file_limit=-1";
 
 /// How many of a session's questions stay prepared. There are about a dozen; one that is put together anew each time isn't
 /// to fill PostgreSQL's memory.

@@ -5,7 +5,7 @@
 //! Never: lets a user's parameter weaken durability, TLS, or the rule that no statement's text (and so no
 //! personal data) reaches a log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::Path;
 
@@ -92,6 +92,8 @@ pub struct ConfigurationInput<'a> {
     pub floors: &'a BTreeMap<String, u64>,
     /// Whether PostgreSQL counts statements.
     pub counts_statements: bool,
+    /// The physical slots that consumers of failover slots wait for. `None` disables slot synchronization.
+    pub standby_slots: Option<&'a BTreeSet<String>>,
 }
 
 /// Seconds of silence after which a replication connection is given up: twice the detection, since it also
@@ -143,6 +145,7 @@ pub fn render(input: &ConfigurationInput<'_>) -> String {
     // Suggestions, which a user's parameter replaces.
     let most = format!("{}MB", input.volume.most());
     let ready = format!("{}MB", input.volume.ready());
+    let temp_file_limit = format!("{}MB", input.volume.temp_file_limit());
     for (name, value) in [
         ("timezone", "UTC"),
         ("log_timezone", "UTC"),
@@ -154,6 +157,7 @@ pub fn render(input: &ConfigurationInput<'_>) -> String {
         ("tcp_user_timeout", "30s"),
         ("max_wal_size", most.as_str()),
         ("min_wal_size", ready.as_str()),
+        ("temp_file_limit", temp_file_limit.as_str()),
     ] {
         if !input.user.contains_key(name) {
             set(name, value);
@@ -344,6 +348,15 @@ fn fixed(input: &ConfigurationInput<'_>) -> Vec<(&'static str, String)> {
     if input.major >= 17 {
         // ALTER SYSTEM would win over this file, and stay when the manager changes its mind.
         all.push(("allow_alter_system", "off".to_owned()));
+        if let Some(slots) = input.standby_slots {
+            let slots: Vec<&str> = slots.iter().map(String::as_str).collect();
+            all.extend([
+                ("synchronized_standby_slots", slots.join(",")),
+                ("sync_replication_slots", "on".to_owned()),
+                // Required by slot synchronization. It delays vacuum on the primary, so other stores run without it.
+                ("hot_standby_feedback", "on".to_owned()),
+            ]);
+        }
     }
     if input.major >= 18 {
         all.push(("idle_replication_slot_timeout", "0".to_owned()));

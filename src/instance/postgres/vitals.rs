@@ -34,6 +34,8 @@ pub struct Vitals {
     pub senders: Vec<ReplicationClient>,
     /// Its physical slots.
     pub slots: Vec<ReplicationSlot>,
+    /// Its persistent logical slots.
+    pub logical_slots: Vec<LogicalSlot>,
     /// Its receiver.
     pub receiver: Option<ReceiverSeen>,
     /// Bytes received but not replayed.
@@ -63,6 +65,21 @@ pub struct ReplicationSlot {
     pub lost: bool,
     /// Whether it holds WAL back.
     pub reserves: bool,
+    /// Whether hot standby feedback has set an `xmin` or `catalog_xmin` on it.
+    pub holds_xmin: bool,
+}
+
+/// A logical replication slot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LogicalSlot {
+    /// Chosen by a user, so it must not appear in logs or in the status.
+    pub name: String,
+    /// False once PostgreSQL has invalidated it.
+    pub usable: bool,
+    /// Whether it has the failover option.
+    pub failover: bool,
+    /// Whether it was created by slot synchronization. Stays set after a promotion.
+    pub synced: bool,
 }
 
 /// A receiver.
@@ -74,6 +91,8 @@ pub struct ReceiverSeen {
     pub host: String,
     /// Since it last heard from there.
     pub silent: Duration,
+    /// Whether it streams through a replication slot.
+    pub uses_slot: bool,
 }
 
 const BASE: &str = "SELECT pg_is_in_recovery(), \
@@ -115,13 +134,19 @@ static SLOTS: LazyLock<String> = LazyLock::new(|| {
     format!(
         "SELECT slot_name::text, \
     active AND (slot_name <> '{ARCHIVE_SLOT}' OR active_pid IN (SELECT pid FROM pg_stat_replication)), \
-    coalesce(wal_status = 'lost', false), restart_lsn IS NOT NULL \
+    coalesce(wal_status = 'lost', false), restart_lsn IS NOT NULL, coalesce(xmin, catalog_xmin) IS NOT NULL \
     FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary ORDER BY 1"
     )
 });
 
+/// `to_jsonb` reads columns that older versions lack. A synchronized slot is temporary until it could survive a promotion.
+const LOGICAL_SLOTS: &str = "SELECT slot_name::text, \
+    wal_status IS DISTINCT FROM 'lost' AND j ->> 'invalidation_reason' IS NULL, \
+    coalesce((j ->> 'failover')::boolean, false), coalesce((j ->> 'synced')::boolean, false) \
+    FROM pg_replication_slots s, to_jsonb(s) j WHERE slot_type = 'logical' AND NOT temporary";
+
 const RECEIVER: &str = "SELECT status, coalesce(sender_host, ''), \
-    coalesce(extract(epoch FROM clock_timestamp() - last_msg_receipt_time), 1e6)::float8 \
+    coalesce(extract(epoch FROM clock_timestamp() - last_msg_receipt_time), 1e6)::float8, coalesce(slot_name, '') <> '' \
     FROM pg_stat_wal_receiver";
 
 const REPLAY: &str = "SELECT pg_wal_lsn_diff(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())::bigint, \
@@ -200,6 +225,15 @@ async fn query_vitals(session: &Session) -> anyhow::Result<Vitals> {
             active: row.try_get(1)?,
             lost: row.try_get(2)?,
             reserves: row.try_get(3)?,
+            holds_xmin: row.try_get(4)?,
+        });
+    }
+    for row in session.rows(LOGICAL_SLOTS).await? {
+        vitals.logical_slots.push(LogicalSlot {
+            name: row.try_get(0)?,
+            usable: row.try_get(1)?,
+            failover: row.try_get(2)?,
+            synced: row.try_get(3)?,
         });
     }
     Ok(vitals)
@@ -212,5 +246,6 @@ fn receiver(row: &Row) -> anyhow::Result<ReceiverSeen> {
         state: row.try_get(0)?,
         host: relay::upstream_of(&host).unwrap_or(&host).to_owned(),
         silent: Duration::try_from_secs_f64(silent.max(0.0)).unwrap_or(Duration::MAX),
+        uses_slot: row.try_get(3)?,
     })
 }

@@ -114,6 +114,23 @@ impl Volume {
         Ok((s.blocks_available() * unit, s.blocks() * unit))
     }
 
+    /// As [`Volume::space`], but counts temporary files of queries and of logical decoding as free. `None` if the volume cannot be read,
+    /// or if so many of those files changed during the measurement that they would be mistaken for data.
+    #[must_use]
+    pub fn space_without_temp_files(&self) -> Option<(u64, u64)> {
+        let directories = ["base/pgsql_tmp", "pg_replslot"].map(|name| self.data().join(name));
+        let temp_bytes = || -> u64 {
+            directories
+                .iter()
+                .map(|d| data_directory::bytes_of(d))
+                .sum()
+        };
+        let before = temp_bytes();
+        let (free, size) = self.space().ok()?;
+        let stable = temp_bytes().abs_diff(before) <= size / 100;
+        stable.then(|| (free.saturating_add(before).min(size), size))
+    }
+
     /// The identity, made now if there is none yet.
     ///
     /// # Errors

@@ -171,6 +171,11 @@ fn end_receivers(of: BTreeSet<Proc>, postmaster: i32) -> BTreeSet<Proc> {
             let _ = kill(Pid::from_raw(suspect.pid), Signal::SIGTERM);
             true
         }
+        // Promotion waits for this worker, which may be blocked on a query to an unresponsive primary. It acknowledges nothing.
+        ProcessKind::SlotSync => {
+            let _ = suspect.signal(Signal::SIGTERM);
+            false
+        }
         ProcessKind::Unnamed => !has_client(*suspect, &own, &listening),
         ProcessKind::Other | ProcessKind::Gone => false,
     };

@@ -63,8 +63,18 @@ pub fn due(
     Some(Announcement {
         term: failover.term,
         name: format!("{}.failover-{}-{uid}", store.name_any(), failover.term),
-        note: note(failover),
-        warning: failover.reason != failover_reasons::HAND_OVER,
+        note: note(failover) + &lost_slots_note(failover),
+        warning: failover.reason != failover_reasons::HAND_OVER
+            || failover.lost_logical_slots.is_some(),
+    })
+}
+
+fn lost_slots_note(failover: &LastFailover) -> String {
+    failover.lost_logical_slots.map_or_else(String::new, |lost| {
+        format!(
+            "; logical replication slots lost: {lost}. Recreate them and resynchronize their consumers; only failover slots on \
+             PostgreSQL 17 and later survive (docs/logical-replication.md)"
+        )
     })
 }
 
@@ -136,6 +146,18 @@ mod tests {
         assert_eq!(due(&whole, Some(5), second(2)), None);
         assert!(due(&whole, Some(4), second(2)).is_some());
         assert_eq!(due(&whole, None, second(3600)), None, "long past");
+    }
+
+    #[test]
+    fn a_switchover_that_loses_logical_slots_is_a_warning() {
+        let switchover = store(&json!({
+            "term": 5, "primary": "s-2", "reason": "HandOver", "lostLogicalSlots": 2,
+        }));
+        let event = due(&switchover, None, second(2)).unwrap();
+        let expected =
+            "s-2 is primary in term 5: HandOver; logical replication slots lost: 2. Recreate";
+        assert!(event.note.starts_with(expected), "{}", event.note);
+        assert!(event.warning);
     }
 
     #[test]

@@ -57,6 +57,8 @@ pub struct Bed {
     pub disk: Option<String>,
     /// Where instances of other clusters are, by their names.
     hosts: BTreeMap<String, IpAddr>,
+    /// PostgreSQL's programs.
+    bin: PathBuf,
 }
 
 impl Bed {
@@ -90,7 +92,14 @@ impl Bed {
             residue: Duration::from_secs(1),
             disk: None,
             hosts: BTreeMap::new(),
+            bin: bin(),
         }
+    }
+
+    /// Uses PostgreSQL 17 or later. Call it before any instance is started.
+    pub fn on_postgres_17(mut self) -> Self {
+        self.bin = crate::servers::bin_17();
+        self
     }
 
     /// As if every instance were in another region. Before any is started.
@@ -230,7 +239,7 @@ impl Bed {
             app,
             roles: self.path(instance, "roles"),
             backup: self.path(instance, "backup"),
-            bin: Some(bin()),
+            bin: Some(self.bin.clone()),
             listen: address.to_string(),
             port: PORT,
             http: SocketAddr::new(address, 18008),

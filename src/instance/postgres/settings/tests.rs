@@ -33,6 +33,7 @@ fn rendered_with(
     render(&ConfigurationInput {
         counts_statements,
         backups: None,
+        standby_slots: None,
         major,
         instance: "s-1",
         listen: "*",

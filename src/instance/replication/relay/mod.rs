@@ -32,6 +32,7 @@ mod passage;
 #[cfg(test)]
 mod scripted;
 mod session;
+mod slot_sync;
 mod wire;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -403,6 +404,7 @@ async fn accept(
     let (first, comes) = oneshot::channel();
     served.spawn(bring(session, comes));
     let mut first = Some(first);
+    let mut _slot_sync = None;
     loop {
         let receiver = match listener.accept().await {
             Ok((receiver, _)) => receiver,
@@ -414,6 +416,11 @@ async fn accept(
         };
         if way.closed.load(Ordering::SeqCst) {
             return;
+        }
+        if slot_sync::is_worker(&receiver) {
+            let forward = slot_sync::forward(shared.clone(), upstream.clone(), receiver);
+            _slot_sync = Some(AbortOnDropHandle::new(tokio::spawn(forward)));
+            continue;
         }
         let receiver = match first.take() {
             Some(first) => match first.send(receiver) {

@@ -36,6 +36,26 @@ pub struct RelaySession<S = TlsStream<TcpStream>> {
     pub system: String,
 }
 
+/// Opens a TLS connection to PostgreSQL on `to`, up to where the startup packet is due.
+pub async fn connect_tls(
+    to: &Upstream,
+    tls: Arc<ClientConfig>,
+    silence: Duration,
+) -> anyhow::Result<TlsStream<TcpStream>> {
+    let address = SocketAddr::new(to.address, to.port);
+    let socket = socket::socket_for(address)?;
+    socket::tune(&socket, silence)?;
+    let mut stream = socket.connect(address).await?;
+    // No direct TLS, unlike a WAL receiver from PostgreSQL 17 on: the extra round trip rarely delays a failover here.
+    stream.write_all(&wire::TLS).await?;
+    ensure!(
+        stream.read_u8().await? == b'S',
+        "the server does not offer TLS"
+    );
+    let server = ServerName::try_from(to.name.clone())?;
+    Ok(TlsConnector::from(tls).connect(server, stream).await?)
+}
+
 impl RelaySession {
     /// Connects to `to` under the name that its synchronous rule knows. `silence`: after which it counts as dead.
     ///
@@ -47,15 +67,7 @@ impl RelaySession {
         tls: Arc<ClientConfig>,
         silence: Duration,
     ) -> anyhow::Result<Self> {
-        let address = SocketAddr::new(to.address, to.port);
-        let socket = socket::socket_for(address)?;
-        socket::tune(&socket, silence)?;
-        let mut stream = socket.connect(address).await?;
-        // Not with its first byte, as a receiver does from 17 on: here nobody waits for it.
-        stream.write_all(&wire::TLS).await?;
-        ensure!(stream.read_u8().await? == b'S', "it has no TLS");
-        let server = ServerName::try_from(to.name.clone())?;
-        let mut stream = TlsConnector::from(tls).connect(server, stream).await?;
+        let mut stream = connect_tls(to, tls, silence).await?;
         stream
             .write_all(&wire::startup(names::REPLICATION_ROLE, name))
             .await?;
