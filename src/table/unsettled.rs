@@ -149,11 +149,11 @@ impl Reading<'_> {
         };
         let searched = rows.iter().any(searches);
         if let Some((target, name)) = missing.filter(|_| anybody && self.settled && searched) {
-            let candidates = identifier_columns(rows, self.columns, name);
+            let candidates = identifier_columns(rows, self.columns, &name);
             let what = format!("no column says {name}, without which nobody is found in {target}");
             doubts.push(Doubt {
                 what: what + &list_candidates(&candidates),
-                settled_by: column_choices(&candidates, name),
+                settled_by: column_choices(&candidates, &name),
             });
         }
     }
