@@ -299,7 +299,7 @@ async fn a_switchover_rejects_no_client_while_a_login_is_pending_and_delays_no_c
             let port = STATUS_PORT + u16::from(host);
             let mut switchover = SwitchoverControl::serve(fixture.bed.address(1), port).await;
             let pooler = fixture.add_pooler(host, program, |args| {
-                (args.connections, args.instances_http) = (2, port)
+                (args.connections, args.instances_http) = (2, port);
             });
             let limit_connections = async |limit: i32| {
                 let sql = format!("ALTER ROLE app CONNECTION LIMIT {limit}");
