@@ -112,7 +112,7 @@ pub(super) async fn act(
         return incomplete(id, "It doesn't say how the request was when you saw it.");
     };
     // Closing a ready request deletes its export, whichever route is used.
-    if deed == "close" && seen.state == domicile_ledger::model::State::Ready && !visitor.may.fetch {
+    if deed == "close" && seen.state == Stand::Ready && !visitor.may.fetch {
         return forbidden(&desk, &visitor, "fetch");
     }
     let act = match &*deed {

@@ -332,7 +332,7 @@ async fn a_copy_is_looked_through_before_it_is_handed_over() {
         let mut clerk = lead("ben");
         clerk.may.fetch = false;
         bed.visitor(clerk);
-        let altered = super::bed::Page {
+        let altered = Page {
             text: fetched.text.replace("/hand-over", "/close"),
             ..fetched
         };

@@ -79,13 +79,16 @@ async fn a_clerks_spreadsheet_is_audited_and_waits_for_a_lead() {
         );
         let sheet = understand(csv.as_bytes(), &Settings::default(), &facts).unwrap();
         let first = table::file(&sheet, gateway.client("clerk-token"), &facts, false).await;
-        let outcome = &first.outcomes[&2];
+        let outcome = first.outcomes.values().next().unwrap();
         assert_eq!(
             (&*outcome.result, &*outcome.reason),
             ("filed", AWAITING_APPROVAL)
         );
         let again = table::file(&sheet, gateway.client("clerk-token"), &facts, false).await;
-        assert_eq!(again.outcomes[&2].result, "filed before");
+        assert_eq!(
+            again.outcomes.values().next().unwrap().result,
+            "filed before"
+        );
         let id = &outcome.reference;
 
         let denied = act(&gateway, "clerk", id, "approve", &Value::Null).await;

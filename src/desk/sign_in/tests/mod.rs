@@ -241,7 +241,7 @@ async fn a_code_is_valid_only_for_the_sign_in_that_requested_it() {
 #[tokio::test]
 async fn configured_scopes_replace_the_defaults() {
     let fixture = Fixture::with(|spec| {
-        spec["signIn"]["scopes"] = json!(["openid", "email", "offline_access"])
+        spec["signIn"]["scopes"] = json!(["openid", "email", "offline_access"]);
     })
     .await;
     fixture
