@@ -6,7 +6,7 @@ use crate::bed::{Bed, psql, until};
 use crate::rights::{WORKFLOW, ask, conninfo, table, wanted};
 
 #[tokio::test]
-async fn a_worker_bypasses_row_security_only_while_a_listed_table_has_it() {
+async fn a_worker_bypasses_row_security_only_while_a_granted_table_has_it() {
     let bed = Bed::new(1, "Preferred");
     let node = bed.start(1);
     bed.until_ready(1).await;
@@ -15,6 +15,8 @@ async fn a_worker_bypasses_row_security_only_while_a_listed_table_has_it() {
         ALTER TABLE doc ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY; \
         CREATE POLICY own ON doc USING (tenant = current_setting('app.tenant', true)::int); \
         CREATE POLICY never ON doc AS RESTRICTIVE FOR DELETE USING (false); \
+        CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE child (id int REFERENCES parent ON DELETE CASCADE); \
+        INSERT INTO parent VALUES (1); INSERT INTO child VALUES (1); ALTER TABLE child ENABLE ROW LEVEL SECURITY; \
         CREATE TABLE unlisted (id int); ALTER TABLE unlisted ENABLE ROW LEVEL SECURITY";
     node.app_sql(schema).await.unwrap();
     let worker = role(WORKFLOW, Role::Worker);
@@ -47,4 +49,8 @@ async fn a_worker_bypasses_row_security_only_while_a_listed_table_has_it() {
 
     list(&["plain"]).await;
     assert_eq!(bypassing().await, "");
+
+    // Exports also read the tables that a deletion cascades to.
+    list(&["parent"]).await;
+    assert_eq!(run("SELECT id FROM child").await.unwrap(), "1");
 }
