@@ -234,7 +234,7 @@ spec:
                         type: object
                     type: object
                   secondPerson:
-                    description: "Kinds of requests that take two people: whoever files one at the desk can't approve it, and it waits until somebody else does. Not where a law forbids to ask people for proof, such as opt-outs in California."
+                    description: "Request kinds that need two-person approval: a request that a staff member submits waits until another user approves it. Applies at the desk, and at the gateway to callers with the verb identify. Does not apply where a law forbids identity verification, such as opt-outs in California."
                     items:
                       description: What people ask for.
                       enum:
@@ -307,6 +307,12 @@ spec:
                         required:
                         - secretKeyRef
                         type: object
+                      emailVerification:
+                        description: Whether an identity provider must confirm that it verified an email address.
+                        enum:
+                        - Required
+                        - Optional
+                        type: string
                       groups:
                         description: "The groups that give rights at the desk, as the provider names them. Of a person's groups all others are left out. Absent: people have rights by their own names alone."
                         items:
@@ -347,11 +353,24 @@ spec:
                           rule: "!self.startsWith('system:') && !'system:'.startsWith(self)"
                         - message: "there are signs in it that could not be read, since the file isn't UTF-8: save it as UTF-8 (\"ANSI\" isn't), and apply it again"
                           rule: "!self.contains('\\uFFFD')"
+                      scopes:
+                        description: >-
+                          The OAuth scopes to request in addition to openid. Add offline_access if the
+                          provider issues refresh tokens only with that scope. Defaults to email, profile
+                          and, if groups is set, groups, as far as the provider advertises them.
+                        items:
+                          maxLength: 256
+                          minLength: 1
+                          pattern: ^[!#-\[\]-~]+$
+                          type: string
+                        maxItems: 16
+                        type: array
+                        x-kubernetes-list-type: set
                       userClaim:
                         default: email
                         description: >-
-                          The claim with a person's name. It must be one that people can't change by
-                          themselves. Of email, an address that the provider hasn't verified is refused.
+                          The claim that identifies a user in RoleBindings and in the audit log. Users
+                          must not be able to change its value. For Microsoft Entra ID, use oid.
                         maxLength: 256
                         minLength: 1
                         type: string
@@ -1127,8 +1146,21 @@ spec:
                                 x-kubernetes-validations:
                                 - message: a column's name has 1 to 64 characters
                                   rule: self.all(c, c.matches('^[^[:cntrl:]]{1,64}$'))
+                              referencedBy:
+                                additionalProperties:
+                                  maxLength: 140
+                                  minLength: 1
+                                  pattern: >-
+                                    ^([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                    !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+")([.]([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                    !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+"))?$
+                                  type: string
+                                description: "Column to table: the rows that the data subject's rows of another table refer to, such as a customer's address: {address_id: customer}. The column belongs to that table, which must be listed and have a foreign key to this one. A row is kept while a row of another data subject refers to it."
+                                maxProperties: 4
+                                minProperties: 1
+                                type: object
                               table:
-                                description: "Name of the table, with its schema or database if that isn't the default: orders, or shop.orders. It is taken literally, upper and lower case included. A name with a dot or a quote in it stands in double quotes: 'shop.\"eu.orders\"'."
+                                description: "Name of the table, with its schema or database if that isn't the default: orders, or shop.orders. It is taken literally, upper and lower case included. A name with a dot or a quote in it stands in double quotes: 'shop.\"eu.orders\"'. In PostgreSQL, * in an unquoted schema name matches any text, so that tenant_*.orders applies to every tenant's schema."
                                 maxLength: 140
                                 minLength: 1
                                 pattern: >-
@@ -1153,8 +1185,8 @@ spec:
                             - table
                             type: object
                             x-kubernetes-validations:
-                            - messageExpression: "'table ' + self.table + ' needs where, follow or both, since every row would match without: say by which columns rows are a person\\'s'"
-                              rule: has(self.where) || has(self.follow)
+                            - messageExpression: "'table ' + self.table + ' needs where, follow or referencedBy, since every row would match without: say by which columns rows are a person\\'s'"
+                              rule: has(self.where) || has(self.follow) || has(self.referencedBy)
                             - messageExpression: "'table ' + self.table + ' has a column in clearWith that clearColumns doesn\\'t list: add it there'"
                               rule: "!has(self.clearWith) || (has(self.clearColumns) && self.clearWith.all(c, c in self.clearColumns))"
                             - messageExpression: "'table ' + self.table + ' has a column in compare that where doesn\\'t list: correct its name, or add it to where'"
@@ -1464,8 +1496,21 @@ spec:
                                 x-kubernetes-validations:
                                 - message: a column's name has 1 to 64 characters
                                   rule: self.all(c, c.matches('^[^[:cntrl:]]{1,64}$'))
+                              referencedBy:
+                                additionalProperties:
+                                  maxLength: 140
+                                  minLength: 1
+                                  pattern: >-
+                                    ^([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                    !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+")([.]([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                    !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+"))?$
+                                  type: string
+                                description: "Column to table: the rows that the data subject's rows of another table refer to, such as a customer's address: {address_id: customer}. The column belongs to that table, which must be listed and have a foreign key to this one. A row is kept while a row of another data subject refers to it."
+                                maxProperties: 4
+                                minProperties: 1
+                                type: object
                               table:
-                                description: "Name of the table, with its schema or database if that isn't the default: orders, or shop.orders. It is taken literally, upper and lower case included. A name with a dot or a quote in it stands in double quotes: 'shop.\"eu.orders\"'."
+                                description: "Name of the table, with its schema or database if that isn't the default: orders, or shop.orders. It is taken literally, upper and lower case included. A name with a dot or a quote in it stands in double quotes: 'shop.\"eu.orders\"'. In PostgreSQL, * in an unquoted schema name matches any text, so that tenant_*.orders applies to every tenant's schema."
                                 maxLength: 140
                                 minLength: 1
                                 pattern: >-
@@ -1490,8 +1535,8 @@ spec:
                             - table
                             type: object
                             x-kubernetes-validations:
-                            - messageExpression: "'table ' + self.table + ' needs where, follow or both, since every row would match without: say by which columns rows are a person\\'s'"
-                              rule: has(self.where) || has(self.follow)
+                            - messageExpression: "'table ' + self.table + ' needs where, follow or referencedBy, since every row would match without: say by which columns rows are a person\\'s'"
+                              rule: has(self.where) || has(self.follow) || has(self.referencedBy)
                             - messageExpression: "'table ' + self.table + ' has a column in clearWith that clearColumns doesn\\'t list: add it there'"
                               rule: "!has(self.clearWith) || (has(self.clearColumns) && self.clearWith.all(c, c in self.clearColumns))"
                             - messageExpression: "'table ' + self.table + ' has a column in compare that where doesn\\'t list: correct its name, or add it to where'"
@@ -1885,6 +1930,24 @@ spec:
                       - probeURL
                       - signingKeyFrom
                       type: object
+                    withhold:
+                      description: >-
+                        Columns and fields to keep out of the exports of access requests, each as
+                        TABLE.COLUMN or COLLECTION.FIELD, such as customer.password_hash. Further names select
+                        a nested field, and * matches any one name. "*" by itself withholds all data of
+                        the target and discloses only a count. Erasure is not affected.
+                      items:
+                        maxLength: 320
+                        minLength: 1
+                        pattern: >-
+                          ^([*]|([^."\x{FFFD}]+|"([^"\x{FFFD}]|"")+")([.]([^."\x{FFFD}]+|"([^"\x{FFFD}]|"")+"))+)$
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "there are signs in it that could not be read, since the file isn't UTF-8: save it as UTF-8 (\"ANSI\" isn't), and apply it again"
+                          rule: "!self.contains('\\uFFFD')"
+                      maxItems: 256
+                      type: array
+                      x-kubernetes-list-type: set
                   required:
                   - name
                   - type

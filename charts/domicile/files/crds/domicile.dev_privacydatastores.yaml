@@ -1243,6 +1243,18 @@ spec:
                             format: int64
                             minimum: 0
                             type: integer
+                          skippedRules:
+                            description: >-
+                              Tables whose stored erasure rule was not replayed because it contradicts a
+                              foreign key, or depends on a rule that does. Rows of erased data subjects may remain
+                              there. At most 8 are listed; the restore's log has all, with the reasons.
+                            items:
+                              maxLength: 140
+                              minLength: 1
+                              type: string
+                            maxItems: 8
+                            type: array
+                            x-kubernetes-list-type: atomic
                           store:
                             description: "The store whose backup it was: NAMESPACE/NAME."
                             maxLength: 127
@@ -1916,6 +1928,18 @@ spec:
                     format: int64
                     minimum: 0
                     type: integer
+                  skippedRules:
+                    description: >-
+                      Tables whose stored erasure rule was not replayed because it contradicts a
+                      foreign key, or depends on a rule that does. Rows of erased data subjects may remain
+                      there. At most 8 are listed; the restore's log has all, with the reasons.
+                    items:
+                      maxLength: 140
+                      minLength: 1
+                      type: string
+                    maxItems: 8
+                    type: array
+                    x-kubernetes-list-type: atomic
                   store:
                     description: "The store whose backup it was: NAMESPACE/NAME."
                     maxLength: 127
@@ -1966,6 +1990,12 @@ spec:
                           delete:
                             default: false
                             description: Whether rows are deleted.
+                            type: boolean
+                          referenced:
+                            description: >-
+                              Whether a referencedBy rule erases from the table. Workers may then read the
+                              foreign key columns of all tables that refer to it, to check whether a row is
+                              shared.
                             type: boolean
                           table:
                             description: Name of the table, with its schema if that isn't public.
@@ -2031,6 +2061,9 @@ spec:
             has(self.spec.restore) || !has(oldSelf.spec.restore) || !has(self.status) ||
             has(self.status.systemIdentifier) || !has(self.status.backup) ||
             !has(self.status.backup.reason) || self.status.backup.reason != 'Restoring'
+        - fieldPath: .spec.clusters
+          message: "a RightsWorkflow uses this store (see status.rights), and a failover to another cluster would revoke its database roles: keep the store in one cluster, or first stop using it in the workflow"
+          rule: "!has(self.status) || !has(self.status.rights) || size(self.status.rights) == 0 || !has(self.spec.clusters) || size(self.spec.clusters) == 1 || (has(oldSelf.spec.clusters) && self.spec.clusters.all(a, oldSelf.spec.clusters.exists(b, a.name == b.name)))"
         - fieldPath: .spec.database
           message: "the database's name and owner can't be changed: make another database with SQL, or another store"
           rule: >-
