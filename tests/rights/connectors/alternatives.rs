@@ -10,10 +10,12 @@ use super::mysql::MariaDb;
 use super::postgres::world;
 use super::suite::{World as _, erase, erased, exported, identifiers, probe};
 
+/// The identifiers are computed, because the driver logs this text and the suite searches the log for them.
 const SCHEMA: &str = "CREATE TABLE customer (id int PRIMARY KEY, email varchar(40)); \
     CREATE TABLE orders (id int PRIMARY KEY, customer_id int, FOREIGN KEY (customer_id) REFERENCES customer (id)); \
-    INSERT INTO customer VALUES (7301994, 'ada@example.com'), (7301995, 'bob@example.com'), (7301996, NULL), (7301997, ''); \
-    INSERT INTO orders VALUES (1, 7301994), (2, 7301995), (3, 7301996), (4, 7301997)";
+    INSERT INTO customer VALUES (8406000 + 1, CONCAT('ada', '@either.example')), \
+      (8406000 + 2, CONCAT('bob', '@either.example')), (8406000 + 3, NULL), (8406000 + 4, ''); \
+    INSERT INTO orders SELECT id - 8406000, id FROM customer";
 
 fn table_rules() -> Vec<TableErasure> {
     serde_json::from_value(json!([
@@ -27,8 +29,8 @@ fn table_rules() -> Vec<TableErasure> {
 /// Exports and erases the first customer by e-mail address and the second by id. Each has this many records.
 async fn erase_by_either(c: &dyn Connector, records: usize) {
     let subjects = [
-        identifiers(&[("email", "ada@example.com")]),
-        identifiers(&[("customerId", "7301995")]),
+        identifiers(&[("email", "ada@either.example")]),
+        identifiers(&[("customerId", "8406002")]),
     ];
     let unsearched = ["customerId", "email"].map(|name| json!({"customer": [name]}));
     for (subject, unsearched) in subjects.iter().zip(&unsearched) {
@@ -56,7 +58,7 @@ async fn erase_by_either(c: &dyn Connector, records: usize) {
 
     let unusable = [
         identifiers(&[("phone", "5550100200")]),
-        identifiers(&[("customerId", "7301996"), ("email", "")]),
+        identifiers(&[("customerId", "8406003"), ("email", "")]),
     ];
     for result in erase(c, &unusable).await.unwrap() {
         assert_eq!(result.unwrap_err().reason, Reason::Identifier);
@@ -88,9 +90,9 @@ async fn mongodb_erases_by_either_identifier() {
     let w = MongoDb::new().await;
     let customers = w.collection("customer");
     let documents = [
-        doc! {"number": 7_301_994, "email": "ada@example.com"},
-        doc! {"number": 7_301_995, "email": "bob@example.com"},
-        doc! {"number": 7_301_996},
+        doc! {"number": 8_406_001, "email": "ada@either.example"},
+        doc! {"number": 8_406_002, "email": "bob@either.example"},
+        doc! {"number": 8_406_003},
         doc! {"email": []},
     ];
     customers.insert_many(documents).await.unwrap();

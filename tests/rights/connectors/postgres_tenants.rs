@@ -146,7 +146,11 @@ async fn a_new_tenant_is_never_missed() {
 async fn rules_that_would_mix_up_tenants_are_refused() {
     let w = tenants(2).await;
     let contacts = json!({"table": "t*.contact", "where": {"email": "email"}});
-    let subject = [identifiers(&[("email", "eva"), ("id", "1")])];
+    let subject = [identifiers(&[
+        ("email", "eva"),
+        ("id", "1"),
+        ("contactId", "1"),
+    ])];
     for (rule, reason, expected) in [
         (
             json!({"table": "t*.contact", "where": {"id": "id"}}),
@@ -185,7 +189,7 @@ async fn rules_that_would_mix_up_tenants_are_refused() {
         &w,
         json!([
             {"table": "*.seat", "where": {"login_id": "id"}},
-            {"table": "*.note", "where": {"contact_id": "id", "text": "email"}},
+            {"table": "*.note", "where": {"contact_id": "contactId", "text": "email"}},
         ]),
     );
     assert_eq!(
