@@ -20,7 +20,7 @@ pub struct Reference<'a> {
     pub parent: u32,
     /// That table's name.
     pub parent_name: &'a str,
-    /// Whether the child's rows go with the parent's by themselves.
+    /// Whether the database deletes the child's rows with the parent's, and no rule covers the key.
     pub cascades: bool,
 }
 
@@ -45,7 +45,7 @@ where
         let mut told = BTreeSet::new();
         let mut findings = Vec::new();
         for key in self.keys.iter().filter(|key| key.child != key.parent) {
-            let follows = (self.rules)(key.child).any(|rule| follows(rule, key));
+            let follows = !key.cascades && (self.rules)(key.child).any(|rule| follows(rule, key));
             if !key.cascades && !follows {
                 continue;
             }

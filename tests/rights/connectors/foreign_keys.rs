@@ -242,7 +242,7 @@ const FORUM: &str = "
     CREATE TABLE attachments (id int PRIMARY KEY, post int, label varchar(50), FOREIGN KEY (post) REFERENCES posts (id) ON DELETE CASCADE);
     CREATE TABLE comments (id int PRIMARY KEY, author int, post int, label varchar(50),
       FOREIGN KEY (author) REFERENCES users (id) ON DELETE CASCADE, FOREIGN KEY (post) REFERENCES posts (id) ON DELETE CASCADE);
-    INSERT INTO users VALUES (1, 'una@example.com', 'una'), (2, 'bo@example.com', 'bo');
+    INSERT INTO users VALUES (1, 'u@x.y', 'una'), (2, 'b@x.y', 'bo');
     INSERT INTO posts VALUES (1, 2, 'bo'), (2, 1, 'una');
     INSERT INTO attachments VALUES (1, 1, 'bo'), (2, 2, 'una');
     INSERT INTO comments VALUES (1, 1, 2, 'una-on-una'), (2, 2, 2, 'bo-on-una'), (3, 1, 1, 'una-on-bo'), (4, 2, 1, 'bo-on-bo')";
@@ -281,7 +281,7 @@ async fn an_export_has_the_own_rows_of_cascading_tables_once_and_names_what_it_o
         let by_id = json!({"table": "users", "where": {"id": "customerId"}});
         let by_email = json!({"table": "users", "where": {"email": "email"}});
         let posts = json!({"table": "posts", "follow": {"author": "users"}});
-        let una = identifiers(&[("customerId", "1"), ("email", "una@example.com")]);
+        let una = identifiers(&[("customerId", "1"), ("email", "u@x.y")]);
         for rules in [json!([by_id]), json!([by_id, by_email, posts])] {
             let (evidence, pieces) = exported(&*server.connector(&rules), &una).await;
             let expected = [

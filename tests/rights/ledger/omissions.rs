@@ -249,8 +249,10 @@ async fn new_kinds_of_findings_hold_no_request_until_the_rules_change_after_an_u
             keys: vec!["changed:{email}".into()],
         };
         desk.worker.adopt(2, &targets).await.unwrap();
-        let held = erase(&targets, &[comments]).await;
-        assert!(desk.is_held(held).await);
+        assert!(desk.look(&targets[0], &[comments]).await);
+        let holding = "SELECT name FROM ledger.omission WHERE accepted IS NULL";
+        let holding = desk.root.query_one(holding, &[]).await.unwrap();
+        assert_eq!(holding.get::<_, &str>(0), "comments");
     })
     .await;
 }

@@ -185,7 +185,10 @@ fn rows_that_refer_go_first() {
         rule("booking", "parent"),
         following("ticket", "parent", "booking"),
         rule("note", "parent"),
-        rule("note", "id"),
+        TableErasure {
+            columns: [("id".to_owned(), "noteId".to_owned())].into(),
+            ..rule("note", "id")
+        },
     ];
     let order_with = |keys: &[(u32, &str, u32)]| {
         let seen = seen(&tables, keys);

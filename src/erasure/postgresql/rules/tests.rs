@@ -278,7 +278,10 @@ fn rows_that_only_let_go_of_a_person_lead_nowhere() {
     assert_eq!(understood[2].follows[0].rules, [0]);
     // Whichever identifier finds it.
     let mut rules = rules.to_vec();
-    rules.push(rule("letter", "name", &[]));
+    rules.push(TableErasure {
+        columns: [("name".to_owned(), "email".to_owned())].into(),
+        ..rule("letter", "name", &[])
+    });
     seen.tables.insert(3, table(1));
     let understood = understand(&rules, &seen).unwrap();
     assert_eq!(understood[2].follows[0].rules, [0, 3]);
