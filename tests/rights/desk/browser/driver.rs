@@ -80,6 +80,8 @@ impl Browser {
             "--disable-background-networking",
             "--disable-component-update",
             "--disable-sync",
+            // The identity provider of the sign-in test has a self-signed certificate.
+            "--ignore-certificate-errors",
             &format!("--user-data-dir={}/profile", home.path().display()),
         ];
         let wanted =

@@ -47,8 +47,6 @@ async fn forms_survive_re_authentication() {
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { axum::serve(listener, app).await.unwrap() });
         tasks.spawn(async move { desk.follow().await });
-        // The provider's certificate is self-signed.
-        browser.devtools("Security.setIgnoreCertificateErrors", json!({"ignore": true})).await;
 
         let session = async || {
             let cookies = browser.devtools("Network.getCookies", json!({"urls": [origin]})).await;
