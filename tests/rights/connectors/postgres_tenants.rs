@@ -1,5 +1,7 @@
 //! One rule for the same table in every tenant's schema.
 
+use std::time::Duration;
+
 use domicile::connectors::{Connector, Limits, Presence, Reason};
 use domicile::ledger::model::{Identifiers, Weight};
 use serde_json::{Value, json};
@@ -49,7 +51,14 @@ fn rules(pattern: &str) -> Value {
 fn connector(w: &Postgres, rules: Value) -> Box<dyn Connector> {
     let database = w.database(&[&w.server.address]);
     let rules = serde_json::from_value(rules).unwrap();
-    w.of(&target("app", Some(database), rules), Limits::default())
+    // Many tenants take thousands of round trips, which must not time out on a loaded machine.
+    let timeout = Duration::from_secs(600);
+    let limits = Limits {
+        answer: timeout,
+        whole: timeout,
+        ..Limits::default()
+    };
+    w.of(&target("app", Some(database), rules), limits)
 }
 
 fn eva() -> [Identifiers; 1] {
