@@ -19,9 +19,7 @@ use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use super::kafka_client::{Client, PARTITIONS, record};
-use super::suite::{
-    CANARY, LIMITS, Piece, Trouble, World, identifiers, secret_document, with_withhold,
-};
+use super::suite::{CANARY, Piece, Trouble, World, identifiers, secret_document, with_withhold};
 use crate::servers::{Authority, folder, until};
 use crate::subnet::Subnet;
 
@@ -266,14 +264,14 @@ impl World for Kafka {
         world
     }
 
-    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector> {
+    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector> {
         let topics = [
             topic("profiles", Some("customer-{customerId}")),
             topic("mails", Some("{email}")),
             topic("kept", Some("{customerId}")),
         ];
         let target = self.target("events", SaslMechanism::Plain, true, &topics);
-        self.connector_to(&with_withhold(target, entries), LIMITS)
+        self.connector_to(&with_withhold(target, entries), limits)
     }
 
     async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
 use domicile::api::rights_targets::CollectionErasure;
-use domicile::connectors::{Connector, connect_within};
+use domicile::connectors::{Connector, Limits, connect_within};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{System, Target};
 use futures::TryStreamExt as _;
@@ -306,8 +306,10 @@ impl World for MongoDb {
         world
     }
 
-    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector> {
-        self.connector_to(&with_withhold(target(rules()), entries))
+    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector> {
+        let target = with_withhold(target(rules()), entries);
+        let none = Path::new("/nonexistent");
+        connect_within(&target, none, self.credentials.path(), "x", limits).unwrap()
     }
 
     async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {

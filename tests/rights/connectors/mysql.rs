@@ -8,7 +8,7 @@ use std::sync::{Mutex, OnceLock};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use domicile::api::rights_targets::TableErasure;
-use domicile::connectors::{Connector, connect_within};
+use domicile::connectors::{Connector, Limits, connect_within};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{System, Target};
 use mysql_async::prelude::Queryable as _;
@@ -360,8 +360,10 @@ impl<const IS_ORIGINAL: bool> World for Database<IS_ORIGINAL> {
         world
     }
 
-    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector> {
-        self.of(&with_withhold(target("shop", rules()), entries))
+    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector> {
+        let target = with_withhold(target("shop", rules()), entries);
+        let none = Path::new("/nonexistent");
+        connect_within(&target, none, self.credentials.path(), "x", limits).unwrap()
     }
 
     async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {

@@ -295,11 +295,11 @@ impl World for Nats {
         Self::with(orders()).await
     }
 
-    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector> {
-        self.connect(&with_withhold(
-            target("orders", "ORDERS", &SUBJECTS),
-            entries,
-        ))
+    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector> {
+        self.connect_with(
+            &with_withhold(target("orders", "ORDERS", &SUBJECTS), entries),
+            limits,
+        )
     }
 
     async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
 use domicile::api::rights_targets::IndexErasure;
-use domicile::connectors::{Connector, connect_within};
+use domicile::connectors::{Connector, Limits, connect_within};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{System, Target};
 use nix::sys::signal::{Signal, kill};
@@ -363,10 +363,10 @@ impl World for OpenSearch {
         world
     }
 
-    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector> {
+    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector> {
         let (none, folder) = (Path::new("/nonexistent"), self.credentials.path());
         let target = with_withhold(target("search", &Self::rules()), entries);
-        connect_within(&target, none, folder, "x", LIMITS).unwrap()
+        connect_within(&target, none, folder, "x", limits).unwrap()
     }
 
     async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {

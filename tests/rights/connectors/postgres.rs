@@ -345,11 +345,11 @@ impl World for Postgres {
         world
     }
 
-    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector> {
+    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector> {
         let store = self.database(&[&self.server.address]);
         self.of(
             &with_withhold(target("app", Some(store), rules()), entries),
-            LIMITS,
+            limits,
         )
     }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
-use domicile::connectors::{Connector, connect_within};
+use domicile::connectors::{Connector, Limits, connect_within};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{System, Target};
 use nix::sys::signal::{Signal, kill};
@@ -256,10 +256,10 @@ impl World for Redis {
         Self::with(&[]).await
     }
 
-    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector> {
+    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector> {
         let target = with_withhold(target("cache", &KEYS), entries);
         let none = Path::new("/nonexistent");
-        connect_within(&target, none, self.credentials.path(), "x", LIMITS).unwrap()
+        connect_within(&target, none, self.credentials.path(), "x", limits).unwrap()
     }
 
     async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {

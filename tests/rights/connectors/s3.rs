@@ -381,8 +381,8 @@ impl World for Bucket {
         Self::with(&[("x-amz-bucket-object-lock-enabled", "true")]).await
     }
 
-    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector> {
-        self.connector_to(&with_withhold(target(&self.endpoint()), entries))
+    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector> {
+        self.connector_within(&with_withhold(target(&self.endpoint()), entries), limits)
     }
 
     async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {

@@ -49,10 +49,10 @@ pub trait World: Sized {
     async fn new() -> Self;
     /// A connector to it, as a worker has one.
     fn connector(&self) -> Box<dyn Connector> {
-        self.withholding(&[])
+        self.withholding(&[], LIMITS)
     }
-    /// The same, with these `withhold` entries.
-    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector>;
+    /// The same, with these `withhold` entries and timeouts.
+    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector>;
     /// Stores [`SECRET`], repeated, for a planted subject. Returns the `withhold` entries that cover it.
     async fn plant_secret(
         &self,

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 
-use super::suite::{CANARY, LIMITS, Trouble, World, identifiers, with_withhold};
+use super::suite::{CANARY, Trouble, World, identifiers, with_withhold};
 use crate::servers::{Authority, folder, until};
 use crate::subnet::Subnet;
 use crate::volume::Volume;
@@ -191,9 +191,9 @@ impl World for Example {
         example
     }
 
-    fn withholding(&self, entries: &[&str]) -> Box<dyn Connector> {
+    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector> {
         let target = with_withhold(target(&self.url()), entries);
-        connector(&target, self.credentials.path(), LIMITS)
+        connector(&target, self.credentials.path(), limits)
     }
 
     async fn plant(&self, person: &Identifiers) {

@@ -366,7 +366,9 @@ async fn possible_secrets_are_shown_before_an_export_is_delivered() {
         for expected in ["may contain secrets", ">customer.ssn</b>", "Withheld: customer.pin"] {
             assert!(page.text.contains(expected), "{expected}: {}", page.text);
         }
-        bed.press(&page, &format!("{address}/hand-over"), "").await;
+        bed.press(&page, &format!("{address}/copy"), "").await;
+        let delivered = bed.press(&page, &format!("{address}/hand-over"), "").await;
+        assert_eq!(delivered.status, 303, "{delivered:?}");
         let letters = bed.get(&format!("{address}/letters")).await.text;
         assert!(letters.contains("- customer.pin ("), "{letters}");
     })

@@ -1,6 +1,6 @@
 //! Conformance tests for `withhold`.
 
-use domicile::connectors::Reason;
+use domicile::connectors::{Limits, Reason};
 use domicile::ledger::model::{Evidence, Weight};
 use domicile::ledger::workflow_file::Target;
 
@@ -36,16 +36,18 @@ pub async fn withheld_values_are_not_exported<W: World>() {
         return;
     }
     let world = W::new().await;
+    // The suite's short timeouts do not suffice for megabytes on a busy machine.
+    let connect = |entries: &[&str]| world.withholding(entries, Limits::default());
     for (subject, repeats) in [(person(1), 1), (person(2), W::LONG_VALUE / SECRET.len())] {
         world.plant(&subject).await;
         let entries = world.plant_secret(&subject, repeats).await;
-        let (_, unfiltered) = exported(&*world.withholding(&[]), &subject).await;
+        let (_, unfiltered) = exported(&*connect(&[]), &subject).await;
         assert!(
             unfiltered.iter().any(has_secret),
             "the secret was not planted"
         );
 
-        let (evidence, pieces) = exported(&*world.withholding(entries), &subject).await;
+        let (evidence, pieces) = exported(&*connect(entries), &subject).await;
         assert!(
             !pieces.iter().any(has_secret),
             "a secret of {repeats} repeats is exported"
@@ -69,7 +71,7 @@ pub async fn withheld_values_are_not_exported<W: World>() {
             );
         }
 
-        let (evidence, pieces) = exported(&*world.withholding(&["*"]), &subject).await;
+        let (evidence, pieces) = exported(&*connect(&["*"]), &subject).await;
         assert_eq!((evidence.found(), pieces.len()), (Some(true), 0));
         assert!(
             evidence.0[Evidence::WITHHELD]["*"].as_u64() > Some(1),
@@ -77,7 +79,7 @@ pub async fn withheld_values_are_not_exported<W: World>() {
         );
     }
 
-    let misspelled = world.withholding(&["nowhere.pin"]);
+    let misspelled = connect(&["nowhere.pin"]);
     let (result, pieces) = export(&*misspelled, &person(1), usize::MAX).await;
     let failure = result.unwrap_err();
     assert_eq!((failure.reason, pieces.len()), (Reason::Missing, 0));
