@@ -115,7 +115,8 @@ impl Bed {
         }
         let desk = [("desk", Role::Desk), ("shared", Role::Desk)];
         let desk = desk.into_iter().filter(|_| version >= 22);
-        for (schema, who) in desk.chain([
+        // In the order of `migrate::grants`, because pg_dump lists privileges in the order in which they were granted.
+        let grants = [
             ("gateway", Role::Gateway),
             ("observer", Role::Gateway),
             ("shared", Role::Gateway),
@@ -123,7 +124,8 @@ impl Bed {
             ("shared", Role::Worker),
             ("observer", Role::Observer),
             ("shared", Role::Observer),
-        ]) {
+        ];
+        for (schema, who) in grants.into_iter().chain(desk) {
             let who = role(workflow, who);
             sql.push_str(&format!(
                 "GRANT USAGE ON SCHEMA {schema} TO \"{who}\"; \

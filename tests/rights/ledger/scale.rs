@@ -108,7 +108,8 @@ async fn nothing_walks_over_what_is_closed_leased_or_backing_off() {
             for (what, sql, request, step, closed) in [
                 ("claim", "SELECT * FROM worker.claim('crm', 'here', 'w', 50, 30)", 60, 160, 0),
                 ("claim of nothing", "SELECT * FROM worker.claim('cache', 'here', 'w', 50, 30)", 0, 0, 0),
-                ("finish", finish, 250, 250, 0),
+                // With response tracking, each of the 50 requests reads back its own closed row.
+                ("finish", finish, 250, 250, 50),
                 ("file", &file, 20, 10, 10),
                 ("read", &format!("SELECT gateway.show({one})"), 2, 2, 1),
                 ("withdraw", &format!("SELECT gateway.withdraw({one})"), 5, 10, 1),
