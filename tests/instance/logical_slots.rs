@@ -8,12 +8,18 @@ use nix::sys::signal::Signal;
 
 use crate::bed::{Bed, Node, PORT, bin, until};
 use crate::bounded;
-use crate::failover::{back, of, settled, table, three};
+use crate::failover::{back, of, settled, table};
 
 const SLOTS: &str = "SELECT string_agg(slot_name, ',' ORDER BY slot_name) FROM pg_replication_slots WHERE slot_type = 'logical'";
 const CREATE_PLAIN: &str = "SELECT pg_create_logical_replication_slot('plain', 'test_decoding')";
 const CONSUME: &str = "SELECT string_agg(split_part(data, ':', 4), ',') \
     FROM pg_logical_slot_get_changes('cdc', NULL, NULL) WHERE data LIKE 'table%'";
+
+/// Lost slots are reported for the last election only, so a busy machine must not cause further ones.
+async fn start_three(bed: Bed) -> (Bed, Vec<Option<Node>>) {
+    bed.change(|store| store.spec.failover.detection_seconds = 15);
+    of(bed).await
+}
 
 fn node(nodes: &[Option<Node>], index: usize) -> &Node {
     nodes[index].as_ref().unwrap()
@@ -60,7 +66,7 @@ async fn until_synchronized(primary: &Node, standby: &Node) {
 async fn survives_switchover_and_failover(bed: Bed, far_apart: bool) {
     // An automatic ANALYZE would use a transaction ID, after which a slot is synchronized only when it is consumed.
     bed.parameters(&[("shared_buffers", "16MB"), ("autovacuum", "off")]);
-    let (bed, mut nodes) = of(bed.on_postgres_17()).await;
+    let (bed, mut nodes) = start_three(bed.on_postgres_17()).await;
     let first = settled(&nodes, 2).await;
     let (second, third) = ((first + 1) % 3, (first + 2) % 3);
     let feedback = "SHOW hot_standby_feedback";
@@ -164,7 +170,7 @@ async fn a_failover_slot_is_synchronized_between_regions() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_ordinary_slot_is_reported_lost_and_dropped_on_the_former_primary() {
     bounded(async {
-        let (bed, nodes) = three().await;
+        let (bed, nodes) = start_three(Bed::new(3, "Required")).await;
         let old = settled(&nodes, 2).await;
         let new = (old + 1) % 3;
         node(&nodes, old).sql_in("app", CREATE_PLAIN).await.unwrap();
