@@ -95,8 +95,10 @@ fn ready_is_false_while_a_remote_primary_cannot_commit_durably() {
             "{status}: {message}"
         );
         hear(&mut east, "consumers-1", true);
+        // The local standby reports that it is ready again only after the first reconcile.
         east.settle();
-        assert_eq!(east.condition(READY).0, "True");
+        east.settle();
+        assert_eq!(east.condition(READY).0, "True", "{expected}");
     }
 }
 
