@@ -52,3 +52,6 @@ The rule replaces an identical pattern, so that the error names the permitted ch
 - "privacydatastores: v1alpha1.spec.database.owner: rule is new or changed: self.matches('^[a-z_][a-z0-9_]*$')"
 - "privacydatastores: v1alpha1.spec.database.name: rule is new or changed: !self.contains('\\uFFFD')"
 - "privacydatastores: v1alpha1.spec.database.owner: rule is new or changed: !self.contains('\\uFFFD')"
+The rule also accepts referencedBy, and everything that it accepted before:
+- "rightsworkflows: v1alpha1.spec.targets[].mysql.erase[]: rule is new or changed: has(self.where) || has(self.follow) || has(self.referencedBy)"
+- "rightsworkflows: v1alpha1.spec.targets[].postgresql.erase[]: rule is new or changed: has(self.where) || has(self.follow) || has(self.referencedBy)"
