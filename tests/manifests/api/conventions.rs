@@ -76,7 +76,7 @@ fn walk<'a>(node: Node<'a>, out: &mut Vec<Node<'a>>) {
 type Check = fn(&Node<'_>) -> Option<String>;
 
 /// Booleans that will never need a third value, and why.
-const BOOLEANS: [(&str, &str); 21] = [
+const BOOLEANS: [(&str, &str); 22] = [
     (
         "BackupLocation.status.seen.versions",
         "an observation: the bucket keeps versions or doesn't",
@@ -88,6 +88,10 @@ const BOOLEANS: [(&str, &str); 21] = [
     (
         "PrivacyDataStore.status.backup.lastDrill.passed",
         "an observation: the store came back whole or didn't",
+    ),
+    (
+        "PrivacyDataStore.status.rights[].tables[].referenced",
+        "a privilege, like delete: it is needed or not",
     ),
     (
         "PrivacyDataStore.status.rights[].drill",
