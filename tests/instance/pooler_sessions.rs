@@ -10,11 +10,11 @@ use axum::{Json, Router};
 use domicile::api::pooling::{PRIMARY, PrimaryWord};
 use domicile::pooler::Args;
 use futures::future::join_all;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::tls::MakeTlsConnect;
-use tokio_postgres::{Client, SimpleQueryMessage};
+use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
 use crate::bed::pooled::Pooler;
 use crate::bed::writer::tls_connector;
@@ -99,17 +99,15 @@ impl Fixture {
         let cancel = async {
             self.wait_for_backends("wait_event = 'PgSleep'", 1).await;
             before.await;
-            let stream = TcpStream::connect((pooler, PORT)).await.unwrap();
-            let tls = MakeTlsConnect::<TcpStream>::make_tls_connect(
-                &mut tls_connector(&self.ca),
-                "s-pooler",
-            )
-            .unwrap();
-            client
-                .cancel_token()
-                .cancel_query_raw(stream, tls)
-                .await
-                .unwrap();
+            // Like libpq, wait for the pooler to close the connection. tokio-postgres closes it at once, which can crash PgBouncer 1.18.
+            let (sink, mut captured) = tokio::io::duplex(64);
+            let token = client.cancel_token();
+            token.cancel_query_raw(sink, NoTls).await.unwrap();
+            let mut request = [0; 16];
+            captured.read_exact(&mut request).await.unwrap();
+            let mut stream = TcpStream::connect((pooler, PORT)).await.unwrap();
+            stream.write_all(&request).await.unwrap();
+            let _ = stream.read_u8().await;
         };
         let (result, ()) = tokio::join!(client.simple_query("SELECT pg_sleep(120)"), cancel);
         let error = result.expect_err("the cancel request was lost");
@@ -134,7 +132,6 @@ async fn select(client: &Client, sql: &str) -> String {
 
 /// Returns the body of a successful response from the pooler's HTTP port.
 async fn fetch(pooler: IpAddr, path: &str) -> Option<String> {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let mut stream = TcpStream::connect((pooler, 18008)).await.ok()?;
     stream
         .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
