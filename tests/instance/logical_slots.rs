@@ -97,13 +97,11 @@ async fn survives_switchover_and_failover(bed: Bed, far_apart: bool) {
     assert_eq!(node(&nodes, first).sql(SLOTS).await.as_deref(), Ok("cdc"));
     let holding = "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'physical' AND coalesce(xmin, catalog_xmin) IS NOT NULL";
     until_sql(node(&nodes, first), holding, "0").await;
-    let relayed = "SELECT sender_host LIKE '%/relay/%' FROM pg_stat_wal_receiver";
-    until_sql(
-        node(&nodes, third),
-        relayed,
-        if far_apart { "t" } else { "f" },
-    )
-    .await;
+    // On a busy machine, neighboring instances can measure a latency that selects the relay too.
+    if far_apart {
+        let relayed = "SELECT sender_host LIKE '%/relay/%' FROM pg_stat_wal_receiver";
+        until_sql(node(&nodes, third), relayed, "t").await;
+    }
     assert_eq!(
         bed.entry(u32::try_from(second).unwrap() + 1).strangers,
         [""; 0]

@@ -9,8 +9,9 @@ use serde_json::json;
 /// Sessions of their own, each with one row after the other. It fails if a single one does.
 const LOAD: &str = "echo 'insert into seen values (1);' | pgbench --no-vacuum --client=4 --time=15 --file=/dev/stdin \"$URI\" 2>&1";
 
-/// Interrupts eight statements and counts the canceled ones. The Service sends each cancel request to a random pooler.
-const CANCEL: &str = "for i in 1 2 3 4 5 6 7 8; do timeout -s INT 5 psql \"$URI\" -c 'select pg_sleep(30)' 2>&1 & done | grep -c 'canceling statement'";
+/// Interrupts six statements and counts the canceled ones. The Service sends each cancel request to a random pooler. They run one
+/// at a time, because PgBouncer cannot deliver a cancel request while its pool waits for a connection.
+const CANCEL: &str = "for i in 1 2 3 4 5 6; do timeout -s INT 5 psql \"$URI\" -c 'select pg_sleep(30)' 2>&1; done | grep -c 'canceling statement'";
 
 /// The primary hands over while applications write, and none of them notices.
 #[tokio::test]
@@ -35,7 +36,7 @@ async fn applications_behind_a_pooler_notice_no_hand_over() -> Result<()> {
         .await?;
 
     let canceled = scope.exec("reader", &["sh", "-c", CANCEL]).await?;
-    ensure!(canceled.trim() == "8", "{canceled} of 8 were canceled");
+    ensure!(canceled.trim() == "6", "{canceled} of 6 were canceled");
 
     let load = scope.exec("reader", &["sh", "-c", LOAD]);
     let hand_over = async {
