@@ -68,8 +68,9 @@ pub async fn until_archived(node: &Node, line: &Bucket) {
 /// Where the log in the bucket has a gap.
 pub async fn gap(line: &Bucket) -> Option<(u64, u64)> {
     let objects = line.list("wal/", "").await.unwrap();
-    let first = LogObject::parse(&objects[0].name).unwrap();
-    let (_, first) = segment(&first.file, SEGMENT).unwrap();
+    // Timeline history files are in the same folder.
+    let files = objects.iter().filter_map(|o| LogObject::parse(&o.name));
+    let (_, first) = files.filter_map(|o| segment(&o.file, SEGMENT)).min()?;
     Log::new(&objects, SEGMENT).gap(first * SEGMENT)
 }
 
