@@ -71,6 +71,8 @@ struct Body<'a> {
     received: &'a str,
     channels: Vec<Choice>,
     who: Vec<Field>,
+    /// The state of the checkbox for incomplete requests. `None` if every identifier satisfies all targets on its own.
+    incomplete: Option<bool>,
     message: &'a str,
     max_message_chars: usize,
 }
@@ -200,7 +202,12 @@ fn prepared(desk: &Desk, visitor: &Visitor, form: &Form) -> Result<Prepared, Ref
         .map_err(Refused::Wrong)?;
     let keyring = keyring(desk, "/file").map_err(Refused::Instead)?;
     let key = idempotency_key(&deeds::recorded(&visitor.user), &form.key);
-    prepare(request, Sent::Alone, Some(key), &desk.rules, &keyring).map_err(|problem| {
+    let sent = if form.incomplete {
+        Sent::Incomplete
+    } else {
+        Sent::Alone
+    };
+    prepare(request, sent, Some(key), &desk.rules, &keyring).map_err(|problem| {
         if problem.faults.is_empty() {
             let notice = Notice::new("Nothing was filed").says(problem.detail);
             let notice = notice.link("/file", "Back");
@@ -278,6 +285,11 @@ fn show(
             name,
         }
     });
+    let can_be_incomplete = targets.iter().any(|target| {
+        let requirements = target.system.requirements();
+        let mut each = desk.identifiers.iter();
+        each.any(|only| requirements.missing(|name| name == only).is_some())
+    });
     let body = Body {
         said: said.map(str::to_owned),
         wrong,
@@ -293,6 +305,7 @@ fn show(
             .map(|channel| choice(word(&channel), words::channel(channel), &form.channel))
             .into(),
         who: who.collect(),
+        incomplete: can_be_incomplete.then_some(form.incomplete),
         message: &form.message,
         max_message_chars: MAX_MESSAGE_CHARS,
     };

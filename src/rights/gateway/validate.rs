@@ -1,7 +1,7 @@
 //! From what a client sent to a filing, or to all that is wrong with it.
 //!
-//! Owns the rules of what may be filed. Pure: the time is given. Never: repeats a value; lets through what a worker
-//! could not carry out (a target that needs an identifier that isn't there would hold the request open for ever).
+//! Owns the rules of what may be filed. Pure: the time is given. Never: repeats a value. A request that lacks an identifier that
+//! a target requires stays open until it is superseded, so it is accepted only as [`Sent::Incomplete`].
 
 mod identifiers;
 
@@ -81,6 +81,8 @@ impl std::fmt::Debug for NewRequest {
 pub enum Sent {
     /// By itself.
     Alone,
+    /// By itself, from a user who has confirmed that a required identifier is not known yet. The statutory deadline runs regardless.
+    Incomplete,
     /// In a bulk, as the one of this number: most of these people may be strangers.
     InBulk(usize),
 }
@@ -90,7 +92,7 @@ impl Sent {
     #[must_use]
     pub fn pointer(self) -> String {
         match self {
-            Self::Alone => String::new(),
+            Self::Alone | Self::Incomplete => String::new(),
             Self::InBulk(n) => format!("/requests/{n}/request"),
         }
     }
@@ -149,7 +151,7 @@ pub fn check(
     };
     let kind = kind(&mut fields, &mut faults);
     let regimes = regimes(&mut fields, workflow, &mut faults);
-    let identifiers = identifiers(&mut fields, workflow, kind, &mut faults);
+    let identifiers = identifiers(&mut fields, workflow, (kind, sent), &mut faults);
     let channel = channel(&mut fields, &mut faults);
     let received_at = received(&mut fields, now, &mut faults);
     let needs_approval = fields
@@ -187,7 +189,7 @@ pub fn check(
 fn reviewed(workflow: &Workflow, channel: Channel, sent: Sent) -> bool {
     let when = match (sent, channel) {
         (Sent::InBulk(_), _) | (_, Channel::Registry) => workflow.nobody_found.lists,
-        (Sent::Alone, Channel::Api | Channel::Operator | Channel::Agent) => {
+        (Sent::Alone | Sent::Incomplete, Channel::Api | Channel::Operator | Channel::Agent) => {
             workflow.nobody_found.requests
         }
     };

@@ -94,15 +94,29 @@ fn unshared(ledger: &Ledger, hosts: &[&str], visitor: Visitor) -> Desk {
 }
 
 pub fn with_authenticator(ledger: &Ledger, hosts: &[&str], reception: Arc<dyn Reception>) -> Desk {
+    of_workflow(ledger, &workflow(ledger, hosts), reception)
+}
+
+/// A desk whose workflow also declares `customerId`, which no target uses. The targets require `email`.
+pub fn with_second_identifier(ledger: &Ledger, visitor: Visitor) -> Arc<Desk> {
+    let mut workflow = workflow(ledger, &[&ledger.bed.address]);
+    workflow.identifiers.push("customerId".into());
+    Arc::new(of_workflow(ledger, &workflow, Arc::new(Given(visitor))))
+}
+
+fn workflow(ledger: &Ledger, hosts: &[&str]) -> Workflow {
     let mut database = ledger.bed.database("w");
     database.hosts = hosts.iter().map(|host| (*host).to_owned()).collect();
-    let workflow: Workflow = serde_json::from_value(json!({
+    serde_json::from_value(json!({
         "name": "w", "namespace": "records", "regimes": ["eu-gdpr"], "identifiers": ["email"],
         "promptnessSeconds": 10, "closedRequestsMonths": 24, "ledger": database, "targets": both(),
     }))
-    .unwrap();
+    .unwrap()
+}
+
+fn of_workflow(ledger: &Ledger, workflow: &Workflow, reception: Arc<dyn Reception>) -> Desk {
     let tls = ledger.bed.path(&role("w", Role::Desk));
-    Desk::new(&workflow, &tls, ledger.keys.path(), reception).unwrap()
+    Desk::new(workflow, &tls, ledger.keys.path(), reception).unwrap()
 }
 
 impl Bed {

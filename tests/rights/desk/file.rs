@@ -6,7 +6,7 @@ use domicile::api::rights_desk::RequestKind;
 use domicile::ledger::model::{Channel, Kind, State};
 use jiff::{ToSpan as _, Zoned};
 
-use super::bed::{Bed, CANARY, Page, desk, lead, visitor};
+use super::bed::{Bed, CANARY, Page, desk, lead, visitor, with_second_identifier};
 use crate::bounded;
 use crate::log::logged;
 
@@ -173,6 +173,33 @@ async fn what_is_wrong_is_said_at_its_field_and_nothing_is_lost() {
         let closed = bed.press(&form, "/file", &fields("deletion")).await;
         assert_eq!(closed.status, 503);
         assert!(bed.ledger.counts().await.empty, "nothing was filed");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_without_a_required_identifier_is_recorded_after_confirmation() {
+    bounded(async {
+        let mut bed = Bed::new().await;
+        bed.visitor(lead("ada"));
+        let checkbox = "name=\"incomplete\"";
+        assert!(!bed.get("/file").await.text.contains(checkbox));
+
+        bed.show(with_second_identifier(&bed.ledger, lead("ada")));
+        let form = bed.get("/file").await;
+        let fields = "kind=deletion&channel=operator&who.customerId=c-1";
+        let refused = bed.press(&form, "/file", fields).await;
+        assert_eq!(refused.status, 422, "{refused:?}");
+        for expected in ["without email", "not known yet", checkbox] {
+            assert!(refused.text.contains(expected), "{expected}: {refused:?}");
+        }
+        assert!(bed.ledger.counts().await.empty);
+
+        let confirmed = format!("{fields}&incomplete=yes");
+        let id = filed(&bed.press(&refused, "/file", &confirmed).await);
+        let request = bed.get(&format!("/requests/{id}")).await;
+        assert_eq!(request.status, 200, "{request:?}");
+        assert!(!bed.ledger.counts().await.empty);
     })
     .await;
 }

@@ -8,7 +8,7 @@ use domicile_api::rights_workflow::Regime;
 use domicile_ledger::RequestView;
 use domicile_ledger::model::Kind;
 use domicile_ledger::workflow_file::Workflow;
-use domicile_rights::gateway::problem::Fault;
+use domicile_rights::gateway::problem::{Fault, ProblemKind};
 use domicile_rules::deadlines::received_on;
 use domicile_table::dates::Received;
 use domicile_table::grid::Cell;
@@ -38,6 +38,8 @@ pub(super) struct Form {
     pub(super) message: String,
     /// By identifiers; several values of one are on lines of their own.
     pub(super) who: BTreeMap<String, String>,
+    /// The user has confirmed that a required identifier is not known yet.
+    pub(super) incomplete: bool,
 }
 
 /// What is wrong, and in which field.
@@ -66,6 +68,10 @@ impl Wrong {
             (Some(other), _) => other.to_owned(),
             (None, _) => "kind".to_owned(),
         };
+        if fault.kind == ProblemKind::MissingIdentifier {
+            let remedy = "or confirm that it is not known yet";
+            return Self::new(field, format!("{}, {remedy}", fault.detail));
+        }
         Self::new(field, fault.detail.clone())
     }
 }
@@ -102,6 +108,7 @@ impl Form {
                 "received" => form.received = value,
                 "channel" => form.channel = value,
                 "message" => form.message = value,
+                "incomplete" => form.incomplete = true,
                 other => {
                     if let Some(identifier) = other.strip_prefix(WHO) {
                         form.who.insert(identifier.to_owned(), value);
@@ -197,7 +204,6 @@ impl Form {
 
 #[cfg(test)]
 mod tests {
-    use domicile_rights::gateway::problem::ProblemKind;
     use serde_json::json;
 
     use super::*;

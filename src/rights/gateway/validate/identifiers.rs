@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
+use super::Sent;
 use crate::gateway::problem::{Fault, ProblemKind};
 use crate::gateway::strict_json::{Fields, type_of};
 use domicile_connectors::bounded;
@@ -49,11 +50,11 @@ pub enum OneValue {
 }
 
 /// Takes the identifiers out of a request; or says what is wrong with them. Those that targets need must be there, unless no target is
-/// asked.
+/// involved or the request is submitted as incomplete.
 pub fn identifiers(
     fields: &mut Fields,
     workflow: &Workflow,
-    kind: Option<Kind>,
+    (kind, sent): (Option<Kind>, Sent),
     faults: &mut Vec<Fault>,
 ) -> Option<Identifiers> {
     let at = fields.pointer("identifiers");
@@ -106,7 +107,7 @@ pub fn identifiers(
         ));
     }
     let asked = !kind.is_some_and(Kind::is_by_hand);
-    if asked && faults.len() == before {
+    if asked && sent != Sent::Incomplete && faults.len() == before {
         lacking(workflow, &all, &at, faults);
     }
     let each = all.iter().flat_map(|(name, values)| {
