@@ -38,6 +38,8 @@ const AVAILABILITY_TTL: Duration = Duration::from_secs(30);
 const DISCOVERY_BACKOFF: Duration = Duration::from_secs(10);
 /// How far the provider's clock may be behind.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
+/// An authorization code that no provider issues. A working token endpoint rejects it with a 4xx status.
+const PROBE_CODE: &str = "availability-probe";
 const MAX_SECRET_BYTES: u64 = 1 << 20;
 
 /// Why a user cannot be signed in.
@@ -198,12 +200,18 @@ impl Provider {
     ) -> Result<Session, SignInError> {
         let discovery = self.discovery(DISCOVERY_TTL).await?;
         let client = self.client(&discovery)?;
-        let request = client
-            .exchange_code(AuthorizationCode::new(code.to_owned()))
-            .map_err(|e| SignInError::failed_to("obtain tokens", &e))?
-            .set_pkce_verifier(PkceCodeVerifier::new(secrets.verifier.clone()));
-        let tokens = request.request_async(&discovery.transport).await;
-        let tokens = tokens.map_err(SignInError::from_token_error)?;
+        let tokens = match request_tokens(&client, &discovery, code, secrets).await {
+            // An outage extends a session, and the user can edit the code. So a failure counts as an outage only if it also occurs
+            // with a code that the desk chose.
+            Err(SignInError::Unavailable(message)) => {
+                let probe = request_tokens(&client, &discovery, PROBE_CODE, secrets).await;
+                return Err(match probe {
+                    Err(SignInError::Unavailable(_)) => SignInError::Unavailable(message),
+                    _ => SignInError::Rejected(message),
+                });
+            }
+            result => result?,
+        };
         let id_token = tokens.id_token().ok_or_else(|| {
             SignInError::Rejected("the identity provider sent no ID token".to_owned())
         })?;
@@ -410,6 +418,21 @@ impl Provider {
         read_bounded(&path, MAX_SECRET_BYTES)
             .map_err(|e| SignInError::Rejected(format!("failed to read {}: {e}", path.display())))
     }
+}
+
+/// Sends an authorization code to the token endpoint.
+async fn request_tokens(
+    client: &Client,
+    discovery: &Discovery,
+    code: &str,
+    secrets: &AuthRequestSecrets,
+) -> Result<Tokens, SignInError> {
+    let request = client
+        .exchange_code(AuthorizationCode::new(code.to_owned()))
+        .map_err(|e| SignInError::failed_to("obtain tokens", &e))?
+        .set_pkce_verifier(PkceCodeVerifier::new(secrets.verifier.clone()));
+    let tokens = request.request_async(&discovery.transport).await;
+    tokens.map_err(SignInError::from_token_error)
 }
 
 fn verify_id_token(

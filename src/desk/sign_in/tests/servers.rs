@@ -227,13 +227,18 @@ async fn token(
             form["refresh_token"] == format!("refresh-{}", state.refreshes),
             None,
         )
-    } else {
-        let request = &state.authorizations[form["code"].parse::<usize>().unwrap()];
+    } else if let Ok(index) = form["code"].parse::<usize>() {
+        let request = &state.authorizations[index];
         let challenge = URL_SAFE_NO_PAD.encode(Sha256::digest(&form["code_verifier"]));
         (
             request["code_challenge"] == challenge,
             Some(request["nonce"].clone()),
         )
+    } else if form["code"].contains('\0') {
+        // As a provider does whose database rejects the value.
+        return StatusCode::INTERNAL_SERVER_ERROR.into_response();
+    } else {
+        (false, None)
     };
     let Some(user) = state.user.clone().filter(|_| valid) else {
         return (

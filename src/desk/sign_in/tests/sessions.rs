@@ -112,6 +112,22 @@ async fn an_error_in_the_callback_url_does_not_extend_a_session() {
 }
 
 #[tokio::test]
+async fn a_code_that_causes_a_server_error_does_not_extend_a_session() {
+    let fixture = Fixture::new().await;
+    fixture.assert_admitted().await;
+    fixture.provider.change(|p| p.user = None);
+    fixture.advance(60).await;
+    let start = fixture
+        .send("GET", "navigate", "/sign-in?silently=yes")
+        .await;
+    let callback = fixture.next_path(&start).unwrap();
+    let edited = callback.replace("error=login_required", "code=%00");
+    assert_ne!(edited, callback);
+    assert_eq!(fixture.open(&edited).await.0, 403);
+    assert_eq!(fixture.post_and_poll().await, [401, 401]);
+}
+
+#[tokio::test]
 async fn a_session_of_the_previous_release_stays_valid() {
     let fixture = Fixture::new().await;
     let session = json!({"person": {"user": "ben@example.com", "groups": ["team"]}, "next": Timestamp::now().as_second() + 1800});
