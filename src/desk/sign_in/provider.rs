@@ -135,8 +135,10 @@ impl Provider {
         }
     }
 
+    /// False only during an outage. A provider that rejects discovery, for example for a disabled realm, is available.
     pub(super) async fn is_available(&self) -> bool {
-        self.discovery(AVAILABILITY_TTL).await.is_ok()
+        let discovery = self.discovery(AVAILABILITY_TTL).await;
+        !matches!(discovery, Err(SignInError::Unavailable(_)))
     }
 
     /// Returns the URL at which a browser signs in. `silently` forbids the provider to prompt the user.

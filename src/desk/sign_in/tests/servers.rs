@@ -35,6 +35,8 @@ pub struct ProviderState {
     pub down: bool,
     /// Only the token endpoint returns 502.
     pub token_endpoint_down: bool,
+    /// The status with which discovery fails.
+    pub discovery_error: Option<StatusCode>,
     /// The error that the authorization endpoint returns.
     pub authorization_error: Option<&'static str>,
     /// ID tokens have only the mandatory claims, and refresh responses have no ID token.
@@ -188,6 +190,9 @@ type Provider = State<Arc<IdentityProvider>>;
 async fn discovery(State(provider): Provider) -> Response {
     if provider.change(|p| p.down) {
         return StatusCode::BAD_GATEWAY.into_response();
+    }
+    if let Some(status) = provider.change(|p| p.discovery_error) {
+        return status.into_response();
     }
     let issuer = &provider.issuer;
     let at = |path: &str| format!("{issuer}/{path}");

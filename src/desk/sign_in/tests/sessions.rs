@@ -128,6 +128,18 @@ async fn a_code_that_causes_a_server_error_does_not_extend_a_session() {
 }
 
 #[tokio::test]
+async fn a_deleted_realm_does_not_extend_a_session() {
+    let fixture = Fixture::new().await;
+    fixture.assert_admitted().await;
+    fixture
+        .provider
+        .change(|p| p.discovery_error = Some(StatusCode::NOT_FOUND));
+    fixture.advance(60).await;
+    assert_eq!(fixture.post_and_poll().await, [401, 401]);
+    assert_eq!(fixture.open("/").await.0, 403);
+}
+
+#[tokio::test]
 async fn a_session_of_the_previous_release_stays_valid() {
     let fixture = Fixture::new().await;
     let session = json!({"person": {"user": "ben@example.com", "groups": ["team"]}, "next": Timestamp::now().as_second() + 1800});
