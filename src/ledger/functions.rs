@@ -74,7 +74,7 @@ mod tests {
     use crate::migrate::KNOWN;
 
     /// The version that ledgers have these functions with, and a digest of them.
-    const PRESENT: (i32, &str) = (25, "31d8e714ac65ee7c");
+    const PRESENT: (i32, &str) = (25, "f6ea22f91603b10e");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(OF_TABLES).chain(OTHERS);

@@ -227,6 +227,8 @@ DECLARE
     own integer := 0;
 BEGIN
     PERFORM ledger.durably();
+    -- As in desk.act.
+    INSERT INTO ledger.response_tracking DEFAULT VALUES ON CONFLICT DO NOTHING;
     -- In one order, so that two who do this don't wait for each other in a circle.
     PERFORM FROM ledger.request WHERE id = ANY (wanted) ORDER BY id FOR UPDATE;
     FOR one IN SELECT DISTINCT w FROM unnest(wanted) w ORDER BY w LOOP

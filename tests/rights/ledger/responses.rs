@@ -6,7 +6,7 @@ use domicile::ledger::acts::{Letter, Refusal, RefusalReason};
 use domicile::ledger::desk::Work;
 use domicile::ledger::figures::{Answered, Year, this_year};
 use domicile::ledger::looks::{Looked, SealedPerson};
-use domicile::ledger::model::{Channel, Filing, Identifiers, Kind};
+use domicile::ledger::model::{Channel, Filing, Identifiers, Kind, State};
 use domicile::ledger::sealing::Keyring;
 use domicile::ledger::workflow_file::LostKeys;
 use domicile::ledger::{Act, Changed, How};
@@ -158,6 +158,23 @@ async fn a_contact_is_kept_only_while_a_response_is_owed() {
         desk.worker.track_responses(2, false).await.unwrap();
         desk.submit_and_erase(&filing(ADDRESS), true).await;
         assert_eq!(desk.contact_rows().await, 2, "the desk was removed");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bulk_close_keeps_contacts_before_any_worker_has_reported_the_desk() {
+    bounded(async {
+        let desk = Desk::with(&both()).await;
+        let id = desk.submit_and_erase(&reviewed(true), false).await;
+        assert_eq!(desk.state(id).await, State::InReview);
+        let console = desk.bed.ledger("w", Role::Desk);
+        let close = Act::Close { outcome: None };
+        console
+            .act_on_several(&[id], "ada", &close, State::InReview)
+            .await
+            .unwrap();
+        assert_eq!(desk.pending(Work::Respond).await, [id]);
     })
     .await;
 }
