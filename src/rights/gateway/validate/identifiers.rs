@@ -200,6 +200,11 @@ fn lacking(
     faults: &mut Vec<Fault>,
 ) {
     for target in &workflow.targets {
+        // The common case. Grouping alternatives copies every rule and compares them pairwise, which is too slow for each request.
+        let used = target.system.required();
+        if used.iter().all(|name| given.contains_key(name)) {
+            continue;
+        }
         let requirements = target.system.requirements();
         if let Some(missing) = requirements.missing(|name| given.contains_key(name)) {
             let detail = format!(
