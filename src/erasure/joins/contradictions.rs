@@ -137,10 +137,13 @@ struct KeyMatch<'a> {
     is_intended: bool,
 }
 
+/// Matches by identifier and schema.
+type KeyMatches<'a> = BTreeMap<(&'a String, String), Vec<KeyMatch<'a>>>;
+
 /// Checks the joins that `where` implies: all columns that are compared with one identifier must hold the same key.
 pub(super) fn check_identifiers(graph: &RuleGraph<'_>) -> Result<(), JoinError> {
     // By schema too: the tables of two tenants have the same identifier in unrelated keys.
-    let mut matches: BTreeMap<(&String, String), Vec<KeyMatch<'_>>> = BTreeMap::new();
+    let mut matches: KeyMatches<'_> = BTreeMap::new();
     for (rule, listed) in graph.rules.iter().enumerate() {
         for (column, identifier) in &listed.rule.columns {
             let column = (listed.table, column);
@@ -164,16 +167,63 @@ pub(super) fn check_identifiers(graph: &RuleGraph<'_>) -> Result<(), JoinError> 
         }
     }
     for ((identifier, _), matches) in &matches {
-        let any_intended = matches.iter().any(|m| m.is_intended);
-        let anchors = || matches.iter().filter(|m| m.is_intended || !any_intended);
-        for suspect in matches.iter().filter(|m| !m.is_intended) {
-            let agrees = |anchor: &KeyMatch<'_>| !conflict(graph, anchor, suspect);
-            if any_intended && anchors().any(agrees) {
-                continue;
+        check_matches(graph, identifier, &Vec::from_iter(matches))?;
+    }
+    check_across_schemas(graph, &matches)
+}
+
+/// Checks the matches of different schemas whose tables a chain of foreign keys links. None links the tables of two tenants.
+fn check_across_schemas(graph: &RuleGraph<'_>, matches: &KeyMatches<'_>) -> Result<(), JoinError> {
+    // One match for each key, so that the work does not grow with the square of the number of tenants.
+    let mut by_table: BTreeMap<(&String, u32), Vec<(&String, &KeyMatch<'_>)>> = BTreeMap::new();
+    for ((identifier, schema), matches) in matches {
+        for found in matches {
+            for (table, _) in &found.origins {
+                let known = by_table.entry((*identifier, *table)).or_default();
+                if known
+                    .iter()
+                    .all(|(_, other)| other.origins != found.origins)
+                {
+                    known.push((schema, found));
+                }
             }
-            if let Some(anchor) = anchors().find(|anchor| !agrees(anchor)) {
-                return Err(conflict_error(graph, identifier, anchor, suspect));
+        }
+    }
+    let parents = |table| graph.outgoing(table).iter().map(|key| key.parent);
+    for (&(identifier, table), children) in &by_table {
+        let ancestors = reachable(table, parents).into_iter();
+        let linked = ancestors.filter_map(|ancestor| by_table.get(&(identifier, ancestor)));
+        for &(parent_schema, parent) in linked.flatten() {
+            for &(schema, child) in children {
+                if schema != parent_schema {
+                    check_matches(graph, identifier, &[parent, child])?;
+                }
             }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that these matches of one identifier hold the same key.
+fn check_matches(
+    graph: &RuleGraph<'_>,
+    identifier: &str,
+    matches: &[&KeyMatch<'_>],
+) -> Result<(), JoinError> {
+    let any_intended = matches.iter().any(|m| m.is_intended);
+    let anchors = || {
+        matches
+            .iter()
+            .copied()
+            .filter(|m| m.is_intended || !any_intended)
+    };
+    for suspect in matches.iter().copied().filter(|m| !m.is_intended) {
+        let agrees = |anchor: &KeyMatch<'_>| !conflict(graph, anchor, suspect);
+        if any_intended && anchors().any(agrees) {
+            continue;
+        }
+        if let Some(anchor) = anchors().find(|anchor| !agrees(anchor)) {
+            return Err(conflict_error(graph, identifier, anchor, suspect));
         }
     }
     Ok(())

@@ -12,7 +12,7 @@ fn resolved(keys: &str, rules: &Value) -> Result<Vec<RuleJoins>, JoinError> {
             .fold(0_u32, |n, b| n.wrapping_mul(31).wrapping_add(b.into()))
     };
     let column = |text: &str| {
-        let (table, columns) = text.split_once('.').unwrap();
+        let (table, columns) = text.rsplit_once('.').unwrap();
         (
             table.to_owned(),
             columns.split(',').map(str::to_owned).collect::<Vec<_>>(),
@@ -149,4 +149,27 @@ fn rows_in_which_a_reference_is_cleared_lead_to_no_other_rows() {
         resolved(keys, &rules(cleared)).unwrap_err().contradicting,
         [3]
     );
+}
+
+#[test]
+fn keys_in_different_schemas_are_compared_if_a_foreign_key_links_them() {
+    let by_id = |table: &str| json!({"table": table, "where": {"id": "customerId"}});
+    for (keys, table) in [
+        ("geo.address.id customer.home>geo.address.id", "geo.address"),
+        (
+            "sales.ticket.id sales.ticket.owner>customer.id",
+            "sales.ticket",
+        ),
+    ] {
+        let error = resolved(
+            &format!("customer.id {keys}"),
+            &with_customer(&by_id(table)),
+        )
+        .unwrap_err();
+        assert_eq!(error.contradicting, [1], "{table}: {}", error.message);
+    }
+    let tenants = "plan.id a.contact.id a.contact.plan>plan.id a.note.about>a.contact.id \
+                   b.contact.id b.contact.plan>plan.id b.note.about>b.contact.id";
+    let result = resolved(tenants, &json!([by_id("a.contact"), by_id("b.contact")]));
+    assert!(result.is_ok(), "{result:?}");
 }
