@@ -31,6 +31,7 @@ const KEYS: &str = "WITH RECURSIVE listed AS ( \
          k.confrelid OPERATOR(pg_catalog.=) ANY (SELECT oid FROM listed) AS to_listed \
        FROM pg_catalog.pg_constraint AS k WHERE k.contype OPERATOR(pg_catalog.=) ANY ('{f,p}') \
          AND (k.conrelid OPERATOR(pg_catalog.=) ANY (SELECT oid FROM reached) \
+           OR pg_catalog.pg_partition_root(k.conrelid)::pg_catalog.oid OPERATOR(pg_catalog.=) ANY (SELECT oid FROM listed) \
            OR k.confrelid OPERATOR(pg_catalog.=) ANY (SELECT oid FROM reached))) \
      SELECT DISTINCT c.oid, cs.nspname::pg_catalog.text, c.relname::pg_catalog.text, x.columns, \
        k.confrelid, ps.nspname::pg_catalog.text, p.relname::pg_catalog.text, x.referenced, \

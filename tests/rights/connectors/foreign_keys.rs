@@ -338,3 +338,25 @@ async fn a_foreign_key_of_a_partition_counts_as_its_tables() {
     let rules = json!([users, {"table": "payment", "follow": {"payer": "users"}}, {"table": "visit", "follow": {"visitor": "users"}}]);
     assert_eq!(omissions(&*server.connector(&rules)).await, [""; 0]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_join_against_a_partitions_foreign_key_to_an_unlisted_table_is_refused() {
+    let server = Server::PostgreSql(Box::new(
+        world(
+            "CREATE TABLE customer (customer_id int PRIMARY KEY); \
+             CREATE TABLE rental (id int PRIMARY KEY); \
+             CREATE TABLE payment (rental_id int, day int, payer text) PARTITION BY RANGE (day); \
+             CREATE TABLE payment_1 PARTITION OF payment (FOREIGN KEY (rental_id) REFERENCES rental) FOR VALUES FROM (0) TO (9); \
+             INSERT INTO customer VALUES (1); INSERT INTO rental VALUES (1); INSERT INTO payment VALUES (1, 1, 'Bo')",
+        )
+        .await,
+    ));
+    let payment = json!({"table": "payment", "follow": {"rental_id": "customer"}});
+    let connector = server.connector(&json!([customer(), payment]));
+    let failure = erase(&*connector, &subjects(&["1"])).await.unwrap_err();
+    assert!(
+        failure.detail.contains("refers to rental, not to customer"),
+        "{failure}"
+    );
+    assert_eq!(server.values("payment", "payer").await, "Bo");
+}
