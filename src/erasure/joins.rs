@@ -207,7 +207,10 @@ fn links(
              primary key of one column"
         ),
     };
-    Err(JoinError::new(message))
+    Err(JoinError {
+        message,
+        contradicting: Vec::from_iter((!keys.is_empty()).then_some(index)),
+    })
 }
 
 /// The rules in an order in which each comes after those that it depends on. Rules in a cycle, or behind one, are missing.

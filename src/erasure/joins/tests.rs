@@ -67,6 +67,11 @@ fn joins_between_the_keys_of_different_entities_are_refused() {
             follow("ticket", "id"),
             "id is the key of ticket itself",
         ),
+        (
+            ticket,
+            follow("ticket", "booking"),
+            "refers to booking, not to customer",
+        ),
         (ticket, by("ticket", "id"), "identifies rows of ticket"),
         (
             ticket,
