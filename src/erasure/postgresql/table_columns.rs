@@ -19,7 +19,7 @@ const TABLE_COLUMNS_SQL: &str = "WITH RECURSIVE reached(oid, deletes) AS ( \
        JOIN pg_catalog.pg_namespace AS n ON n.nspname OPERATOR(pg_catalog.=) r.s::pg_catalog.name \
        JOIN pg_catalog.pg_class AS c ON c.relnamespace OPERATOR(pg_catalog.=) n.oid \
          AND c.relname OPERATOR(pg_catalog.=) r.t::pg_catalog.name \
-       UNION SELECT k.conrelid, true FROM reached AS r \
+       UNION SELECT COALESCE(pg_catalog.pg_partition_root(k.conrelid)::pg_catalog.oid, k.conrelid), true FROM reached AS r \
        JOIN pg_catalog.pg_constraint AS k ON k.confrelid OPERATOR(pg_catalog.=) r.oid \
        WHERE r.deletes AND k.confdeltype OPERATOR(pg_catalog.=) 'c' AND k.conparentid OPERATOR(pg_catalog.=) 0), \
      chosen(oid, exported) AS ( \

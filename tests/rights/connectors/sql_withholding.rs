@@ -112,3 +112,20 @@ async fn cascading_tables_are_checked_under_the_name_of_their_partitioned_parent
     let (result, _) = export(&*by_partition, &identifiers(&[("id", "1")]), usize::MAX).await;
     assert_eq!(result.unwrap_err().reason, Reason::Missing);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_partition_with_its_own_foreign_key_is_checked_under_the_name_of_its_parent() {
+    let world = postgres::world(
+        "CREATE TABLE customer (id int PRIMARY KEY);
+         CREATE TABLE login (owner int, token text) PARTITION BY LIST (owner);
+         CREATE TABLE login_all PARTITION OF login (FOREIGN KEY (owner) REFERENCES customer ON DELETE CASCADE) DEFAULT",
+    )
+    .await;
+    let advice = secret_advice(&*postgres_connector(&world, &[]))
+        .await
+        .concat();
+    assert!(advice.contains("secrets: login.token. "), "{advice}");
+    let by_partition = postgres_connector(&world, &["login_all.token"]);
+    let (result, _) = export(&*by_partition, &identifiers(&[("id", "1")]), usize::MAX).await;
+    assert_eq!(result.unwrap_err().reason, Reason::Missing);
+}
