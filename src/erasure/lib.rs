@@ -32,11 +32,3 @@ pub use connector::{Answer, Connector, Limits, Presence, Residue, Subject};
 pub use export::ExportWriter;
 pub use needs::bounded;
 pub use postgresql::{PostgreSql, ReplayableRules, Socket};
-
-use domicile_api::rights_targets::TableErasure;
-
-/// Of a database on this machine: one that was restored, and that nobody else reaches yet.
-#[must_use]
-pub fn over_socket(socket: Socket, rules: &[TableErasure], limits: Limits) -> Box<dyn Connector> {
-    Box::new(PostgreSql::over_socket(socket, rules, limits))
-}

@@ -11,7 +11,7 @@ use domicile::backup::erased::{Rows, UNWRITTEN, WRITTEN};
 use domicile::backup::layout::{DONE, LINE, Line, erased_number, line_term, parse_lsn};
 use domicile::backup::order::{ORDER, Order};
 use domicile::backup::place::{RESTING, Resting};
-use domicile::erasure::{Limits, Presence, Socket, Subject, over_socket};
+use domicile::erasure::{Connector as _, Limits, PostgreSql, Presence, Socket, Subject};
 use domicile::ledger::model::Identifiers;
 use domicile::operator::backup::store::beside;
 use domicile::shared::sealing::KeyPair;
@@ -285,7 +285,7 @@ pub async fn erase_by(node: &Node, rules: &str, names: &[String]) {
         role: "postgres".into(),
     };
     let rules: Vec<_> = serde_json::from_str(rules).unwrap();
-    let connector = over_socket(socket, &rules, Limits::default());
+    let connector = PostgreSql::over_socket(socket, &rules, Limits::default());
     let identifiers: Vec<Identifiers> = names
         .iter()
         .map(|name| [("name", name.as_str())].into_iter().collect())
