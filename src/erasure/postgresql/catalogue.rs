@@ -10,6 +10,7 @@ use tokio_postgres::Row;
 
 use super::statements::quote;
 pub use crate::rule_graph::Key;
+use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name::{self, split_or};
 
 /// Where a table is that is named without a schema.
@@ -72,7 +73,13 @@ pub fn split(name: &str) -> (String, String) {
     split_or(DEFAULT_SCHEMA, name)
 }
 
-/// The same, as a statement has it: without the schema if the rule doesn't name it.
+/// The schemas and the table names of rules, as the two array parameters of a catalog query.
+#[must_use]
+pub fn split_tables(rules: &[TableErasure]) -> (Vec<String>, Vec<String>) {
+    rules.iter().map(|rule| split(&rule.table)).unzip()
+}
+
+/// A table's name as a statement has it: without the schema if the rule doesn't name it.
 #[must_use]
 pub fn in_statement(name: &str) -> String {
     match table_name::split(name) {

@@ -8,7 +8,7 @@ use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
 use super::PostgreSql;
-use super::catalogue::{DEFAULT_SCHEMA, split};
+use super::catalogue::{DEFAULT_SCHEMA, split, split_tables};
 use super::connection::{Connection, Parameter};
 use super::fault::Fault;
 use crate::rule_graph::{Key, OnDelete, ReadAccess, clears_only_matched_columns};
@@ -179,8 +179,7 @@ impl PostgreSql {
         descendants: bool,
     ) -> Result<Vec<Key>, Fault> {
         let doing = "reading foreign keys";
-        let (schemas, tables): (Vec<String>, Vec<String>) =
-            rules.iter().map(|r| split(&r.table)).unzip();
+        let (schemas, tables) = split_tables(rules);
         let parameters: [Parameter<'_>; 3] = [
             (&schemas, Type::TEXT_ARRAY),
             (&tables, Type::TEXT_ARRAY),

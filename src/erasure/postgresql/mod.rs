@@ -42,7 +42,7 @@ use futures::{FutureExt as _, join};
 use tokio::sync::Mutex;
 use tokio_postgres::types::Type;
 
-use self::catalogue::{Catalogue, split};
+use self::catalogue::{Catalogue, split_tables};
 use self::connection::{Connection, Parameter};
 use self::fault::Fault;
 pub use self::replay::ReplayableRules;
@@ -273,8 +273,7 @@ impl PostgreSql {
     ) -> Result<Begun, Fault> {
         let expansion = Box::pin(self.expand(connection)).await?;
         let listed = expansion.as_ref().map_or(&self.rules, |e| &e.rules);
-        let (schemas, tables): (Vec<String>, Vec<String>) =
-            listed.iter().map(|r| split(&r.table)).unzip();
+        let (schemas, tables) = split_tables(listed);
         let columns: BTreeSet<&str> = listed
             .iter()
             .flat_map(|r| {

@@ -5,7 +5,7 @@
 
 use tokio_postgres::types::Type;
 
-use super::catalogue::{self, Catalogue, Key, split};
+use super::catalogue::{self, Catalogue, Key, split_tables};
 use super::connection::Parameter;
 use super::fault::Fault;
 use super::{PostgreSql, following};
@@ -30,8 +30,7 @@ impl PostgreSql {
     pub async fn replayable_rules(&self) -> Result<ReplayableRules, Failure> {
         let connection = self.connect("domicile-restore").await?;
         let doing = "reading the restored tables";
-        let (schemas, tables): (Vec<String>, Vec<String>) =
-            self.rules.iter().map(|r| split(&r.table)).unzip();
+        let (schemas, tables) = split_tables(&self.rules);
         let names: [Parameter<'_>; 2] = [(&schemas, Type::TEXT_ARRAY), (&tables, Type::TEXT_ARRAY)];
         let read = async {
             let tables = self

@@ -27,7 +27,7 @@ pub use self::last_survey::LastSurvey;
 use self::last_survey::{Search, Surveyed};
 use self::seen::{Alike, Count, Listed, TablesSeen, Unseen};
 use self::source::{Function, Named, mentions};
-use super::catalogue::split;
+use super::catalogue::{split, split_tables};
 use super::connection::{Connection, Parameter};
 use super::fault::Fault;
 use super::rules::missing;
@@ -120,8 +120,7 @@ impl PostgreSql {
         let ours = client.batch_execute("SET LOCAL search_path = pg_catalog, pg_temp");
         let (path, ours) = join!(path, self.asked(ours, DOING));
         ours?;
-        let (schemas, tables): (Vec<String>, Vec<String>) =
-            self.rules.iter().map(|r| split(&r.table)).unzip();
+        let (schemas, tables) = split_tables(&self.rules);
         let of = [
             (&schemas as _, Type::TEXT_ARRAY),
             (&tables as _, Type::TEXT_ARRAY),

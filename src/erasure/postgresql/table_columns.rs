@@ -3,7 +3,7 @@
 use tokio_postgres::types::Type;
 
 use super::PostgreSql;
-use super::catalogue::split;
+use super::catalogue::split_tables;
 use super::connection::Parameter;
 use super::fault::Fault;
 use crate::export::TableColumns;
@@ -45,8 +45,7 @@ impl PostgreSql {
         // The rule check and the export report a pattern that cannot be expanded.
         let expansion = Box::pin(self.expand(&connection)).await.ok().flatten();
         let rules = expansion.as_ref().map_or(&self.rules, |e| &e.rules);
-        let (schemas, tables): (Vec<String>, Vec<String>) =
-            rules.iter().map(|rule| split(&rule.table)).unzip();
+        let (schemas, tables) = split_tables(rules);
         let deletes: Vec<bool> = rules
             .iter()
             .map(|rule| rule.clear_columns.is_empty())
