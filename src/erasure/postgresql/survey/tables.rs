@@ -18,21 +18,12 @@ const RANDOM: &str = "{random}";
 /// Looks at them.
 pub fn check(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
     for key in &seen.keys {
-        // `referencedBy` deletes a row only when no row refers to it but the data subject's own.
-        let mut deleting = reach
-            .rules(key.parent)
-            .filter(|r| r.clear_columns.is_empty());
-        let only_unshared =
-            reach.deletes(key.parent) && deleting.all(|r| !r.referenced_by.is_empty());
-        let finds_own_rows = reach
-            .rules(key.child)
-            .any(|r| !clears_only_matched_columns(r) || !r.columns.is_empty());
-        if only_unshared && (!finds_own_rows || reach.deletes(key.child)) {
-            // Nothing blocks the deletion.
-        } else if reach.has(key.child) {
-            listed_child(key, reach, said);
-        } else {
-            unlisted_child(key, reach, said);
+        if can_refer_to_deleted_row(key, reach) {
+            if reach.has(key.child) {
+                listed_child(key, reach, said);
+            } else {
+                unlisted_child(key, reach, said);
+            }
         }
         if !key.indexed && key.rows >= MANY_ROWS {
             said.say(
@@ -66,6 +57,21 @@ pub fn check(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
             ),
         );
     }
+}
+
+/// Whether a row can still refer by this key to a row that is deleted. `referencedBy` deletes a row only when no row refers to
+/// it but the data subject's own, so only those matter, and only if they are kept.
+///
+/// Unlike [`crate::rule_graph::RuleGraph::is_shared_parent`], this considers only the rules that delete, and applies to partitions.
+fn can_refer_to_deleted_row(key: &Key, reach: &Reach<'_>) -> bool {
+    let mut deleting = reach
+        .rules(key.parent)
+        .filter(|r| r.clear_columns.is_empty());
+    let only_unshared = reach.deletes(key.parent) && deleting.all(|r| !r.referenced_by.is_empty());
+    let finds_own_rows = reach
+        .rules(key.child)
+        .any(|r| !clears_only_matched_columns(r) || !r.columns.is_empty());
+    !only_unshared || (finds_own_rows && !reach.deletes(key.child))
 }
 
 /// How to list a table of which no column may hold an identifier.
