@@ -188,8 +188,8 @@ impl Connection {
         self.run("START TRANSACTION", doing).await
     }
 
-    /// Looks at these tables.
-    pub async fn look(
+    /// Reads the columns, keys and indexes of these tables.
+    pub async fn read_catalog(
         &mut self,
         names: &[Name],
         foreign_keys: &ForeignKeyRows,

@@ -169,7 +169,7 @@ impl MySql {
         names.sort_unstable();
         names.dedup();
         let foreign_keys = self.foreign_keys(connection, max_age).await?;
-        let seen = connection.look(&names, &foreign_keys).await?;
+        let seen = connection.read_catalog(&names, &foreign_keys).await?;
         let rules = understand(&self.rules, &seen, &database).map_err(Fault::whole)?;
         Ok((rules, seen))
     }
