@@ -30,7 +30,7 @@ impl MySql {
         match self.look(&mut connection).await.map_err(|f| f.failure) {
             Ok((rules, seen)) => {
                 findings.extend(self.take_others(&seen, &connection.database));
-                let coverage = Box::pin(self.coverage(&mut connection)).await;
+                let coverage = Box::pin(self.coverage(&mut connection, rules.clone(), seen)).await;
                 findings.extend(coverage.map_err(|fault| fault.failure)?);
                 findings.extend(rules.iter().filter_map(without_index));
                 findings.extend(cannot_compare(&mut connection, &rules).await?);

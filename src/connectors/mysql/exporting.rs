@@ -4,6 +4,7 @@
 //! replica; shows of somebody else's row more than what refers to the person; holds up those who erase.
 
 use std::collections::{BTreeSet, HashSet};
+use std::time::Duration;
 
 use mysql_async::prelude::Queryable as _;
 use mysql_async::{Row, Value as Sql};
@@ -62,8 +63,9 @@ impl MySql {
         let (mut rows, mut values) = (self.open().await?, self.open().await?);
         let server = rows.server().await?;
         server.refuse_replica().map_err(Fault::whole)?;
+        let (rules, seen) = self.resolve(&mut rows, Duration::ZERO, Vec::new()).await?;
         let (rules, seen, cascades) = self
-            .resolve_with_cascades(&mut rows, |_| BTreeSet::new())
+            .add_cascades(&mut rows, rules, seen, |_| BTreeSet::new())
             .await?;
         let mut asked = Asked::new(&rules, &people);
         self.collect_unshared_rows(&mut rows, &rules, &mut asked, Locking::None)
@@ -247,7 +249,7 @@ impl Table<'_> {
         key: Vec<Sql>,
         values: &[Sql],
         to: &mut dyn ExportWriter,
-        patience: std::time::Duration,
+        patience: Duration,
     ) -> Result<(), Fault> {
         if !self.known.insert(row_name(&key)) {
             return Ok(());
@@ -285,7 +287,7 @@ impl Table<'_> {
         column: &Column,
         key: &[Sql],
         to: &mut dyn ExportWriter,
-        patience: std::time::Duration,
+        patience: Duration,
     ) -> Result<(), Fault> {
         let value = match column.kind {
             Kind::Bytes => quote(name),

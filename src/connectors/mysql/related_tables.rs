@@ -70,14 +70,16 @@ impl MySql {
         Ok(hidden.map(|database| format!("GRANT REFERENCES ON {}.*", quote(&database))))
     }
 
-    /// The rules and the catalog, extended by the tables that a deletion would reach by `ON DELETE CASCADE` and by `more`.
-    pub(super) async fn resolve_with_cascades(
+    /// Extends freshly resolved rules and their catalog by the tables that a deletion would reach by `ON DELETE CASCADE`, and
+    /// the catalog also by `more`.
+    pub(super) async fn add_cascades(
         &self,
         connection: &mut Connection,
+        mut rules: Vec<Rule>,
+        mut seen: Catalogue,
         more: impl Fn(&RuleGraph<'_>) -> BTreeSet<u32>,
     ) -> Result<(Vec<Rule>, Catalogue, CascadeExport), Fault> {
         let database = connection.database.clone();
-        let (_, seen) = self.resolve(connection, Duration::ZERO, Vec::new()).await?;
         let (cascading, others): (Vec<Name>, Vec<Name>) = {
             let graph = graph(&self.rules, &seen, &database);
             let named = |table| name(graph.name(table), &database);
@@ -88,9 +90,11 @@ impl MySql {
             )
         };
         let tables = [cascading.as_slice(), &others].concat();
-        let (mut rules, mut seen) = self
-            .resolve(connection, FOREIGN_KEYS_MAX_AGE, tables)
-            .await?;
+        if tables.iter().any(|table| !seen.tables.contains_key(table)) {
+            (rules, seen) = self
+                .resolve(connection, FOREIGN_KEYS_MAX_AGE, tables)
+                .await?;
+        }
         for table in BTreeSet::from_iter(cascading) {
             let select = format!(
                 "SELECT * FROM {}.{} LIMIT 0",
@@ -118,9 +122,11 @@ impl MySql {
     pub(super) async fn coverage(
         &self,
         connection: &mut Connection,
+        rules: Vec<Rule>,
+        seen: Catalogue,
     ) -> Result<Vec<Finding>, Fault> {
         let (rules, seen, _) = self
-            .resolve_with_cascades(connection, coverage::unlisted_parents)
+            .add_cascades(connection, rules, seen, coverage::unlisted_parents)
             .await?;
         let columns = seen.tables.values().map(|table| {
             let names = BTreeSet::from_iter(table.columns.keys().cloned());
