@@ -54,7 +54,8 @@ impl Column {
 #[must_use]
 pub fn is_known(text: &str, settings: &Settings, facts: &Facts) -> bool {
     text.len() <= NAME_MAX
-        && (topic(text).is_some()
+        // "Rejected" and "Verified" are also values, and must not make a data row the header.
+        && (topic(text).is_some_and(|topic| topic != Topic::Status)
             || facts.identifiers.iter().any(|i| same_identifier(text, i))
             || settings
                 .columns

@@ -113,6 +113,23 @@ c@b.example,Deletion,VA,I have withdrawn my consent
 }
 
 #[test]
+fn a_row_with_status_values_is_not_taken_for_the_header() {
+    let text = "Email,Identity,Step\na@b.example,,\nb@b.example,Verified,Rejected\nc@b.example,,\n";
+    assert_eq!(
+        undecided(&read(text, &[DELETION, RECEIVED])),
+        ["C:rejected"]
+    );
+    let headerless = "a@b.example,\nb@b.example,Rejected\nc@b.example,\n";
+    let choices = [
+        DELETION,
+        RECEIVED,
+        ("column", "A=email"),
+        ("rows", "B:rejected=leave-out"),
+    ];
+    assert_eq!(submitted(&read(headerless, &choices)), [1, 3]);
+}
+
+#[test]
 fn rows_below_a_heading_need_a_decision() {
     let text = "Email,Received\ntt1@example.com,2026-12-14\n\nDO NOT DELETE - legal hold\ntt3@example.com,2026-12-14\n";
     assert_eq!(undecided(&read(text, &[DELETION])), ["below:4"]);
