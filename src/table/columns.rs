@@ -2,6 +2,7 @@
 
 use crate::NoTable;
 use crate::grid::{Grid, Row, column_of, letters};
+use crate::selection::find_stop_phrase;
 use crate::settings::{Doubt, Facts, Settings};
 use crate::suggestions::{column_choices, identifier_columns, list_candidates};
 use crate::words::{Topic, is_email, plain, same_identifier, topic};
@@ -127,12 +128,13 @@ pub fn assign(
             several => doubts.push(unclear(&columns, several, &meaning)),
         }
     }
-    // A tracker may have several status columns.
+    // A tracker may have several status columns. Under a name such as "Date withdrawn", any value marks its row.
     for column in columns
         .iter_mut()
         .filter(|c| is_free(c) && c.meaning == Meaning::Unused)
     {
-        if column.name.as_deref().and_then(topic) == Some(Topic::Status) {
+        let name = column.name.as_deref().unwrap_or_default();
+        if topic(name) == Some(Topic::Status) || find_stop_phrase(name).is_some() {
             column.meaning = Meaning::Status;
         }
     }

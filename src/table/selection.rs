@@ -18,7 +18,7 @@ const STRUCK: &str = "struck";
 const BELOW: &str = "below";
 const EMPTY: &str = "(empty)";
 
-/// Phrases that mark a row as not to be submitted, in any column that holds neither an identifier nor the data subject's message.
+/// Phrases that mark a row as not to be submitted, in any column except the data subject's message.
 /// The last two are the reasons in a results file, which has lost the formatting of the original.
 const STOP_PHRASES: [&str; 27] = [
     "do not delete",
@@ -202,7 +202,7 @@ fn status_groups(rows: &[&Row], column: &Column) -> Vec<RowGroup> {
         (Meaning::Status, Some(cell)) => {
             Some(cell.text.split_whitespace().collect::<Vec<_>>().join(" "))
         }
-        (Meaning::Identifier(_) | Meaning::Message, _) | (_, None) => None,
+        (Meaning::Message, _) | (_, None) => None,
         (_, Some(cell)) => stop_phrase(cell).map(str::to_owned),
     };
     let mut groups = BTreeMap::<String, RowGroup>::new();
@@ -234,7 +234,16 @@ fn stop_phrase(cell: &Cell) -> Option<&'static str> {
     if cell.form == Form::Number || cell.form == Form::Day {
         return None;
     }
-    let text = cell.text.to_lowercase().replace('\u{2019}', "'");
+    find_stop_phrase(&cell.text)
+}
+
+/// The first of [`STOP_PHRASES`] that a text contains. Email addresses such as `hidden@example.com` are not searched.
+pub(crate) fn find_stop_phrase(text: &str) -> Option<&'static str> {
+    let words: Vec<&str> = text
+        .split_whitespace()
+        .filter(|word| !word.contains('@'))
+        .collect();
+    let text = words.join(" ").to_lowercase().replace('\u{2019}', "'");
     STOP_PHRASES.into_iter().find(|phrase| {
         text.split_once(phrase).is_some_and(|(before, after)| {
             !before.ends_with(char::is_alphanumeric) && !after.starts_with(char::is_alphanumeric)

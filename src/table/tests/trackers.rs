@@ -130,6 +130,29 @@ fn a_row_with_status_values_is_not_taken_for_the_header() {
 }
 
 #[test]
+fn a_column_named_with_a_stop_phrase_is_a_status() {
+    for name in ["Cancelled", "Do not delete", "Date withdrawn"] {
+        let text = format!("Email,{name}\na@b.example,\nb@b.example,x\n");
+        assert_eq!(
+            undecided(&read(&text, &[DELETION, RECEIVED])),
+            ["B:(empty)", "B:x"],
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn a_stop_phrase_next_to_an_address_needs_a_decision() {
+    let text = "Email\nhidden@b.example\nAda <a@b.example> (withdrawn)\n";
+    assert_eq!(
+        undecided(&read(text, &[DELETION, RECEIVED])),
+        ["A:withdrawn"]
+    );
+    let choices = [DELETION, RECEIVED, ("rows", "A:withdrawn=leave-out")];
+    assert_eq!(submitted(&read(text, &choices)), [2]);
+}
+
+#[test]
 fn rows_below_a_heading_need_a_decision() {
     let text = "Email,Received\ntt1@example.com,2026-12-14\n\nDO NOT DELETE - legal hold\ntt3@example.com,2026-12-14\n";
     assert_eq!(undecided(&read(text, &[DELETION])), ["below:4"]);
