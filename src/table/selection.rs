@@ -17,6 +17,8 @@ const MAX_QUESTIONS: usize = 12;
 const STRUCK: &str = "struck";
 const BELOW: &str = "below";
 const EMPTY: &str = "(empty)";
+/// The label of the status `*`, whose key would otherwise be the wildcard.
+const ASTERISK: &str = "(asterisk)";
 
 /// Phrases that mark a row as not to be submitted, in any column except the data subject's message.
 /// The last two are the reasons in a results file, which has lost the formatting of the original.
@@ -199,6 +201,7 @@ fn struck_group(grid: &Grid, rows: &[&Row]) -> Option<RowGroup> {
 fn status_groups(rows: &[&Row], column: &Column) -> Vec<RowGroup> {
     let label = |row: &Row| match (&column.meaning, row.cell(column.at)) {
         (Meaning::Status, None) => Some(EMPTY.to_owned()),
+        (Meaning::Status, Some(cell)) if cell.text.trim() == "*" => Some(ASTERISK.to_owned()),
         (Meaning::Status, Some(cell)) => {
             Some(cell.text.split_whitespace().collect::<Vec<_>>().join(" "))
         }

@@ -153,6 +153,15 @@ fn a_stop_phrase_next_to_an_address_needs_a_decision() {
 }
 
 #[test]
+fn the_status_asterisk_does_not_decide_other_statuses() {
+    let text = "Email,Status\na@b.example,*\nb@b.example,Rejected\n";
+    assert_eq!(
+        undecided(&read(text, &[DELETION, RECEIVED])),
+        ["B:(asterisk)", "B:Rejected"]
+    );
+}
+
+#[test]
 fn rows_below_a_heading_need_a_decision() {
     let text = "Email,Received\ntt1@example.com,2026-12-14\n\nDO NOT DELETE - legal hold\ntt3@example.com,2026-12-14\n";
     assert_eq!(undecided(&read(text, &[DELETION])), ["below:4"]);
