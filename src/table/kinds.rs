@@ -99,6 +99,11 @@ pub fn kind(text: &str, own: &[(String, Kind)]) -> Option<Kind> {
     let (Some((kind, _)), None) = (found.next(), found.next()) else {
         return None;
     };
+    // "SAR/Deletion" names two types, although "SAR" is no stem.
+    let is_access = |word: &String| matches!(word.as_str(), "sar" | "know");
+    if *kind != Kind::Access && words.iter().any(is_access) {
+        return None;
+    }
     (!is_negated(&words) || *kind == Kind::OptOut).then_some(*kind)
 }
 
@@ -237,7 +242,7 @@ mod tests {
     #[test]
     fn common_labels_and_lists_of_labels_are_recognized() {
         use Kind::{Access, Correction, Deletion, OptOut};
-        let cases: [(&str, &[Kind]); 17] = [
+        let cases: [(&str, &[Kind]); 19] = [
             ("SAR", &[Access]),
             ("Info Request", &[Access]),
             ("Know", &[Access]),
@@ -252,6 +257,8 @@ mod tests {
             ("Sarah", &[]),
             ("Let me know", &[]),
             ("Access/Deletion", &[]),
+            ("SAR/Deletion", &[]),
+            ("Know or Delete", &[]),
             ("Access, not deletion", &[]),
             ("Do not sell, share or delete", &[]),
             ("Know; Delete; Other", &[]),
