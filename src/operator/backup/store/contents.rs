@@ -13,6 +13,8 @@ use domicile_backup::layout::{self, DONE, Lsn};
 use domicile_backup::retention::{self, BasePieces, Cut, day, days_before};
 use jiff::{SignedDuration, Timestamp};
 
+use super::spans::{Span, restorable_spans};
+
 /// The pods of a deleted store of the same name may write for so long, and clocks differ.
 const LAST_WORDS: SignedDuration = SignedDuration::from_hours(1);
 
@@ -133,39 +135,6 @@ impl LineSeen {
         let all = [bases, lists, self.log.oldest(cut.log)];
         all.into_iter().flatten().min()
     }
-
-    /// What can be restored by these base backups, the earliest first.
-    fn spans(&self, backups: &[&Done]) -> Vec<Span> {
-        let mut backups = backups.to_vec();
-        backups.sort_by_key(|done| done.end);
-        let mut all: Vec<(Lsn, Span)> = Vec::new();
-        for done in backups {
-            let Some((end, written)) = self.log.reach(done.start).filter(|(at, _)| *at >= done.end)
-            else {
-                continue;
-            };
-            let from = done.finished_at;
-            // After an interrupted parallel upload, the segment before the hole may have been uploaded later than the commits inside
-            // the hole were made, so its upload time is no bound for what can be restored.
-            let interrupted =
-                self.log.gap(done.start).is_some() && self.log.goes_on_at() == Some(end);
-            let to = if interrupted { from } else { written.max(from) };
-            match all.last_mut() {
-                Some((known, span)) if *known == end => span.to = span.to.max(to),
-                _ => all.push((end, Span { from, to })),
-            }
-        }
-        all.into_iter().map(|(_, span)| span).collect()
-    }
-}
-
-/// Any moment of it can be restored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Span {
-    /// The first.
-    pub from: Timestamp,
-    /// The last.
-    pub to: Timestamp,
 }
 
 /// With what backups can be opened.
@@ -360,7 +329,7 @@ pub fn look(lines: &[LineSeen], of: &Of<'_>, now: Timestamp) -> Contents {
             contents.miss(&lost);
         }
         let whole: Vec<&Done> = readable.iter().filter(|done| line.is_whole(done)).collect();
-        contents.spans.extend(line.spans(&whole));
+        contents.spans.extend(restorable_spans(&line.log, &whole));
         contents.backups.extend(whole.into_iter().cloned());
     }
     contents.spans.sort_unstable();
@@ -626,26 +595,6 @@ mod tests {
         assert!(found.newest.is_none() && found.backups.is_empty() && found.spans.is_empty());
         let unreadable = found.unreadable.unwrap();
         assert_eq!((unreadable.count, unreadable.to), (2, at(2)));
-    }
-
-    #[test]
-    fn commits_inside_a_hole_from_an_interrupted_upload_are_not_restorable() {
-        // The segments of days 2 to 4 are uploaded on day 4, after an outage. That of day 3 has not arrived.
-        let mut all = objects(1, 1..=1);
-        let late = objects(1, 2..=4).into_iter();
-        let late = late.filter(|object| object.name.starts_with("wal/"));
-        all.extend(late.map(|object| BucketObject {
-            written: at(4),
-            ..object
-        }));
-        let spans = |all: &[BucketObject]| look(&[seen("u", 1, all)], "u", &keys(), 30, 4).spans;
-        let until = |day| Span {
-            from: at(1),
-            to: at(day),
-        };
-        assert_eq!(spans(&all), [until(4)]);
-        all.retain(|object| !object.name.contains(&segment_name(1, 3, BYTES)));
-        assert_eq!(spans(&all), [until(1)]);
     }
 
     #[test]

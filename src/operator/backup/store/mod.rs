@@ -1,6 +1,6 @@
 //! The controller of stores' backups.
 //!
-//! A pass: [`target`] (may they go there?) → [`keys`] → [`catalogue`] (what is there, by [`contents`]) → [`safe`] (the keys there) →
+//! A pass: [`target`] (may they go there?) → [`keys`] → [`catalogue`] (what is there, by [`contents`] and [`spans`]) → [`safe`] (the keys there) →
 //! [`secret`] (what instances need) → [`wanted`] (what is to be made) → [`report`], which begins by [`trouble`] → what may go is deleted, and its keys are destroyed.
 //! [`restore`] is for stores that begin with a backup ([`adoption`]: do requests reach them yet? [`beside`]: who was erased from the
 //! old one, and isn't on the list in the bucket?), [`drill`] tries whether one could
@@ -18,6 +18,7 @@ pub mod report;
 pub mod restore;
 pub mod safe;
 pub mod secret;
+pub mod spans;
 pub mod target;
 pub mod trouble;
 pub mod wanted;

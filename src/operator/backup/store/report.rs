@@ -11,7 +11,8 @@ use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
-use super::contents::{Contents, Span};
+use super::contents::Contents;
+use super::spans::Span;
 use crate::common::context::{Context, bounded};
 use crate::common::owned_objects::{is_conflict, is_not_found};
 use crate::common::policy_use::Problem;

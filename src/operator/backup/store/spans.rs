@@ -1,0 +1,122 @@
+//! Computes the time ranges that point-in-time recovery can reach, from base backups and the WAL archive. Pure.
+//!
+//! A listing has upload times, not commit times. After a backlog, the segments before a hole were uploaded later than the commits inside
+//! the hole were made, and a listing cannot tell that case from any other. Upload times therefore never bound a range before a hole.
+
+use domicile_backup::backups::Done;
+use domicile_backup::extent::Extent;
+use domicile_backup::layout::Lsn;
+use jiff::Timestamp;
+
+/// A range of recovery targets, including both ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Span {
+    /// The earliest recovery target.
+    pub from: Timestamp,
+    /// The latest recovery target.
+    pub to: Timestamp,
+}
+
+/// Returns the ranges that the base backups of one lineage can restore, the earliest first.
+pub(super) fn restorable_spans(wal: &Extent, backups: &[&Done]) -> Vec<Span> {
+    let mut backups = backups.to_vec();
+    backups.sort_by_key(|done| done.end);
+    let mut all: Vec<(Lsn, Span)> = Vec::new();
+    for done in backups {
+        let Some((end, uploaded)) = wal.reach(done.start).filter(|(at, _)| *at >= done.end) else {
+            continue;
+        };
+        let from = done.finished_at;
+        // Commits from before a backup began precede its end LSN. `finished_at` is no such bound: it includes the wait for the archiver.
+        let to = match wal.gap(done.start) {
+            Some(_) => done.begun_at,
+            None => uploaded.max(from),
+        };
+        match all.last_mut() {
+            Some((known, span)) if *known == end => span.to = span.to.max(to),
+            _ => all.push((
+                end,
+                Span {
+                    from,
+                    to: to.max(from),
+                },
+            )),
+        }
+    }
+    all.into_iter().map(|(_, span)| span).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use domicile_backup::bucket::BucketObject;
+    use domicile_backup::layout::{LogObject, segment_name};
+
+    use super::*;
+
+    const SEGMENT_BYTES: u64 = 1 << 24;
+
+    fn at(hour: i64) -> Timestamp {
+        Timestamp::from_second(hour * 3600).unwrap()
+    }
+
+    fn span(from: i64, to: i64) -> Span {
+        Span {
+            from: at(from),
+            to: at(to),
+        }
+    }
+
+    /// A base backup within one segment, which takes an hour.
+    fn backup(segment: u64, begun: i64) -> Done {
+        Done {
+            id: segment.to_string(),
+            begun_at: at(begun),
+            finished_at: at(begun + 1),
+            start: segment * SEGMENT_BYTES,
+            end: segment * SEGMENT_BYTES + 1,
+            pieces: 1,
+            bytes: 1,
+            unpacked_bytes: 1,
+            behind_seconds: None,
+            key: None,
+        }
+    }
+
+    /// Segments 1 to `last`, all uploaded at hour 20, after a backlog.
+    fn archive(last: u64, missing: Option<u64>) -> Extent {
+        let mut wal = Extent::new(SEGMENT_BYTES);
+        for number in (1..=last).filter(|number| Some(*number) != missing) {
+            let object = LogObject {
+                term: 1,
+                file: segment_name(1, number, SEGMENT_BYTES),
+                upto: None,
+            };
+            wal.add(&BucketObject {
+                name: object.name(),
+                bytes: 1,
+                written: at(20),
+            });
+        }
+        wal
+    }
+
+    #[test]
+    fn a_range_before_a_hole_ends_where_its_last_base_backup_began() {
+        let (first, second) = (backup(1, 1), backup(3, 10));
+        let spans = |wal: Extent| restorable_spans(&wal, &[&second, &first]);
+        assert_eq!(spans(archive(6, None)), [span(2, 20)]);
+        // The hole is next to the end of the archive, or far from it.
+        for last in [6, 100] {
+            assert_eq!(spans(archive(last, Some(5))), [span(2, 10)], "{last}");
+        }
+    }
+
+    #[test]
+    fn a_base_backup_after_a_hole_starts_a_new_range() {
+        let (before, after) = (backup(1, 1), backup(50, 15));
+        assert_eq!(
+            restorable_spans(&archive(100, Some(5)), &[&before, &after]),
+            [span(2, 2), span(16, 20)]
+        );
+    }
+}
