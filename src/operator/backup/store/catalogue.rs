@@ -27,6 +27,8 @@ use super::safe::Safe;
 const SMALL: usize = 64 << 10;
 const LISTED_AGAIN: Duration = Duration::from_secs(3600);
 const PEEKED_AGAIN: Duration = Duration::from_secs(300);
+/// Parallel uploads leave brief holes in the WAL archive, and only a full listing shows that one has closed.
+const GAP_RELIST_INTERVAL: Duration = Duration::from_secs(60);
 /// Objects that are deleted by one call.
 const AT_ONCE: usize = 500;
 
@@ -90,12 +92,8 @@ impl Catalogue {
         now: Timestamp,
     ) -> Result<bool, Failure> {
         let due = |at: Option<Instant>, after| at.is_none_or(|at| at.elapsed() >= after);
-        let again = match self.untidy {
-            Some(_) => PEEKED_AGAIN,
-            None => LISTED_AGAIN,
-        };
         let asked = Some((of.keys.clone(), of.forget));
-        let mut all = ended || self.asked != asked || due(self.listed, again);
+        let mut all = ended || self.asked != asked || due(self.listed, self.relist_interval());
         if !all && due(self.peeked, PEEKED_AGAIN) {
             all = self.peek(bucket).await?;
             self.peeked = Some(Instant::now());
@@ -106,6 +104,17 @@ impl Catalogue {
             (self.listed, self.peeked) = (Some(Instant::now()), Some(Instant::now()));
         }
         Ok(all)
+    }
+
+    /// How long a full listing stays valid.
+    fn relist_interval(&self) -> Duration {
+        if self.contents.as_ref().is_some_and(|contents| contents.gap) {
+            GAP_RELIST_INTERVAL
+        } else if self.untidy.is_some() {
+            PEEKED_AGAIN
+        } else {
+            LISTED_AGAIN
+        }
     }
 
     async fn list(&mut self, bucket: &Bucket, of: &Of<'_>, now: Timestamp) -> Result<(), Failure> {
@@ -292,4 +301,24 @@ pub async fn progress(
         ended: done.is_some(),
         last_piece: pieces.iter().map(|piece| piece.written).max(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_archive_with_a_hole_is_listed_again_after_a_minute() {
+        let interval = |gap: bool| {
+            let catalogue = Catalogue {
+                contents: Some(Contents {
+                    gap,
+                    ..Contents::default()
+                }),
+                ..Catalogue::default()
+            };
+            catalogue.relist_interval().as_secs()
+        };
+        assert_eq!((interval(true), interval(false)), (60, 3600));
+    }
 }
