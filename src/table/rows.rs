@@ -141,14 +141,15 @@ impl<'t> Reading<'t> {
         let (mut fates, mut first) = (Vec::new(), HashMap::new());
         for row in below {
             let reason = if is_left_out(row) {
-                Some("hidden")
+                Some(selection::HIDDEN_REASON)
             } else if is_header(row) {
                 Some("the header again")
             } else {
                 excluded.get(&row.number).copied()
             };
             if let Some(reason) = reason {
-                fates.push((row.number, Fate::Passed(reason)));
+                let formatting = selection::formatting_reason(grid, row, width, self.settings);
+                fates.push((row.number, Fate::Passed(formatting.unwrap_or(reason))));
                 continue;
             }
             match self.requests(row) {

@@ -9,6 +9,7 @@ use crate::columns::{Column, Meaning};
 use crate::dates::{self, Written};
 use crate::grid::{Cell, Form, Grid, Row, letters};
 use crate::kinds::parse_kinds;
+use crate::results::ADDED;
 use crate::settings::{Doubt, RowAction, Settings};
 use crate::words::{Writing, is_email, plain};
 
@@ -19,10 +20,13 @@ const BELOW: &str = "below";
 const EMPTY: &str = "(empty)";
 /// The label of the status `*`, whose key would otherwise be the wildcard.
 const ASTERISK: &str = "(asterisk)";
+const STRUCK_REASON: &str = "struck through";
+pub(crate) const HIDDEN_REASON: &str = "hidden";
+const HIDDEN_AND_STRUCK_REASON: &str = "hidden and struck through";
 
 /// Phrases that mark a row as not to be submitted, in any column except the data subject's message.
-/// The last two are the reasons in a results file, which has lost the formatting of the original.
-const STOP_PHRASES: [&str; 27] = [
+/// The last three are the reasons in a results file, which has lost the formatting of the original.
+const STOP_PHRASES: [&str; 28] = [
     "do not delete",
     "don't delete",
     "do not erase",
@@ -48,8 +52,9 @@ const STOP_PHRASES: [&str; 27] = [
     "annulée",
     "rechazada",
     "retirada",
-    "struck through",
-    "hidden",
+    HIDDEN_AND_STRUCK_REASON,
+    STRUCK_REASON,
+    HIDDEN_REASON,
 ];
 /// Statuses that need no confirmation if every row has the same one.
 const OPEN_STATUSES: [&str; 8] = [
@@ -123,6 +128,33 @@ pub(crate) fn exclude_rows(
     excluded
 }
 
+/// The reason that records the formatting of a row that is left out, also if it comes from an earlier results file.
+///
+/// It takes precedence over other reasons: statuses and headings remain in a results file, but formatting does not.
+pub(crate) fn formatting_reason(
+    grid: &Grid,
+    row: &Row,
+    width: usize,
+    settings: &Settings,
+) -> Option<&'static str> {
+    let earlier = row.cell(width + ADDED.len() - 1);
+    let had = |reason: &str| {
+        earlier.is_some_and(|cell| cell.text == reason || cell.text == HIDDEN_AND_STRUCK_REASON)
+    };
+    let is_hidden = row.hidden && settings.hidden != Some(RowAction::File);
+    let is_struck = grid.struck_rows.contains(&row.number)
+        && decision(settings, STRUCK) != Some(RowAction::File);
+    match (
+        is_hidden || had(HIDDEN_REASON),
+        is_struck || had(STRUCK_REASON),
+    ) {
+        (true, true) => Some(HIDDEN_AND_STRUCK_REASON),
+        (true, false) => Some(HIDDEN_REASON),
+        (false, true) => Some(STRUCK_REASON),
+        (false, false) => None,
+    }
+}
+
 /// Describes the rows that a key of the setting `rows` selects.
 #[must_use]
 pub fn describe_rows(key: &str) -> String {
@@ -192,7 +224,7 @@ fn struck_group(grid: &Grid, rows: &[&Row]) -> Option<RowGroup> {
     (!rows.is_empty()).then(|| RowGroup {
         key: STRUCK.to_owned(),
         rows,
-        reason: "struck through",
+        reason: STRUCK_REASON,
         needs_decision: true,
     })
 }

@@ -5,7 +5,7 @@ use std::io::{Cursor, Write as _};
 use super::books::{Sheet, relocated_xlsx, row, styled_ods, xlsx};
 use super::{doubts, read_with, said};
 use crate::Understood;
-use crate::settings::Settings;
+use crate::settings::{RowAction, Settings};
 
 const STRUCK_QUESTION: &str = "rows struck=leave-out, rows struck=file";
 
@@ -25,6 +25,11 @@ fn customers(table: &Understood) -> Vec<String> {
     let rows = said(table).into_iter();
     rows.map(|(_, text)| text.replace("deletion 2026-12-01 customerId=", ""))
         .collect()
+}
+
+fn results_file(table: &Understood) -> Vec<u8> {
+    let outcomes = crate::results::of_all_rows(table, &[].into(), "");
+    crate::results::write(&table.grid, table.header, ',', &outcomes).unwrap()
 }
 
 fn customer_sheet(cells: &[&str]) -> Sheet {
@@ -96,11 +101,48 @@ fn struck_through_xlsx_rows_need_a_decision() {
     );
 
     // The results file has no formatting, and must not submit those rows silently.
-    let outcomes = crate::results::of_all_rows(&table, &[].into(), "");
-    let results = crate::results::write(&table.grid, table.header, ',', &outcomes).unwrap();
+    let results = results_file(&table);
     assert_eq!(
         doubts(&read_list(&results, &[])),
         ["rows D:struck through=leave-out, rows D:struck through=file"]
+    );
+}
+
+#[test]
+fn results_keep_the_strikethrough_of_a_row_that_its_status_leaves_out() {
+    let book = xlsx(&Sheet {
+        rows: [
+            row(1, &["Customer ID", "Status"]),
+            row(2, &["#11#5", "Waiting"]),
+        ]
+        .concat(),
+        ..Sheet::default()
+    });
+    let question = ["rows E:struck through=leave-out, rows E:struck through=file"];
+    // Strikethrough needs no decision of its own here.
+    for decisions in [
+        &["B:*=leave-out", "struck=leave-out"][..],
+        &["B:*=leave-out"][..],
+    ] {
+        let first = results_file(&read_list(&book, decisions));
+        assert_eq!(doubts(&read_list(&first, &["B:*=file"])), question);
+        let second = results_file(&read_list(&first, &["B:*=leave-out"]));
+        assert_eq!(doubts(&read_list(&second, &["B:*=file"])), question);
+    }
+}
+
+#[test]
+fn results_keep_the_strikethrough_of_a_hidden_row() {
+    let mut sheet = customer_sheet(&["#11"]);
+    sheet.rows += r#"<row r="3" hidden="1"><c r="A3" s="5"><v>12</v></c></row>"#;
+    let settings = Settings {
+        hidden: Some(RowAction::LeaveOut),
+        ..Settings::default()
+    };
+    let results = results_file(&read_with(xlsx(&sheet), &settings));
+    assert_eq!(
+        doubts(&read_list(&results, &["D:hidden=file"])),
+        ["rows D:hidden and struck through=leave-out, rows D:hidden and struck through=file"]
     );
 }
 
