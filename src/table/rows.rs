@@ -149,7 +149,11 @@ impl<'t> Reading<'t> {
             };
             if let Some(reason) = reason {
                 let formatting = selection::formatting_reason(grid, row, width, self.settings);
-                fates.push((row.number, Fate::Passed(formatting.unwrap_or(reason))));
+                let fate = match formatting.unwrap_or(reason) {
+                    selection::POSSIBLE_HEADING_REASON => Fate::Not(None, reason.to_owned()),
+                    other => Fate::Passed(other),
+                };
+                fates.push((row.number, fate));
                 continue;
             }
             match self.requests(row) {

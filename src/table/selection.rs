@@ -15,11 +15,17 @@ use crate::words::{Writing, is_email, plain};
 
 /// The number of groups that are listed at once. A further question covers the rest.
 const MAX_QUESTIONS: usize = 12;
+/// A row with more filled cells is an incomplete request, unless it has a stop phrase.
+const MAX_HEADING_CELLS: usize = 3;
 const STRUCK: &str = "struck";
 const BELOW: &str = "below";
 const EMPTY: &str = "(empty)";
 /// The label of the status `*`, whose key would otherwise be the wildcard.
 const ASTERISK: &str = "(asterisk)";
+const HEADING_REASON: &str = "section heading";
+/// The reason for a row that is either a heading or an incomplete request. It is reported as an error, so that no request is overlooked.
+pub(crate) const POSSIBLE_HEADING_REASON: &str =
+    "this row looks like a heading: if it is a request, complete it";
 const STRUCK_REASON: &str = "struck through";
 pub(crate) const HIDDEN_REASON: &str = "hidden";
 const HIDDEN_AND_STRUCK_REASON: &str = "hidden and struck through";
@@ -83,7 +89,7 @@ pub(crate) fn exclude_rows(
 ) -> HashMap<u32, &'static str> {
     let mut excluded = HashMap::new();
     let headings = find_headings(rows, width, columns);
-    excluded.extend(headings.iter().map(|row| (*row, "section heading")));
+    excluded.extend(headings.iter().copied());
     let data_rows = rows
         .iter()
         .filter(|row| !excluded.contains_key(&row.number));
@@ -286,13 +292,21 @@ pub(crate) fn find_stop_phrase(text: &str) -> Option<&'static str> {
     })
 }
 
-/// Groups rows by the nearest heading above them.
-fn section_groups(rows: &[&Row], headings: &[u32]) -> Vec<RowGroup> {
+/// Groups rows by the nearest heading above them. A possible heading starts a group, but does not end that of a certain one.
+fn section_groups(rows: &[&Row], headings: &[(u32, &str)]) -> Vec<RowGroup> {
     let mut sections = BTreeMap::<u32, Vec<u32>>::new();
+    let mut headings = headings.iter().peekable();
+    let (mut certain, mut possible) = (None, None);
     for row in rows {
-        let above = headings.partition_point(|heading| *heading < row.number);
-        if let Some(heading) = above.checked_sub(1).and_then(|index| headings.get(index)) {
-            sections.entry(*heading).or_default().push(row.number);
+        while let Some(&(number, reason)) = headings.next_if(|heading| heading.0 < row.number) {
+            if reason == HEADING_REASON {
+                (certain, possible) = (Some(number), None);
+            } else {
+                possible = Some(number);
+            }
+        }
+        for heading in [certain, possible].into_iter().flatten() {
+            sections.entry(heading).or_default().push(row.number);
         }
     }
     let groups = sections.into_iter().map(|(heading, rows)| RowGroup {
@@ -304,8 +318,8 @@ fn section_groups(rows: &[&Row], headings: &[u32]) -> Vec<RowGroup> {
     groups.collect()
 }
 
-/// The numbers of rows that hold a caption instead of a request, and have rows below them.
-fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<u32> {
+/// The numbers of rows that hold a caption instead of a request and have rows below them, each with its reason in the results.
+fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, &'static str)> {
     if !columns
         .iter()
         .any(|c| matches!(c.meaning, Meaning::Identifier(_)))
@@ -320,17 +334,21 @@ fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<u32> {
         codes.len() > others.len()
     };
     let code_columns: Vec<bool> = columns.iter().map(holds_codes).collect();
-    let is_heading = |row: &Row, after_gap: bool| {
+    let heading_reason = |row: &Row, after_gap: bool| {
         let filled = || {
             columns
                 .iter()
                 .take(width)
                 .filter_map(|c| Some((c, row.cell(c.at)?)))
         };
+        // A valid date or request type is request data, so this only matters for rows that cannot be submitted.
+        let fills_date_or_kind =
+            filled().any(|(column, _)| matches!(column.meaning, Meaning::Received | Meaning::Kind));
         let is_request_data = |(column, cell): (&Column, &Cell)| match &column.meaning {
             Meaning::Identifier(name) if is_email(name) => cell.text.contains('@'),
             Meaning::Identifier(name) => {
-                let is_set_apart = has_words(&cell.text) || after_gap && !is_code(&cell.text);
+                let is_set_apart = has_words(&cell.text)
+                    || (after_gap || fills_date_or_kind) && !is_code(&cell.text);
                 let expects_code = Writing::of(name) == Writing::Telephone
                     || code_columns.get(column.at) == Some(&true);
                 !(is_set_apart && expects_code || stop_phrase(cell).is_some())
@@ -340,25 +358,25 @@ fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<u32> {
             _ => false,
         };
         if filled().any(is_request_data) {
-            return false;
+            return None;
         }
-        let mut cells = filled().map(|(_, cell)| cell);
-        let is_caption = match (cells.next(), cells.next()) {
-            (Some(only), None) => {
-                plain(&only.text).contains(char::is_alphabetic)
-                    && (width > 1 || after_gap || has_words(&only.text))
-            }
-            _ => false,
-        };
-        is_caption || filled().any(|(_, cell)| stop_phrase(cell).is_some())
+        if filled().any(|(_, cell)| stop_phrase(cell).is_some()) {
+            return Some(HEADING_REASON);
+        }
+        let (_, caption) =
+            filled().find(|(_, cell)| plain(&cell.text).contains(char::is_alphabetic))?;
+        match filled().count() {
+            1 => (width > 1 || after_gap || has_words(&caption.text)).then_some(HEADING_REASON),
+            count => (count <= MAX_HEADING_CELLS).then_some(POSSIBLE_HEADING_REASON),
+        }
     };
     let mut headings = Vec::new();
     let mut previous = None;
     for row in rows.iter().take(rows.len().saturating_sub(1)) {
         let after_gap = previous.is_some_and(|previous: u32| row.number > previous + 1);
         previous = Some(row.number);
-        if is_heading(row, after_gap) {
-            headings.push(row.number);
+        if let Some(reason) = heading_reason(row, after_gap) {
+            headings.push((row.number, reason));
         }
     }
     headings

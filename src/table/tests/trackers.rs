@@ -175,6 +175,38 @@ fn rows_below_a_heading_need_a_decision() {
 }
 
 #[test]
+fn rows_below_a_heading_of_several_cells_need_a_decision() {
+    for (identifier, one, other) in [
+        ("email", "a@b.example", "b@b.example"),
+        ("customerId", "4711", "4712"),
+    ] {
+        for heading in ["Completed,November", "Completed,November,12"] {
+            let text = format!(
+                "{identifier},Received,Notes\n{one},2026-12-14\n{heading}\n{other},2026-12-14\n"
+            );
+            let read = |choices: &[(&str, &str)]| try_read(&text, identifier, choices).unwrap();
+            assert_eq!(undecided(&read(&[DELETION])), ["below:3"], "{text}");
+            let table = read(&[DELETION, ("rows", "below:3=leave-out")]);
+            assert_eq!(submitted(&table), [2]);
+            // The row may also be an incomplete request.
+            assert_eq!(table.summary().not_filed(), 1);
+        }
+    }
+}
+
+#[test]
+fn an_incomplete_request_does_not_end_a_section() {
+    let text = "Email,First,Last\na@b.example,Ada,Lovelace\nLegal hold\n,Grace,Hopper\nb@b.example,Alan,Turing\n";
+    let choices = [
+        DELETION,
+        RECEIVED,
+        ("rows", "below:3=leave-out"),
+        ("rows", "below:*=file"),
+    ];
+    assert_eq!(submitted(&read(text, &choices)), [2]);
+}
+
+#[test]
 fn a_heading_is_not_taken_for_a_customer_number() {
     let text = "Customer ID\n4711\nDE 123 456\nKeep these accounts\n4712\n\nLater\n4713\n";
     let read = |choices: &[(&str, &str)]| try_read(text, "customerId", choices).unwrap();
