@@ -34,6 +34,25 @@ const SHORT: [(&str, &[&str]); 25] = [
     ("eea", &["eu-gdpr"]),
 ];
 
+/// Codes with two meanings. The workflow's laws do not tell which one a row means, because a list may name places outside them.
+/// `VA` is missing on purpose: it is read as Virginia, not as Vatican City.
+const AMBIGUOUS_CODES: [(&str, &str); 14] = [
+    ("ar", "Arkansas or Argentina"),
+    ("ca", "California or Canada"),
+    ("co", "Colorado or Colombia"),
+    ("de", "Delaware or Germany"),
+    ("in", "Indiana or India"),
+    ("ky", "Kentucky or the Cayman Islands"),
+    ("md", "Maryland or Moldova"),
+    ("mn", "Minnesota or Mongolia"),
+    ("mt", "Montana or Malta"),
+    ("ne", "Nebraska or Niger"),
+    ("nl", "the Netherlands or Newfoundland and Labrador"),
+    ("no", "Norway or the word \"no\""),
+    ("sk", "Slovakia or Saskatchewan"),
+    ("tn", "Tennessee or Tunisia"),
+];
+
 /// Names and ISO 3166 codes of the countries in the European Economic Area.
 const EEA_COUNTRIES: &str = "austria at belgium be bulgaria bg croatia hr cyprus cy czechia czechrepublic cz denmark dk estonia ee \
      finland fi france fr germany deutschland de greece gr hungary hu iceland is ireland ie italy it latvia lv liechtenstein li \
@@ -43,7 +62,7 @@ const EEA_COUNTRIES: &str = "austria at belgium be bulgaria bg croatia hr cyprus
 /// The laws that a text names, one or several.
 ///
 /// # Errors
-/// If one isn't the workflow's, or could be two of them.
+/// If one isn't the workflow's, could be two of them, or is a code with two meanings.
 pub fn laws(text: &str, known: &[Regime]) -> Result<Vec<Regime>, String> {
     let parts = text.split([',', ';', '+', '&', '/', '\n']);
     let parts = parts.filter(|part| !plain(part).is_empty());
@@ -62,13 +81,19 @@ fn law(text: &str, known: &[Regime]) -> Result<Regime, String> {
     if let Some(exactly) = known.iter().find(|r| plain(r.id) == name) {
         return Ok(exactly.regime);
     }
+    if let Some((_, meanings)) = AMBIGUOUS_CODES.iter().find(|(code, _)| *code == name) {
+        return Err(format!(
+            "this code may mean {meanings}: write the place's name, or one of the laws {}",
+            ids(&known)
+        ));
+    }
     let short = SHORT.iter().find(|(short, _)| *short == name);
     let is_it = |r: &&&Rules| {
         // us-ca is the beginning of us-ca-ccpa.
         let begins = text.trim().to_lowercase().replace(['_', ' '], "-") + "-";
         r.id.starts_with(&begins)
             || short.is_some_and(|(_, ids)| ids.contains(&r.id))
-            // A code such as CA or DE names a US state or a country. It is ambiguous if the workflow has the laws of both.
+            // The code of a US state, such as TX.
             || r.id.strip_prefix("us-").and_then(|id| id.split('-').next()) == Some(name.as_str())
             || r.id == "eu-gdpr" && EEA_COUNTRIES.split_ascii_whitespace().any(|country| country == name)
             || plain(r.title) == name
@@ -104,7 +129,8 @@ mod tests {
             ("VCDPA", vec![Regime::UsVa]),
             ("VA", vec![Regime::UsVa]),
             ("Germany", vec![Regime::EuGdpr]),
-            ("CA", vec![Regime::UsCaCcpa]),
+            ("California", vec![Regime::UsCaCcpa]),
+            ("FR; Norway", vec![Regime::EuGdpr]),
             ("", vec![]),
         ] {
             assert_eq!(laws(text, &known), Ok(expected), "{text}");
@@ -117,8 +143,20 @@ mod tests {
                 .contains("eu-gdpr, uk-gdpr")
         );
         assert!(laws("us", &known).is_err());
-        let ambiguous = laws("CA", &[Regime::UsCaCcpa, Regime::CaPipeda]).unwrap_err();
-        assert!(ambiguous.contains("us-ca-ccpa, ca-pipeda"), "{ambiguous}");
-        assert!(laws("DE", &[Regime::UsDe, Regime::EuGdpr]).is_err());
+    }
+
+    #[test]
+    fn a_code_with_two_meanings_is_rejected_whichever_laws_the_workflow_has() {
+        for (code, regime, meanings) in [
+            ("DE", Regime::UsDe, "Delaware or Germany"),
+            ("DE", Regime::EuGdpr, "Delaware or Germany"),
+            ("CA", Regime::UsCaCcpa, "California or Canada"),
+            ("ca", Regime::CaPipeda, "California or Canada"),
+            ("No", Regime::EuGdpr, "Norway or the word"),
+        ] {
+            let error = laws(code, &[regime]).unwrap_err();
+            assert!(error.contains(meanings), "{error}");
+        }
+        assert_eq!(laws("US-DE", &[Regime::UsDe]), Ok(vec![Regime::UsDe]));
     }
 }
