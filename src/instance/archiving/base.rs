@@ -166,8 +166,7 @@ async fn send(args: &Args, bucket: &Bucket, id: &str, recipient: &str) -> anyhow
     let status = child.wait().await?;
     if !status.success() {
         let words = words.await.unwrap_or_default();
-        let last = words.lines().rfind(|line| !line.trim().is_empty());
-        let last: String = last.unwrap_or_default().chars().take(300).collect();
+        let last: String = error_line(&words).chars().take(300).collect();
         anyhow::bail!("pg_basebackup failed ({status}): {last}");
     }
     let (unpacked, label) = packed?;
@@ -179,6 +178,15 @@ async fn send(args: &Args, bucket: &Bucket, id: &str, recipient: &str) -> anyhow
         bytes,
         unpacked,
     })
+}
+
+/// The last line of `pg_basebackup`'s stderr that states an error, or else its last line. Details and hints follow their error.
+fn error_line(stderr: &str) -> &str {
+    const PREFIXES: [&str; 4] = ["pg_basebackup: error:", "ERROR:", "FATAL:", "PANIC:"];
+    let last = |fits: fn(&str) -> bool| stderr.lines().rfind(|line| fits(line));
+    last(|line| PREFIXES.iter().any(|prefix| line.starts_with(prefix)))
+        .or_else(|| last(|line| !line.trim().is_empty()))
+        .unwrap_or_default()
 }
 
 /// Lets others have the processor first: a process, or this thread.
@@ -309,6 +317,22 @@ async fn until_archived(bucket: &Bucket, start: u64, end: u64, bytes: u64) -> an
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_error_is_reported_instead_of_its_details_and_hints() {
+        let error = "pg_basebackup: error: checksum error occurred";
+        for rest in [
+            "",
+            "DETAIL:  The block is damaged.\nHINT:  Check the disk.\n",
+            "pg_basebackup: hint: Try again.\n",
+            "\tIs the server running locally?\n\n",
+        ] {
+            let stderr = format!("WARNING:  verification failed\n{error}\n{rest}");
+            assert_eq!(error_line(&stderr), error);
+        }
+        assert_eq!(error_line("first\nlast\n\n"), "last");
+        assert_eq!(error_line(""), "");
+    }
 
     #[test]
     fn a_label_says_where_the_log_begins() {
