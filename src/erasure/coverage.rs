@@ -1,14 +1,15 @@
 //! Coverage findings that follow from foreign keys alone, for PostgreSQL and MySQL.
 //!
 //! Reports rows that are linked to a data subject and that an erasure leaves behind: rows that refer to an anonymized row,
-//! and parent rows that look personal. Pure.
+//! parent rows that look personal, and rows whose owner the rules leave ambiguous. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::along::{Along, Reference};
 use crate::cascade_export;
 use crate::kinds::plain;
-use crate::rule_graph::{ForeignKey, OnDelete, RuleGraph};
+use crate::rule_graph::{ForeignKey, Listed, OnDelete, RuleGraph};
+use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name;
 use domicile_ledger::model::{Finding, Weight};
 
@@ -77,9 +78,12 @@ pub fn findings(graph: &RuleGraph<'_>, columns: &TableColumns) -> Vec<Finding> {
     let parents = erased.iter().flat_map(|table| graph.outgoing(*table));
     let children = children.filter_map(|key| uncovered_child(graph, key));
     let parents = parents.filter_map(|key| uncovered_parent(graph, key, &erased, columns));
+    let references =
+        (0..graph.rules.len()).filter_map(|at| ambiguous_reference(graph, at, &erased));
     let mut objects = BTreeSet::new();
     let omissions = children
         .chain(parents)
+        .chain(references)
         .filter(|(object, _)| objects.insert(object.clone()));
     let omissions = omissions.map(|(object, detail)| {
         Finding::new(Weight::LeavesOut, detail)
@@ -170,6 +174,43 @@ fn uncovered_parent(
         "{reference}, and {indication} suggests personal data that no rule erases: {remedy}"
     );
     Some((parent.to_owned(), detail))
+}
+
+/// A `where` rule that [counts as clearing a reference](RuleGraph::clears_reference), although nothing shows that the data
+/// subject's own rows are linked to them in another way. A rule for guests' orders by e-mail address does not show that.
+fn ambiguous_reference(
+    graph: &RuleGraph<'_>,
+    index: usize,
+    erased: &BTreeSet<u32>,
+) -> Option<(String, String)> {
+    let &Listed { rule, table } = graph.rules.get(index)?;
+    if rule.columns.is_empty() || !graph.clears_reference(index) {
+        return None;
+    }
+    let names_owner = |(_, other): (usize, &TableErasure)| {
+        let mut identifiers = rule
+            .clear_columns
+            .iter()
+            .filter_map(|c| rule.columns.get(c));
+        let mut keys = graph.outgoing(table).iter();
+        identifiers.any(|name| other.columns.values().any(|theirs| theirs == name))
+            || keys.any(|key| {
+                key.parent != table
+                    && graph.matches_by(other, key)
+                    && graph.leads_to_subjects(key.parent)
+            })
+    };
+    let only_cascades = erased.contains(&table) && !graph.has_own_rows(table);
+    if only_cascades || graph.own_rules_of(table).any(names_owner) {
+        return None;
+    }
+    let (name, columns) = (graph.name(table), rule.clear_columns.join(","));
+    let detail = format!(
+        "rows of {name} in which a rule only clears {columns} count as other data subjects' rows, so no follow starts from them and \
+         exports omit their other columns: if they are the data subject's own, add a personal column of {name} to that rule's \
+         clearColumns. Otherwise replace its where with follow, or accept this"
+    );
+    Some((format!("{name}.{columns}"), detail))
 }
 
 /// What indicates that a table holds personal data.

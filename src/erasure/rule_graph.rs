@@ -264,6 +264,14 @@ impl<'a> RuleGraph<'a> {
         columns.any(|column| !self.is_reference(table, column))
     }
 
+    /// Whether a `where` rule finds own rows in `table`, or in a table that a chain of foreign keys leads to from there.
+    #[must_use]
+    pub fn leads_to_subjects(&self, table: u32) -> bool {
+        let ancestors = reachable(table, |t| self.outgoing(t).iter().map(|key| key.parent));
+        let mut rules = ancestors.into_iter().flat_map(|t| self.own_rules_of(t));
+        rules.any(|(_, rule)| !rule.columns.is_empty())
+    }
+
     /// Whether only `referencedBy` rules find own rows in a table. They skip every row that another row refers to.
     #[must_use]
     pub fn is_shared_parent(&self, table: u32) -> bool {

@@ -3,10 +3,15 @@
 use serde_json::{Value, json};
 
 use super::*;
+use crate::coverage::{self, TableColumns};
 use crate::rule_graph::Key;
 
-/// Resolves `rules` against keys written as `table.column` (a primary key) or `table.column>parent.column`.
 fn resolved(keys: &str, rules: &Value) -> Result<Vec<RuleJoins>, JoinError> {
+    with_graph(keys, rules, resolve)
+}
+
+/// Builds the graph of `rules` and of keys written as `table.column` (a primary key) or `table.column>parent.column`.
+fn with_graph<T>(keys: &str, rules: &Value, inspect: impl FnOnce(&RuleGraph<'_>) -> T) -> T {
     let number = |name: &str| {
         name.bytes()
             .fold(0_u32, |n, b| n.wrapping_mul(31).wrapping_add(b.into()))
@@ -38,7 +43,7 @@ fn resolved(keys: &str, rules: &Value) -> Result<Vec<RuleJoins>, JoinError> {
         rule,
         table: number(&rule.table),
     });
-    resolve(&RuleGraph::new(listed.collect(), &keys, "public"))
+    inspect(&RuleGraph::new(listed.collect(), &keys, "public"))
 }
 
 fn with_customer(rule: &Value) -> Value {
@@ -177,4 +182,36 @@ fn keys_in_different_schemas_are_compared_if_a_foreign_key_links_them() {
                    b.contact.id b.contact.plan>plan.id b.note.about>b.contact.id";
     let result = resolved(tenants, &json!([by_id("a.contact"), by_id("b.contact")]));
     assert!(result.is_ok(), "{result:?}");
+}
+
+#[test]
+fn a_cleared_column_that_may_name_the_owner_is_reported() {
+    let keys = "customer.id orders.id orders.customer_id>customer.id line.orders>orders.id";
+    let cleared = |clear: &[&str]| json!({"table": "orders", "where": {"customer_id": "customerId"}, "clearColumns": clear});
+    let followed = json!({"table": "orders", "follow": {"customer_id": "customer"}, "clearColumns": ["customer_id"]});
+    let guests = json!({"table": "orders", "where": {"email": "email"}});
+    let payers = json!({"table": "orders", "where": {"payer": "customerId"}});
+    for (first, second, expected) in [
+        (
+            cleared(&["customer_id"]),
+            &guests,
+            vec!["orders.customer_id"],
+        ),
+        (cleared(&["customer_id", "email"]), &guests, vec![]),
+        (followed, &guests, vec![]),
+        (cleared(&["customer_id"]), &payers, vec![]),
+    ] {
+        let rules = json!([
+            {"table": "customer", "where": {"id": "customerId"}},
+            first,
+            second,
+            {"table": "line", "follow": {"orders": "orders"}},
+        ]);
+        let findings = with_graph(keys, &rules, |graph| {
+            coverage::findings(graph, &TableColumns::new())
+        });
+        let deferrable = findings.iter().filter(|finding| finding.deferrable);
+        let names: Vec<&str> = deferrable.filter_map(|f| f.about.as_deref()).collect();
+        assert_eq!(names, expected, "{rules}");
+    }
 }
