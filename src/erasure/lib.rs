@@ -26,6 +26,7 @@ pub mod rule_graph;
 pub mod tenants;
 pub mod written;
 
+mod key_names;
 mod postgresql;
 
 pub use connector::{Answer, Connector, Limits, Presence, Residue, Subject};

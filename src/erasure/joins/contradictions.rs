@@ -6,41 +6,34 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::JoinError;
+use crate::key_names::{NameMatch, entity, is_generic, match_name};
 use crate::kinds::plain;
 use crate::rule_graph::{ForeignKey, RuleGraph, reachable};
-use domicile_api::table_name;
 
 /// A table and one of its columns.
 type Column<'a> = (u32, &'a String);
 
-/// Endings of the names of surrogate keys.
-const KEY_SUFFIXES: [&str; 8] = ["uuid", "guid", "id", "pk", "key", "number", "no", "nr"];
-
-/// The entity that a key is named after: `customer` for `customer_id`, and an empty string for `id`. `None` for a name that
-/// is not a surrogate key's.
-fn entity(name: &str) -> Option<String> {
-    let name = plain(name);
-    let entity = KEY_SUFFIXES.iter().find_map(|end| name.strip_suffix(end));
-    entity.map(str::to_owned)
-}
-
-fn is_generic(name: &str) -> bool {
-    entity(name).is_some_and(|entity| entity.is_empty())
-}
-
-/// Whether a column or identifier is named after a table, as `user_id` is after `users` and `auth_user`.
 fn is_named_after(name: &str, table: &str) -> bool {
-    let entity = entity(name).unwrap_or_else(|| plain(name));
-    let table = plain(&table_name::split(table).1);
-    let irregular = entity.strip_suffix('y').map(|stem| format!("{stem}ies"));
-    let forms = ["", "s", "es"].map(|plural| format!("{entity}{plural}"));
-    let mut forms = forms.into_iter().chain(irregular);
-    !entity.is_empty() && forms.any(|form| table.ends_with(&form))
+    match_name(name, table) != NameMatch::Unrelated
+}
+
+/// Like [`match_name`], but `user_id` is unrelated to a table `group_users` that refers to `users` or `auth_user`.
+fn match_table(graph: &RuleGraph<'_>, name: &str, table: u32) -> NameMatch {
+    let mut parents = graph.outgoing(table).iter().map(|key| key.parent);
+    let found = match_name(name, graph.name(table));
+    if found == NameMatch::Suffix
+        && parents.any(|p| p != table && is_named_after(name, graph.name(p)))
+    {
+        return NameMatch::Unrelated;
+    }
+    found
 }
 
 /// Whether the names of two columns indicate that `column` holds the values of `other`.
 fn is_named_like(graph: &RuleGraph<'_>, column: Column<'_>, other: Column<'_>) -> bool {
-    is_named_after(column.1, graph.name(other.0))
+    // `users.user_id` is named after its own table rather than after `admin_users`.
+    let required = match_name(column.1, graph.name(column.0)).max(NameMatch::Suffix);
+    match_table(graph, column.1, other.0) >= required
         || (plain(column.1) == plain(other.1) && !is_generic(column.1))
 }
 
@@ -133,8 +126,8 @@ struct KeyMatch<'a> {
     rule: usize,
     column: Column<'a>,
     origins: BTreeSet<Column<'a>>,
-    /// The key is named like the identifier.
-    is_intended: bool,
+    /// How closely the key is named like the identifier.
+    naming: NameMatch,
 }
 
 /// Matches by identifier and schema.
@@ -148,11 +141,15 @@ pub(super) fn check_identifiers(graph: &RuleGraph<'_>) -> Result<(), JoinError> 
         for (column, identifier) in &listed.rule.columns {
             let column = (listed.table, column);
             let origins = origins(graph, column);
-            let is_intended = |(table, key): &Column<'_>| {
-                is_named_after(identifier, graph.name(*table))
-                    || (plain(key) == plain(identifier) && !is_generic(key))
-            };
-            if !origins.is_empty() {
+            let namings = origins.iter().map(|&(table, key)| {
+                if plain(key) == plain(identifier) && !is_generic(key) {
+                    NameMatch::Exact
+                } else {
+                    match_table(graph, identifier, table)
+                }
+            });
+            // A column without origins is not a key.
+            if let Some(naming) = namings.max() {
                 let schema = graph.schema(listed.rule);
                 matches
                     .entry((identifier, schema))
@@ -160,7 +157,7 @@ pub(super) fn check_identifiers(graph: &RuleGraph<'_>) -> Result<(), JoinError> 
                     .push(KeyMatch {
                         rule,
                         column,
-                        is_intended: origins.iter().any(is_intended),
+                        naming,
                         origins,
                     });
             }
@@ -210,14 +207,12 @@ fn check_matches(
     identifier: &str,
     matches: &[&KeyMatch<'_>],
 ) -> Result<(), JoinError> {
-    let any_intended = matches.iter().any(|m| m.is_intended);
-    let anchors = || {
-        matches
-            .iter()
-            .copied()
-            .filter(|m| m.is_intended || !any_intended)
-    };
-    for suspect in matches.iter().copied().filter(|m| !m.is_intended) {
+    // The identifier is meant for the keys that are named most like it.
+    let best = matches.iter().map(|m| m.naming).max();
+    let any_intended = best > Some(NameMatch::Unrelated);
+    let anchors = || matches.iter().copied().filter(|m| Some(m.naming) == best);
+    let suspects = matches.iter().copied();
+    for suspect in suspects.filter(|m| !any_intended || Some(m.naming) != best) {
         let agrees = |anchor: &KeyMatch<'_>| !conflict(graph, anchor, suspect);
         if any_intended && anchors().any(agrees) {
             continue;
@@ -259,7 +254,7 @@ fn conflict_error(
         )
     };
     let mut contradicting = vec![suspect.rule];
-    if !anchor.is_intended {
+    if anchor.naming == NameMatch::Unrelated {
         // The names do not show which of the two is wrong.
         contradicting.push(anchor.rule);
     }

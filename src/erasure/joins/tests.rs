@@ -215,3 +215,40 @@ fn a_cleared_column_that_may_name_the_owner_is_reported() {
         assert_eq!(names, expected, "{rules}");
     }
 }
+
+#[test]
+fn a_table_whose_name_only_ends_like_the_identifier_is_checked() {
+    for (subjects, key, other, foreign_key) in [
+        ("users", "id", "group_users", "group_users.member>users.id"),
+        (
+            "auth_user",
+            "id",
+            "group_users",
+            "group_users.member>auth_user.id",
+        ),
+        ("users", "id", "admin_users", "audit.admin>admin_users.id"),
+        (
+            "users",
+            "user_id",
+            "admin_users",
+            "audit.admin>admin_users.id",
+        ),
+    ] {
+        let keys = format!("{subjects}.{key} {other}.id {foreign_key}");
+        let rules = json!([
+            {"table": subjects, "where": {key: "userId"}},
+            {"table": other, "where": {"id": "userId"}},
+        ]);
+        assert_eq!(
+            resolved(&keys, &rules).unwrap_err().contradicting,
+            [1],
+            "{keys}"
+        );
+    }
+    let rules = json!([
+        {"table": "auth_user", "where": {"id": "userId"}},
+        {"table": "profile", "where": {"user_id": "userId"}},
+    ]);
+    let keys = "auth_user.id profile.user_id login.account>auth_user.id";
+    assert!(resolved(keys, &rules).is_ok());
+}

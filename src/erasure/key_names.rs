@@ -1,0 +1,49 @@
+//! Infers from names which table a key column or an identifier stands for. Pure.
+
+use crate::kinds::plain;
+use domicile_api::table_name;
+
+/// Endings of the names of surrogate keys.
+const KEY_SUFFIXES: [&str; 8] = ["uuid", "guid", "id", "pk", "key", "number", "no", "nr"];
+
+/// The entity that a key is named after: `customer` for `customer_id`, and an empty string for `id`. `None` for a name that
+/// is not a surrogate key's.
+pub fn entity(name: &str) -> Option<String> {
+    let name = plain(name);
+    let entity = KEY_SUFFIXES.iter().find_map(|end| name.strip_suffix(end));
+    entity.map(str::to_owned)
+}
+
+/// Whether a key is named after no entity, as `id` is.
+pub fn is_generic(name: &str) -> bool {
+    entity(name).is_some_and(|entity| entity.is_empty())
+}
+
+/// How closely a column or identifier is named after a table, in ascending order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum NameMatch {
+    /// `user_id` and `orders`.
+    Unrelated,
+    /// `user_id` and `auth_user`, but also `group_users`.
+    Suffix,
+    /// `user_id` and `users`.
+    Exact,
+}
+
+/// Compares the name of a column or identifier with the name of a table.
+pub fn match_name(name: &str, table: &str) -> NameMatch {
+    let entity = entity(name).unwrap_or_else(|| plain(name));
+    if entity.is_empty() {
+        return NameMatch::Unrelated;
+    }
+    let table = plain(&table_name::split(table).1);
+    let irregular = entity.strip_suffix('y').map(|stem| format!("{stem}ies"));
+    let forms = ["", "s", "es"].map(|plural| format!("{entity}{plural}"));
+    let forms = forms.into_iter().chain(irregular);
+    let matches = forms.map(|form| match table.strip_suffix(form.as_str()) {
+        Some("") => NameMatch::Exact,
+        Some(_) => NameMatch::Suffix,
+        None => NameMatch::Unrelated,
+    });
+    matches.max().unwrap_or(NameMatch::Unrelated)
+}
