@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use crate::key_names::{NameMatch, match_name};
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name::split_or;
 
@@ -254,7 +255,28 @@ impl<'a> RuleGraph<'a> {
             .outgoing(key.child)
             .iter()
             .filter(|k| !k.is(key) && k.parent != key.child);
-        others.find(|other| !ancestors(other.parent).is_disjoint(&searched))
+        others.find(|other| {
+            !ancestors(other.parent).is_disjoint(&searched) && !self.is_detail_of_owner(key, other)
+        })
+    }
+
+    /// Whether `key` names a row's owner and `other` only refers to one of the owner's rows, as `orders.customer_id` and
+    /// `orders.address_id` do if addresses are erased with their customer.
+    ///
+    /// `reviews.moderator_id` and `reviews.order_id` have the same structure, so `key` must be named after its parent.
+    fn is_detail_of_owner(&self, key: &ForeignKey<'_>, other: &ForeignKey<'_>) -> bool {
+        let names_parent =
+            |column: &String| match_name(column, self.name(key.parent)) != NameMatch::Unrelated;
+        let is_erased_along = |link: &ForeignKey<'_>| {
+            let mut rules = self.rules_of(link.child).map(|(_, rule)| rule);
+            (link.key.on_delete == OnDelete::Cascade && !self.is_covered(link))
+                || rules
+                    .any(|rule| self.matches_by(rule, link) && !clears_only_matched_columns(rule))
+        };
+        let mut links = self.outgoing(other.parent).iter();
+        other.parent != key.parent
+            && key.columns.iter().any(names_parent)
+            && links.any(|link| link.parent == key.parent && is_erased_along(link))
     }
 
     /// Whether a table identifies data subjects itself: a rule matches an identifier in a column that is not a foreign key.

@@ -252,3 +252,30 @@ fn a_table_whose_name_only_ends_like_the_identifier_is_checked() {
     let keys = "auth_user.id profile.user_id login.account>auth_user.id";
     assert!(resolved(keys, &rules).is_ok());
 }
+
+#[test]
+fn a_key_to_the_owners_address_does_not_make_the_owner_a_reference() {
+    let resolve_with = |column: &str, address_clears: &[&str]| {
+        let keys = format!(
+            "customer.id address.id orders.id address.customer_id>customer.id orders.{column}>customer.id \
+             orders.address_id>address.id line.orders>orders.id"
+        );
+        let rules = json!([
+            {"table": "customer", "where": {"id": "customerId"}},
+            {"table": "address", "follow": {"customer_id": "customer"}, "clearColumns": address_clears},
+            {"table": "orders", "where": {column: "customerId"}, "clearColumns": [column]},
+            {"table": "line", "follow": {"orders": "orders"}},
+        ]);
+        resolved(&keys, &rules)
+    };
+    let joins = resolve_with("customer_id", &[]).unwrap();
+    assert!(!joins[2].clears_reference);
+    assert_eq!(joins[3].joins[0].rules, [2]);
+    // In both cases the order may belong to the data subject at that address.
+    for result in [
+        resolve_with("seller_id", &[]),
+        resolve_with("customer_id", &["customer_id"]),
+    ] {
+        assert_eq!(result.unwrap_err().contradicting, [3]);
+    }
+}
