@@ -1,7 +1,7 @@
 //! Plans the export of rows that no rule lists, but that a deletion would reach through `ON DELETE CASCADE`.
 //!
 //! A cascade can also delete rows of other data subjects, such as their comments on the subject's post. A row is therefore
-//! exported only if it refers to the data subject directly, or if none of its other keys leads to another data subject. Pure.
+//! exported only if its table has no rule for own rows, and none of its other keys leads to another data subject. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -90,13 +90,12 @@ pub fn plan(graph: &RuleGraph<'_>) -> CascadeExport {
     }
     let listed = graph.rules.iter().map(|listed| listed.table);
     let mut exported: BTreeSet<u32> = listed.filter(|t| graph.has_own_rows(*t)).collect();
-    let subjects = SubjectTables::of(graph);
     let mut cascades = Vec::new();
     for key in graph.cascades() {
         let name = graph.name(key.child).to_owned();
-        let is_direct = subjects.is_root(graph, key.parent);
-        if graph.has_own_rows(key.child) && (!is_direct || subjects.0.contains(&key.child)) {
+        if graph.has_own_rows(key.child) {
             // The table's own rules define which of its rows are the data subject's.
+            export.partial.insert(name);
         } else if key.key.access != ReadAccess::Table
             || export.unreadable.contains(graph.name(key.parent))
         {
@@ -110,7 +109,7 @@ pub fn plan(graph: &RuleGraph<'_>) -> CascadeExport {
     }
     let mut drafts = Vec::new();
     for key in cascades {
-        let others = subjects.other_keys(graph, &key);
+        let others = other_keys(graph, &key);
         if !others.is_empty() || export.partial.contains(graph.name(key.parent)) {
             export.partial.insert(graph.name(key.child).to_owned());
         }
@@ -140,44 +139,13 @@ pub fn plan(graph: &RuleGraph<'_>) -> CascadeExport {
     export
 }
 
-/// The tables that identify data subjects.
-struct SubjectTables(BTreeSet<u32>);
-
-impl SubjectTables {
-    fn of(graph: &RuleGraph<'_>) -> Self {
-        let tables = graph.rules.iter().map(|listed| listed.table);
-        Self(
-            tables
-                .filter(|table| graph.identifies_subjects(*table))
-                .collect(),
-        )
-    }
-
-    /// Whether a chain of foreign keys leads from `table` to one of these tables other than `except`.
-    fn are_reached_from(&self, graph: &RuleGraph<'_>, table: u32, except: Option<u32>) -> bool {
-        let parents = |table| graph.outgoing(table).iter().map(|key| key.parent);
-        let mut reached = reachable(table, parents).into_iter();
-        reached.any(|table| Some(table) != except && self.0.contains(&table))
-    }
-
-    /// Whether the rows of a table stand for the data subjects themselves, unlike posts that are found by their author's
-    /// e-mail address and refer to `users`.
-    fn is_root(&self, graph: &RuleGraph<'_>, table: u32) -> bool {
-        self.0.contains(&table) && !self.are_reached_from(graph, table, Some(table))
-    }
-
-    /// The other keys by which a row that `key` leads to could belong to another data subject.
-    fn other_keys<'a>(&self, graph: &RuleGraph<'a>, key: &ForeignKey<'a>) -> Vec<ForeignKey<'a>> {
-        if self.is_root(graph, key.parent) {
-            return Vec::new();
-        }
-        let others = graph.outgoing(key.child).iter().filter(|other| {
-            !other.is(key)
-                && other.parent != key.child
-                && self.are_reached_from(graph, other.parent, None)
-        });
-        others.copied().collect()
-    }
+/// The other keys by which a row that `key` leads to could belong to another data subject. A direct key is no exception:
+/// the schema does not show whether `buyer_id` or `seller_id` names the owner.
+fn other_keys<'a>(graph: &RuleGraph<'a>, key: &ForeignKey<'a>) -> Vec<ForeignKey<'a>> {
+    let others = graph.outgoing(key.child).iter().filter(|other| {
+        !other.is(key) && other.parent != key.child && graph.leads_to_subjects(other.parent)
+    });
+    others.copied().collect()
 }
 
 fn number_rules(graph: &RuleGraph<'_>, drafts: &[(u32, Draft<'_>)]) -> Vec<CascadeRule> {

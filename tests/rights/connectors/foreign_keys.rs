@@ -286,7 +286,6 @@ async fn an_export_has_the_own_rows_of_cascading_tables_once_and_names_what_it_o
             let (evidence, pieces) = exported(&*server.connector(&rules), &una).await;
             let expected = [
                 "attachments:una",
-                "comments:una-on-bo",
                 "comments:una-on-una",
                 "posts:una",
                 "users:una",
@@ -294,10 +293,24 @@ async fn an_export_has_the_own_rows_of_cascading_tables_once_and_names_what_it_o
             assert_eq!(labels(&pieces, "label"), expected, "{rules}");
             assert_eq!(
                 taken(&evidence),
-                ["attachments 1", "comments 2", "posts 1", "users 1"]
+                ["attachments 1", "comments 1", "posts 1", "users 1"]
             );
             assert_eq!(evidence.0["partlyExportedTables"], json!(["comments"]));
         }
+
+        // Only a rule shows that a comment belongs to its author, not to the author of the post.
+        let comments = json!({"table": "comments", "follow": {"author": "users"}});
+        let (_, pieces) = exported(&*server.connector(&json!([by_id, comments])), &una).await;
+        assert_eq!(
+            labels(&pieces, "label"),
+            [
+                "attachments:una",
+                "comments:una-on-bo",
+                "comments:una-on-una",
+                "posts:una",
+                "users:una"
+            ]
+        );
 
         server.restrict_to_users().await;
         let connector = server.connector(&json!([by_id]));
@@ -314,6 +327,32 @@ async fn an_export_has_the_own_rows_of_cascading_tables_once_and_names_what_it_o
                 .any(|f| f.detail.starts_with("exports omit posts")),
             "{findings:?}"
         );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sellers_export_omits_the_orders_of_buyers() {
+    let schema = "
+        CREATE TABLE users (id int PRIMARY KEY);
+        CREATE TABLE orders (id int PRIMARY KEY, buyer int, seller int, label varchar(50),
+          FOREIGN KEY (buyer) REFERENCES users (id) ON DELETE CASCADE, FOREIGN KEY (seller) REFERENCES users (id) ON DELETE CASCADE);
+        INSERT INTO users VALUES (1), (2);
+        INSERT INTO orders VALUES (1, 1, NULL, 'alone'), (2, 1, 2, 'bought'), (3, 2, 1, 'sold')";
+    let users = json!({"table": "users", "where": {"id": "customerId"}});
+    let orders = json!({"table": "orders", "follow": {"buyer": "users"}});
+    let una = identifiers(&[("customerId", "1")]);
+    for server in Server::both(schema).await {
+        for (rules, expected) in [
+            (json!([users]), vec!["orders:alone"]),
+            (
+                json!([users, orders]),
+                vec!["orders:alone", "orders:bought"],
+            ),
+        ] {
+            let (evidence, pieces) = exported(&*server.connector(&rules), &una).await;
+            assert_eq!(labels(&pieces, "label"), expected, "{rules}");
+            assert_eq!(evidence.0["partlyExportedTables"], json!(["orders"]));
+        }
     }
 }
 

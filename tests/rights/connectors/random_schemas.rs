@@ -182,6 +182,7 @@ fn check_export(model: &Model, evidence: &Evidence, pieces: &[Piece]) -> Result<
         let mentions = || {
             ancestry
                 .iter()
+                .filter(|r| r.table != PERSON)
                 .flat_map(|r| model.references(*r))
                 .filter(|(key, _)| key.meaning == Meaning::Mention)
         };
@@ -195,9 +196,7 @@ fn check_export(model: &Model, evidence: &Evidence, pieces: &[Piece]) -> Result<
                 partial.is_some_and(|tables| tables.contains(&json!(model.tables[row.table].name)));
             usize::from(!(is_reported && mentions().any(|(_, to)| to != SUBJECT)))..=1
         } else {
-            // The schema itself treats a row as the subject's if it cascades from them directly.
-            let cascades = mentions().any(|(key, to)| key.action == "CASCADE" && to == SUBJECT);
-            0..=usize::from(cascades && row.table != PERSON)
+            0..=0
         };
         if !allowed.contains(&count) {
             return Err(format!("{row:?} is exported {count} times: {evidence:?}"));
