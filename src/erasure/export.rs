@@ -48,4 +48,6 @@ pub struct TableColumns {
     pub columns: Vec<String>,
     /// Whether the rules are known to reach the table.
     pub exported: bool,
+    /// PostgreSQL only: the schemas and names of the tables that it is a partition of, directly or not.
+    pub partition_of: Vec<(String, String)>,
 }

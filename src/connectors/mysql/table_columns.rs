@@ -48,6 +48,7 @@ impl MySql {
             schema: name.0,
             table: name.1,
             columns,
+            partition_of: Vec::new(),
         });
         Ok(tables.collect())
     }

@@ -1,5 +1,7 @@
 //! Parses `withhold` entries and validates them against the target's rules or catalog.
 
+use std::collections::BTreeSet;
+
 use super::redaction::Cursor;
 use domicile_api::table_name::{split, split_path};
 use domicile_erasure::export::TableColumns;
@@ -80,8 +82,8 @@ impl Layout {
 
     fn rejection(&self, entry: &str) -> Failure {
         let cause = match self {
-            Self::Tables => "the worker's database role finds no such column. Write TABLE.COLUMN or SCHEMA.TABLE.COLUMN, in the case \
-                             of the catalog"
+            Self::Tables => "the worker's database role finds no such column, or not in every exported table of that name. Write \
+                             TABLE.COLUMN or SCHEMA.TABLE.COLUMN, in the case of the catalog"
                 .to_owned(),
             Self::Collections(_) => "no rule lists this collection. Write COLLECTION.FIELD".to_owned(),
             Self::Indices => "aliases and rollover change the names of indices. Write *.FIELD".to_owned(),
@@ -142,10 +144,27 @@ impl Selector<'_> {
         };
         // A table of the same name in another schema must not hide that the exported table lacks the column.
         let exported = named().any(|table| table.exported);
-        let mut columns = named()
-            .filter(|table| table.exported == exported)
-            .flat_map(|table| &table.columns);
-        columns.any(|column| self.starts_with(column))
+        let has_column = |table: &TableColumns| table.columns.iter().any(|c| self.starts_with(c));
+        let found = named().filter(|table| table.exported == exported && has_column(table));
+        let found: BTreeSet<&String> = found.map(|table| &table.table).collect();
+        // Nor must one tenant's table hide that another tenant has renamed the column.
+        !found.is_empty()
+            && named().all(|t| !t.exported || !found.contains(&t.table) || has_column(t))
+    }
+
+    /// A partition that a rule lists is exported under its own name. Returns the selectors for such partitions of this table.
+    fn partition_variants(&self, catalog: &[TableColumns]) -> Vec<Self> {
+        let partitions = catalog.iter().filter(|table| {
+            let mut parents = table.partition_of.iter();
+            !self.matches_table(Some(&table.schema), &table.table)
+                && parents.any(|(schema, name)| self.matches_table(Some(schema), name))
+        });
+        let variants = partitions.map(|table| Self {
+            schema: Some(table.schema.clone()),
+            collection: table.table.clone(),
+            ..self.clone()
+        });
+        variants.collect()
     }
 
     /// A message payload is exported as `json`, `text`, `base64` or `file`, depending on its content and size. Returns the
@@ -207,6 +226,7 @@ pub fn resolve<'a>(
             if matches!(layout, Layout::Messages(..)) && selector.starts_with("json") {
                 resolved.extend(selector.payload_variants());
             }
+            resolved.extend(selector.partition_variants(catalog));
             resolved.push(selector);
         }
     }

@@ -12,6 +12,7 @@ fn table(schema: &str, table: &str, columns: &[&str], exported: bool) -> TableCo
         table: table.into(),
         columns: strings(columns),
         exported,
+        partition_of: Vec::new(),
     }
 }
 
@@ -159,6 +160,25 @@ fn an_entry_that_cannot_match_is_rejected() {
         let entries = strings(&[entry]);
         let failure = resolve(&entries, &layout, &catalog()).expect_err(entry);
         assert!(failure.detail.contains(entry), "{failure}");
+    }
+}
+
+#[test]
+fn an_entry_is_rejected_if_one_tenant_lacks_the_column() {
+    let tenants = [
+        table("a", "customer", &["id", "ssn"], true),
+        table("b", "customer", &["id", "tin"], true),
+    ];
+    for (entry, is_accepted) in [
+        ("customer.ssn", false),
+        ("*.ssn", false),
+        ("*.customer.ssn", false),
+        ("a.customer.ssn", true),
+        ("customer.id", true),
+    ] {
+        let entries = strings(&[entry]);
+        let result = resolve(&entries, &Layout::Tables, &tenants);
+        assert_eq!(result.is_ok(), is_accepted, "{entry}");
     }
 }
 

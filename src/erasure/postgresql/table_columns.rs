@@ -30,10 +30,16 @@ const TABLE_COLUMNS_SQL: &str = "WITH RECURSIVE reached(oid, deletes) AS ( \
      SELECT n.nspname::pg_catalog.text, c.relname::pg_catalog.text, \
        ARRAY(SELECT a.attname::pg_catalog.text FROM pg_catalog.pg_attribute AS a \
          WHERE a.attrelid OPERATOR(pg_catalog.=) c.oid AND a.attnum OPERATOR(pg_catalog.>) 0 AND NOT a.attisdropped), \
-       t.exported \
+       t.exported, COALESCE(parents.schemas, '{}'), COALESCE(parents.names, '{}') \
      FROM (SELECT oid, pg_catalog.bool_or(exported) AS exported FROM chosen GROUP BY oid) AS t \
      JOIN pg_catalog.pg_class AS c ON c.oid OPERATOR(pg_catalog.=) t.oid \
-     JOIN pg_catalog.pg_namespace AS n ON n.oid OPERATOR(pg_catalog.=) c.relnamespace";
+     JOIN pg_catalog.pg_namespace AS n ON n.oid OPERATOR(pg_catalog.=) c.relnamespace \
+     CROSS JOIN LATERAL (SELECT pg_catalog.array_agg(s.nspname::pg_catalog.text) AS schemas, \
+         pg_catalog.array_agg(p.relname::pg_catalog.text) AS names \
+       FROM pg_catalog.pg_partition_ancestors(c.oid) AS a(relid) \
+       JOIN pg_catalog.pg_class AS p ON p.oid OPERATOR(pg_catalog.=) a.relid::pg_catalog.oid \
+       JOIN pg_catalog.pg_namespace AS s ON s.oid OPERATOR(pg_catalog.=) p.relnamespace \
+       WHERE c.relispartition AND p.oid OPERATOR(pg_catalog.<>) c.oid) AS parents";
 
 impl PostgreSql {
     pub(super) async fn read_table_columns(
@@ -65,11 +71,14 @@ impl PostgreSql {
             .await
             .map_err(|fault| fault.failure)?;
         let tables = rows.iter().map(|row| {
+            let parent_schemas: Vec<String> = row.try_get(4)?;
+            let parent_names: Vec<String> = row.try_get(5)?;
             Ok(TableColumns {
                 schema: row.try_get(0)?,
                 table: row.try_get(1)?,
                 columns: row.try_get(2)?,
                 exported: row.try_get(3)?,
+                partition_of: parent_schemas.into_iter().zip(parent_names).collect(),
             })
         });
         let tables: Result<_, tokio_postgres::Error> = tables.collect();

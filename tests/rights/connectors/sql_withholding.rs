@@ -129,3 +129,20 @@ async fn a_partition_with_its_own_foreign_key_is_checked_under_the_name_of_its_p
     let (result, _) = export(&*by_partition, &identifiers(&[("id", "1")]), usize::MAX).await;
     assert_eq!(result.unwrap_err().reason, Reason::Missing);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_entry_for_a_partitioned_table_applies_to_a_listed_partition() {
+    let world = postgres::world(
+        "CREATE TABLE person (id int, ssn text) PARTITION BY LIST (id);
+         CREATE TABLE customer PARTITION OF person DEFAULT;
+         INSERT INTO person VALUES (1, '000-00-0000')",
+    )
+    .await;
+    let connector = postgres_connector(&world, &["person.ssn"]);
+    let (_, pieces) = exported(&*connector, &identifiers(&[("id", "1")])).await;
+    let [Piece::Record(_, row)] = &pieces[..] else {
+        panic!("{pieces:?}");
+    };
+    assert_eq!(*row, json!({"id": 1, "ssn": {"withheld": true}}));
+    assert_eq!(secret_advice(&*connector).await, [""; 0]);
+}
