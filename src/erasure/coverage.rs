@@ -85,15 +85,45 @@ pub fn findings(graph: &RuleGraph<'_>, columns: &TableColumns) -> Vec<Finding> {
         .chain(parents)
         .chain(references)
         .filter(|(object, _)| objects.insert(object.clone()));
-    let omissions = omissions.map(|(object, detail)| {
-        Finding::new(Weight::LeavesOut, detail)
-            .about(object)
-            .deferrable()
-    });
+    let omissions = omissions.map(omission);
     let advice = cascade_advice(graph).into_iter();
     omissions
         .chain(advice.map(|detail| Finding::new(Weight::Advice, detail)))
         .collect()
+}
+
+/// Omissions for the uncovered foreign keys that make the database refuse a deletion. Only MySQL needs them: the coverage
+/// scan of PostgreSQL reports these keys itself.
+#[must_use]
+pub fn restricting_keys(graph: &RuleGraph<'_>) -> Vec<Finding> {
+    let deleting = graph.rules.iter().filter(|listed| {
+        listed.rule.clear_columns.is_empty() && listed.rule.referenced_by.is_empty()
+    });
+    let cascading = graph.cascades().into_iter().map(|key| key.child);
+    let deleted: BTreeSet<u32> = deleting.map(|l| l.table).chain(cascading).collect();
+    let keys = deleted.iter().flat_map(|table| graph.incoming(*table));
+    let keys = keys.filter(|key| {
+        key.key.on_delete == OnDelete::Restrict
+            && !graph.has_own_rows(key.child)
+            && !graph.is_covered(key)
+    });
+    let findings = keys.map(|key| {
+        let (child, parent) = (graph.name(key.child), graph.name(key.parent));
+        let columns = key.columns.join(", ");
+        let detail = format!(
+            "an erasure from {parent} fails while rows of {child} refer to the data subject's row by {columns}: add a rule for \
+             {child} with follow: {}. If the rows belong to other data subjects, also set clearColumns: [{columns}]",
+            as_map(key, parent)
+        );
+        omission((object(graph, key), detail))
+    });
+    findings.collect()
+}
+
+fn omission((object, detail): (String, String)) -> Finding {
+    Finding::new(Weight::LeavesOut, detail)
+        .about(object)
+        .deferrable()
 }
 
 /// The columns of a key as a `follow` or `referencedBy` map that names `table`.

@@ -132,10 +132,16 @@ impl MySql {
             let names = BTreeSet::from_iter(table.columns.keys().cloned());
             (table.number, Vec::from_iter(names))
         });
-        let mut findings = coverage::findings(
-            &graph(&self.rules, &seen, &connection.database),
-            &columns.collect(),
-        );
+        let mut findings = {
+            let graph = graph(&self.rules, &seen, &connection.database);
+            let mut findings = coverage::findings(&graph, &columns.collect());
+            for finding in coverage::restricting_keys(&graph) {
+                if findings.iter().all(|known| known.about != finding.about) {
+                    findings.push(finding);
+                }
+            }
+            findings
+        };
         for referrer in rules.iter().flat_map(|rule| &rule.exclusions.referrers) {
             let columns: Vec<String> = referrer
                 .links

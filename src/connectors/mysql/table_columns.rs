@@ -7,7 +7,8 @@ use mysql_async::{Row, Value};
 use super::MySql;
 use super::catalogue::{Name, text};
 use super::connection::Connection;
-use super::rules::name;
+use super::related_tables::FOREIGN_KEYS_MAX_AGE;
+use super::rules::{graph, name};
 use domicile_erasure::export::TableColumns;
 use domicile_ledger::failure::Failure;
 
@@ -18,11 +19,21 @@ impl MySql {
     ) -> Result<Vec<TableColumns>, Failure> {
         let application = "domicile-rights-catalog";
         let mut connection = Connection::open(&self.credentials, &self.limits, application).await?;
+        let database = connection.database.clone();
         let rules = self.rules.iter();
-        let listed: BTreeSet<Name> = rules
-            .map(|rule| name(&rule.table, &connection.database))
-            .collect();
-        let names = listed.iter().map(|(_, table)| table).chain(more_tables);
+        let mut exported: BTreeSet<Name> = rules.map(|rule| name(&rule.table, &database)).collect();
+        match Box::pin(self.resolve(&mut connection, FOREIGN_KEYS_MAX_AGE, Vec::new())).await {
+            Ok((_, seen)) => {
+                let graph = graph(&self.rules, &seen, &database);
+                for key in graph.cascades() {
+                    exported.insert(name(graph.name(key.child), &database));
+                }
+            }
+            Err(fault) if fault.broken => return Err(fault.failure),
+            // The rule check and the export report rules that cannot be resolved.
+            Err(_) => {}
+        }
+        let names = exported.iter().map(|(_, table)| table).chain(more_tables);
         let names: Vec<Value> = names.map(Value::from).collect();
         let sql = format!(
             "SELECT TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME FROM information_schema.COLUMNS WHERE TABLE_NAME IN ({})",
@@ -44,7 +55,7 @@ impl MySql {
         );
         query.await.map_err(|fault| fault.failure)?;
         let tables = tables.into_iter().map(|(name, columns)| TableColumns {
-            exported: listed.contains(&name),
+            exported: exported.contains(&name),
             schema: name.0,
             table: name.1,
             columns,

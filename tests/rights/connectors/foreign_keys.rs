@@ -236,6 +236,20 @@ async fn mariadb_refuses_referenced_by_while_foreign_keys_may_be_invisible() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mariadb_reports_an_unlisted_table_that_restricts_a_deletion() {
+    let server = Server::MariaDb(Box::new(MariaDb::with(&[], ADDRESSES).await));
+    let mut rules = vec![json!({"table": "address", "where": {"street": "street"}})];
+    let connector = server.connector(&json!(rules));
+    assert_eq!(
+        omissions(&*connector).await,
+        ["customer", "directions", "staff"]
+    );
+    rules.push(json!({"table": "directions", "follow": {"place": "address"}}));
+    let connector = server.connector(&json!(rules));
+    assert_eq!(omissions(&*connector).await, ["customer", "staff"]);
+}
+
 const FORUM: &str = "
     CREATE TABLE users (id int PRIMARY KEY, email varchar(50), label varchar(50));
     CREATE TABLE posts (id int PRIMARY KEY, author int, label varchar(50), FOREIGN KEY (author) REFERENCES users (id) ON DELETE CASCADE);

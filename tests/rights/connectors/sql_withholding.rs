@@ -146,3 +146,15 @@ async fn an_entry_for_a_partitioned_table_applies_to_a_listed_partition() {
     assert_eq!(*row, json!({"id": 1, "ssn": {"withheld": true}}));
     assert_eq!(secret_advice(&*connector).await, [""; 0]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mariadb_secrets_are_flagged_in_cascading_tables() {
+    let schema = "CREATE TABLE customer (id int PRIMARY KEY);
+         CREATE TABLE login (id int PRIMARY KEY, owner int, token text, FOREIGN KEY (owner) REFERENCES customer (id) ON DELETE CASCADE);
+         CREATE TABLE staff (password text)";
+    let world = mysql::MariaDb::with(&[], schema).await;
+    let target = mysql::target("shop", vec![rule("customer", "id", "id", &[])]);
+    let connector = world.of(&with_withhold(target, &[]));
+    let advice = secret_advice(&*connector).await.concat();
+    assert!(advice.contains("secrets: login.token. "), "{advice}");
+}
