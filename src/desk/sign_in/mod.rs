@@ -50,7 +50,8 @@ use refresh::Refresher;
 use rights::{Rights, Who};
 use session::Session;
 
-/// Holds a [`Session`]. It is issued only when the provider confirms the user, so its lifetime limits access during a provider outage.
+/// Holds a [`Session`]. It is issued only when the provider confirms the user. Each refresh restarts its lifetime, so the session has its
+/// own absolute limit.
 const SESSION: Cookie = Cookie {
     name: "__Host-desk",
     seconds: 10 * 3600,
@@ -264,7 +265,9 @@ impl Oidc {
             Some(Ok(refreshed)) => return Some((refreshed.clone(), false)),
             outcome => matches!(outcome, Some(Err(SignInError::Unavailable(_)))),
         };
-        Some((self.cookies.read(&request.headers, SESSION)?, outage))
+        let session: Session = self.cookies.read(&request.headers, SESSION)?;
+        let has_ended = session.has_ended(Timestamp::now().as_second());
+        (!has_ended).then_some((session, outage))
     }
 
     /// Returns the user's names in RoleBindings. Groups that the workflow no longer lists are dropped.

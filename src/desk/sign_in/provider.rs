@@ -260,12 +260,8 @@ impl Provider {
             .id_token()
             .map(ToString::to_string)
             .or(previous.id_token);
-        Ok(Session::new(
-            identity,
-            Some(refresh_token),
-            id_token,
-            Timestamp::now().as_second(),
-        ))
+        let now = Timestamp::now().as_second();
+        Ok(Session::new(identity, Some(refresh_token), id_token, now).limit_to(previous.ends_at))
     }
 
     /// Returns the URL that ends the user's session at the provider, if the provider has one.

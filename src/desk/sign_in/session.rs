@@ -1,7 +1,8 @@
 //! The content of a session cookie, and its deadlines. Times are Unix seconds.
 //!
 //! A session expires one hour after the provider last confirmed the user. A refresh token renews it in the background. Without one,
-//! a page load shortly before the expiry renews it through the provider.
+//! a page load shortly before the expiry renews it through the provider. Neither a refresh nor an outage extends a session beyond ten hours
+//! after the browser signed in, which limits the use of a copied cookie.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,6 +10,8 @@ use super::claims::Identity;
 
 /// How long a confirmation by the provider is valid.
 const VALIDITY_SECONDS: i64 = 3600;
+/// How long after sign-in a session ends, regardless of refreshes.
+const MAX_LIFETIME_SECONDS: i64 = 10 * 3600;
 /// The age at which the refresh token is used. Must stay below providers' idle timeouts (30 minutes by default in Keycloak).
 const REFRESH_AGE_SECONDS: i64 = 600;
 /// How long before the expiry a page load re-authenticates, so that a form is usable for at least this long.
@@ -23,6 +26,9 @@ pub(super) struct Session {
     pub(super) identity: Identity,
     #[serde(rename = "next")]
     pub(super) expires_at: i64,
+    /// The absolute limit. Unset in sessions of earlier releases, which have no refresh token and end with their cookie.
+    #[serde(default)]
+    pub(super) ends_at: Option<i64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     refresh_token: Option<String>,
     /// Some providers require it for sign-out.
@@ -41,6 +47,7 @@ impl Session {
         let mut session = Self {
             identity,
             expires_at: now.saturating_add(VALIDITY_SECONDS),
+            ends_at: Some(now.saturating_add(MAX_LIFETIME_SECONDS)),
             refresh_token,
             id_token: None,
         };
@@ -52,6 +59,23 @@ impl Session {
             session.id_token = None;
         }
         session
+    }
+
+    /// Applies the absolute limit of the session that this one renews. Drops the refresh token once it cannot extend the session.
+    pub(super) fn limit_to(mut self, ends_at: Option<i64>) -> Self {
+        if let Some(limit) = ends_at {
+            self.ends_at = ends_at;
+            if self.expires_at >= limit {
+                self.expires_at = limit;
+                self.refresh_token = None;
+            }
+        }
+        self
+    }
+
+    /// Whether the absolute limit is reached.
+    pub(super) fn has_ended(&self, now: i64) -> bool {
+        self.ends_at.is_some_and(|limit| now >= limit)
     }
 
     fn fits(&self) -> bool {
@@ -69,6 +93,8 @@ impl Session {
     /// Returns the refresh token if it is time to use it.
     pub(super) fn due_refresh_token(&self, now: i64) -> Option<&str> {
         let due = self.is_expired(now + VALIDITY_SECONDS - REFRESH_AGE_SECONDS);
-        self.refresh_token.as_deref().filter(|_| due)
+        self.refresh_token
+            .as_deref()
+            .filter(|_| due && !self.has_ended(now))
     }
 }

@@ -173,7 +173,7 @@ impl IdentityProvider {
         let purpose = format!("__Host-desk {} desk email", self.issuer);
         let json = keyring.open_text(&purpose, &URL_SAFE_NO_PAD.decode(cookie).unwrap());
         let mut content: Value = serde_json::from_slice(&json.unwrap()).unwrap();
-        for field in ["/until", "/says/next"] {
+        for field in ["/until", "/says/next", "/says/ends_at"] {
             let time = content.pointer_mut(field).unwrap();
             *time = json!(time.as_i64().unwrap() - minutes * 60);
         }

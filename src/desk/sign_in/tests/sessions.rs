@@ -70,6 +70,29 @@ async fn a_refresh_token_renews_the_session_and_its_groups_without_a_redirect() 
 }
 
 #[tokio::test]
+async fn a_refreshed_session_ends_ten_hours_after_sign_in() {
+    for down in [false, true] {
+        let fixture = Fixture::new().await;
+        fixture.provider.change(|p| p.issues_refresh_tokens = true);
+        fixture.assert_admitted().await;
+        for minutes in [240, 240, 90, 29] {
+            fixture.advance(minutes).await;
+            assert_eq!(fixture.post_and_poll().await, [200, 200]);
+        }
+        assert_eq!(fixture.provider.change(|p| p.refreshes), 3);
+        fixture.provider.change(|p| p.down = down);
+        fixture.advance(1).await;
+        assert_eq!(fixture.post_and_poll().await, [401, 401]);
+        assert_eq!(fixture.authorizations().len(), 1);
+
+        fixture.provider.change(|p| p.down = false);
+        fixture.advance(1).await;
+        fixture.assert_admitted().await;
+        assert_eq!(fixture.authorizations().len(), 2);
+    }
+}
+
+#[tokio::test]
 async fn a_provider_outage_extends_a_session_to_ten_hours_at_most() {
     for (down, refresh_tokens) in [(true, false), (false, false), (false, true)] {
         let fixture = Fixture::new().await;
