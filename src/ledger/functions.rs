@@ -74,7 +74,7 @@ mod tests {
     use crate::migrate::KNOWN;
 
     /// The version that ledgers have these functions with, and a digest of them.
-    const PRESENT: (i32, &str) = (25, "f6ea22f91603b10e");
+    const PRESENT: (i32, &str) = (25, "7b0a413d767e9bb9");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(OF_TABLES).chain(OTHERS);

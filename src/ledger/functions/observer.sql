@@ -14,6 +14,11 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         UNION ALL
         SELECT (SELECT r.epoch FROM ledger.request r WHERE r.epoch > e.epoch ORDER BY r.epoch LIMIT 1)
         FROM epochs e WHERE e.epoch IS NOT NULL),
+    contact_epochs AS (
+        (SELECT epoch FROM ledger.contact ORDER BY epoch LIMIT 1)
+        UNION ALL
+        SELECT (SELECT c.epoch FROM ledger.contact c WHERE c.epoch > e.epoch ORDER BY c.epoch LIMIT 1)
+        FROM contact_epochs e WHERE e.epoch IS NOT NULL),
     requests AS (
         SELECT r.state, count(*) AS n, min(r.deadline) AS nearest,
                count(*) FILTER (WHERE r.deadline < now()) AS overdue,
@@ -70,7 +75,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
             WHERE NOT ledger.is_retired(f.target)), '[]'),
         -- An expired contact does not count, so its key is destroyed even if no worker runs to delete the row.
         'epochs', coalesce((SELECT jsonb_agg(e.epoch ORDER BY e.epoch)
-            FROM (SELECT epoch FROM epochs UNION SELECT c.epoch FROM ledger.contact c WHERE c.expires_at > now() GROUP BY 1) e
+            FROM (SELECT epoch FROM epochs UNION SELECT k.epoch FROM contact_epochs k
+                  WHERE (SELECT c.expires_at FROM ledger.contact c WHERE c.epoch = k.epoch ORDER BY c.expires_at DESC LIMIT 1) > now()) e
             WHERE e.epoch IS NOT NULL), '[]'))
 $$;
 

@@ -28,6 +28,7 @@ CREATE TABLE ledger.contact (
 ALTER TABLE ledger.contact ALTER COLUMN sealed SET STORAGE EXTERNAL;
 CREATE INDEX contact_by_due ON ledger.contact (due_at, request);
 CREATE INDEX contact_by_rotation ON ledger.contact (rotate_at);
+CREATE INDEX contact_by_epoch ON ledger.contact (epoch, expires_at);
 
 ALTER TABLE ledger.request ADD COLUMN acknowledged_at timestamptz;
 UPDATE ledger.request r SET acknowledged_at = a.at

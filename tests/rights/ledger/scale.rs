@@ -202,6 +202,28 @@ async fn nothing_walks_over_what_is_closed_leased_or_backing_off() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_census_reads_a_few_contacts_for_each_day() {
+    bounded(async {
+        let bed = Bed::start(&[("fsync", "off")]).await;
+        let mut root = bed.workflow("w").await;
+        // The keys of three days are in use. All contacts of the oldest day have expired.
+        let contacts = "INSERT INTO ledger.contact (request, due_at, expires_at, epoch, wrapped_key, sealed, encrypted_at) \
+             SELECT gen_random_uuid(), now(), now() + (1.5 - n % 3) * interval '1 day', current_date - n % 3, \
+                 repeat('k', 61)::bytea, repeat('s', 93)::bytea, now() \
+             FROM generate_series(1, 10000) n";
+        for setup in [contacts, "ANALYZE ledger.contact"] {
+            root.batch_execute(setup).await.unwrap();
+            let touched = touched(&mut root.client, "SELECT observer.census()").await;
+            let (_, scans, rows) = of(&touched, "contact");
+            assert!(*scans == 0 && *rows <= 20, "{scans} scans, {rows} rows");
+        }
+        let counts = bed.ledger("w", Role::Observer).counts().await.unwrap();
+        assert_eq!(counts.epochs.len(), 2);
+    })
+    .await;
+}
+
 /// Says how long each call takes. Gigabytes: with more than a million closed ones, `TMPDIR` should name a disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make soak: a million open requests and a million closed ones"]
