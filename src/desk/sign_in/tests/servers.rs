@@ -51,7 +51,7 @@ pub struct ProviderState {
     pub authorizations: Vec<Params>,
     /// The number of successful refreshes.
     pub refreshes: usize,
-    /// The signing key. Clear it to rotate the key.
+    /// The signing key: Ed25519 by default, or RSA with 2,048 bits. Clear it to rotate the key.
     pub key: Option<KeyPair>,
 }
 
@@ -65,8 +65,21 @@ impl ProviderState {
         URL_SAFE_NO_PAD.encode(self.key().public_key_raw())
     }
 
+    fn jwk(&mut self) -> Value {
+        let id = self.public_key();
+        let key = self.key();
+        if key.is_compatible(&rcgen::PKCS_RSA_SHA256) {
+            // In the DER encoding of a 2,048-bit key, the modulus follows nine bytes of headers and padding.
+            let modulus = URL_SAFE_NO_PAD.encode(&key.public_key_raw()[9..265]);
+            json!({"kty": "RSA", "alg": "RS256", "use": "sig", "kid": id, "n": modulus, "e": "AQAB"})
+        } else {
+            json!({"kty": "OKP", "alg": "EdDSA", "crv": "Ed25519", "use": "sig", "kid": id, "x": id})
+        }
+    }
+
     fn sign(&mut self, claims: &Value) -> String {
-        let header = json!({"alg": "EdDSA", "kid": self.public_key()});
+        let jwk = self.jwk();
+        let header = json!({"alg": jwk["alg"], "kid": jwk["kid"]});
         let input = [&header, claims]
             .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
             .join(".");
@@ -200,14 +213,14 @@ async fn discovery(State(provider): Provider) -> Response {
         "issuer": issuer, "authorization_endpoint": at("authorize"), "token_endpoint": at("token"), "jwks_uri": at("keys"),
         "userinfo_endpoint": at("userinfo"), "end_session_endpoint": at("logout"),
         "scopes_supported": ["openid", "email", "groups", "phone"], "response_types_supported": ["code"],
-        "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": ["EdDSA", "none"],
+        "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": ["RS256", "EdDSA", "none"],
     }))
     .into_response()
 }
 
 async fn keys(State(provider): Provider) -> Json<Value> {
-    let key = provider.change(ProviderState::public_key);
-    Json(json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "use": "sig", "kid": key, "x": key}]}))
+    let key = provider.change(ProviderState::jwk);
+    Json(json!({"keys": [key]}))
 }
 
 async fn authorize(State(provider): Provider, Query(params): Query<Params>) -> Redirect {

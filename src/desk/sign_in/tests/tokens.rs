@@ -5,20 +5,41 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use super::*;
 
+/// Used only by this test provider. Made with `openssl genpkey -algorithm RSA -pkeyopt rsa_keygen_bits:2048`.
+const RSA_TEST_KEY: &str = include_str!("rsa-test-key.pem");
+
+fn alter_claims(token: &str) -> String {
+    let parts: Vec<&str> = token.split('.').collect();
+    let claims = String::from_utf8(URL_SAFE_NO_PAD.decode(parts[1]).unwrap()).unwrap();
+    let claims = URL_SAFE_NO_PAD.encode(claims.replace("ada@", "eve@"));
+    [parts[0], &claims, parts[2]].join(".")
+}
+
+#[tokio::test]
+async fn an_rs256_signature_is_verified() {
+    let fixture = Fixture::new().await;
+    let key = rcgen::KeyPair::from_pkcs8_pem_and_sign_algo(RSA_TEST_KEY, &rcgen::PKCS_RSA_SHA256);
+    fixture.provider.change(|p| p.key = Some(key.unwrap()));
+    fixture.assert_admitted().await;
+    fixture
+        .provider
+        .change(|p| p.alter_token = Some(alter_claims));
+    let (status, page) = fixture.open("/sign-in").await;
+    assert_eq!(status, 403);
+    assert!(
+        page.contains("failed to verify the ID token's signature"),
+        "{page}"
+    );
+}
+
 #[tokio::test]
 async fn an_id_token_needs_a_valid_signature() {
-    let altered_claims: fn(&str) -> String = |token| {
-        let parts: Vec<&str> = token.split('.').collect();
-        let claims = String::from_utf8(URL_SAFE_NO_PAD.decode(parts[1]).unwrap()).unwrap();
-        let claims = URL_SAFE_NO_PAD.encode(claims.replace("ada@", "eve@"));
-        [parts[0], &claims, parts[2]].join(".")
-    };
     let unsigned: fn(&str) -> String = |token| {
         let header = URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#);
         format!("{header}.{}.", token.split('.').nth(1).unwrap())
     };
     let fixture = Fixture::new().await;
-    for alter in [altered_claims, unsigned] {
+    for alter in [unsigned, alter_claims] {
         fixture.provider.change(|p| p.alter_token = Some(alter));
         let (status, page) = fixture.open("/").await;
         assert_eq!(status, 403);
