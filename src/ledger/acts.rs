@@ -23,6 +23,10 @@ const ACT: Call = Call {
     types: &[Type::UUID, Type::TEXT, Type::JSONB],
     limit: Duration::from_secs(5),
 };
+const ACT_TRACKED: Call = Call {
+    sql: "SELECT to_jsonb(gateway.act_tracked($1, $2, $3))",
+    ..ACT
+};
 const ACT_ON_SEEN: Call = Call {
     sql: "SELECT desk.act($1, $2, $3, $4, $5)",
     types: &[Type::UUID, Type::TEXT, Type::JSONB, Type::TEXT, Type::INT8],
@@ -173,6 +177,20 @@ impl Ledger {
     /// See [`LedgerError`], and the act.
     pub async fn act(&self, id: Uuid, who: &str, act: &Act) -> Result<Changed, LedgerError> {
         let answer = self.answer(&ACT, &[&id, &who, &deed(act)?]).await?;
+        changed(answer.as_str())
+    }
+
+    /// Like [`Self::act`], at the gateway of a workflow with a desk. Enables response tracking first.
+    ///
+    /// # Errors
+    /// As [`Self::act`].
+    pub async fn act_tracked(
+        &self,
+        id: Uuid,
+        who: &str,
+        act: &Act,
+    ) -> Result<Changed, LedgerError> {
+        let answer = self.answer(&ACT_TRACKED, &[&id, &who, &deed(act)?]).await?;
         changed(answer.as_str())
     }
 

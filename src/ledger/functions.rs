@@ -74,7 +74,7 @@ mod tests {
     use crate::migrate::KNOWN;
 
     /// The version that ledgers have these functions with, and a digest of them.
-    const PRESENT: (i32, &str) = (25, "7b0a413d767e9bb9");
+    const PRESENT: (i32, &str) = (25, "b45d05d768cc69f3");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(OF_TABLES).chain(OTHERS);

@@ -24,6 +24,13 @@ BEGIN
 END
 $$;
 
+-- Like gateway.act, in a workflow with a desk. Enables response tracking for the same reason as desk.act.
+CREATE OR REPLACE FUNCTION gateway.act_tracked(wanted uuid, who text, deed jsonb) RETURNS text
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    INSERT INTO ledger.response_tracking DEFAULT VALUES ON CONFLICT DO NOTHING;
+    SELECT ledger.act(wanted, who, deed)
+$$;
+
 -- Sets whether the workflow has a desk. Ignored if the ledger knows a later revision of the workflow.
 CREATE OR REPLACE FUNCTION worker.track_responses(revision bigint, has_desk boolean) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$

@@ -133,8 +133,13 @@ where
 /// Does something with a request, for who asks.
 async fn act(gateway: &Gateway, id: Uuid, caller: &Caller, act: &Act) -> Result<Changed, Problem> {
     let who: &str = &caller.name;
+    let has_desk = gateway.settings.workflow().has_desk;
     patiently(&gateway.settings, |ledger| async move {
-        ledger.act(id, who, act).await
+        if has_desk {
+            ledger.act_tracked(id, who, act).await
+        } else {
+            ledger.act(id, who, act).await
+        }
     })
     .await
 }
@@ -262,6 +267,7 @@ fn paths() -> OpenApiRouter<Shared> {
         .routes(routes!(change::retry))
         .routes(routes!(change::close))
         .routes(routes!(change::supersede))
+        .routes(routes!(change::responded))
         .routes(routes!(targets::retire))
         .routes(routes!(read::counts))
         .routes(routes!(record::fetch))

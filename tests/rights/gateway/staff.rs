@@ -22,6 +22,7 @@ async fn start_gateway(bed: &Bed, second_person: &[RequestKind]) -> Gateway {
     }
     let mut workflow = bed.workflow();
     workflow.second_person = second_person.to_vec();
+    workflow.has_desk = true;
     let config = serde_json::to_vec(&workflow).unwrap();
     std::fs::write(bed.dir.path().join("workflow.json"), config).unwrap();
     bed.gateway(&[]).await
@@ -206,6 +207,33 @@ async fn staff_need_the_desks_verbs_to_refuse_and_to_deliver() {
                     [format!("{action} user/{permitted}")]
                 );
             }
+        }
+    })
+    .await;
+}
+
+/// No worker runs here, so only the gateway can enable response tracking.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_contact_is_kept_until_an_integration_records_the_response() {
+    bounded(async {
+        let bed = Bed::new().await;
+        let gateway = start_gateway(&bed, &[]).await;
+        let root = bed.superuser().await;
+        let contacts_and_responses = async || -> (i64, i64) {
+            let sql = "SELECT (SELECT count(*) FROM ledger.contact), count(responded_at) FROM ledger.closed";
+            let row = root.query_one(sql, &[]).await.unwrap();
+            (row.get(0), row.get(1))
+        };
+        let id = submit(&gateway, "forms", &deletion("c-1")).await.id();
+        let respond = async || act(&gateway, "forms", &id, "responded", &json!(null)).await;
+        assert_eq!(respond().await.status, 409);
+
+        let refused = act(&gateway, "forms", &id, "refuse", &json!({"reason": "other"})).await;
+        assert_eq!(refused.status, 200, "{refused:?}");
+        assert_eq!(contacts_and_responses().await, (1, 0));
+        for _ in 0..2 {
+            assert_eq!(respond().await.status, 200);
+            assert_eq!(contacts_and_responses().await, (0, 1));
         }
     })
     .await;

@@ -1,4 +1,4 @@
-//! Changes: withdraw, approve, extend, retry, close, supersede.
+//! Changes: withdraw, approve, extend, retry, close, supersede, record the response.
 
 use axum::Json;
 use axum::body::HttpBody as _;
@@ -16,6 +16,7 @@ use crate::gateway::problem::{Problem, ProblemKind};
 use crate::gateway::strict_json::Fields;
 use crate::gateway::validate::AHEAD_MAX;
 use crate::log_fields::call_is_about;
+use domicile_ledger::acts::Letter;
 use domicile_ledger::extension::extendable_to;
 use domicile_ledger::model::State as Stand;
 use domicile_ledger::{Act, Changed, RequestView};
@@ -33,6 +34,14 @@ async fn admitted(
         .await?;
     Limits::none(&request)?;
     Ok((caller, id_of(id)?))
+}
+
+async fn read(gateway: &Shared, id: Uuid) -> Result<RequestView, Problem> {
+    let view = patiently(
+        &gateway.settings,
+        |ledger| async move { ledger.read(id).await },
+    );
+    view.await?.ok_or_else(unknown)
 }
 
 /// Withdraw a request.
@@ -168,12 +177,7 @@ pub async fn close(
         .admit(request.headers(), request.extensions().get(), Verb::Update)
         .await?;
     let id = id_of(&id)?;
-    let view = patiently(
-        &gateway.settings,
-        |ledger| async move { ledger.read(id).await },
-    )
-    .await?
-    .ok_or_else(unknown)?;
+    let view = read(&gateway, id).await?;
     call_is_about(id);
     let outcome = if !view.kind.is_by_hand() {
         Limits::none(&request)?;
@@ -233,6 +237,40 @@ pub async fn supersede(
     done(&gateway, id, changed, too_late).await
 }
 
+/// Record the final response.
+///
+/// Call this after your own system has sent the data subject the final response to a closed request. In a workflow with a desk, the
+/// request leaves the to-do list, its contact address is deleted, and the metrics use the time of the first call.
+#[utoipa::path(
+    post, path = "/v1/requests/{id}/responded", tag = "requests", operation_id = "recordResponse",
+    params(("id" = Uuid, Path, description = "The request's id")),
+    responses(
+        (status = 200, description = "The response is recorded", body = answers::Request),
+        (status = 401, description = "The caller is not authenticated", body = crate::gateway::problem::Document, content_type = "application/problem+json"),
+        (status = 403, description = "The caller lacks the verb update", body = crate::gateway::problem::Document, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = crate::gateway::problem::Document, content_type = "application/problem+json"),
+        (status = 409, description = "The request is still open", body = crate::gateway::problem::Document, content_type = "application/problem+json"),
+        (status = 429, description = "Rate limit exceeded", body = crate::gateway::problem::Document, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the API server can't be reached", body = crate::gateway::problem::Document, content_type = "application/problem+json"),
+    ),
+    security(("bearer" = []), ("mutualTLS" = [])),
+)]
+pub async fn responded(
+    State(gateway): State<Shared>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> Answer {
+    let (caller, id) = admitted(&gateway, &id, request).await?;
+    let changed = if read(&gateway, id).await?.state.has_ended() {
+        let letter = Letter::Answer;
+        act(&gateway, id, &caller, &Act::Letter { letter }).await?
+    } else {
+        Changed::TooLate
+    };
+    let still_open = "the request is still open: record the final response once it has `closedAt`";
+    done(&gateway, id, changed, still_open).await
+}
+
 /// Extend a request's deadline.
 ///
 /// Once, as far as the laws of the request permit, if the person was told in time (`noticeSentAt`).
@@ -266,12 +304,7 @@ pub async fn extend(
     let id = id_of(&id)?;
     let (body, _room) = gateway.limits.json(request, SINGLE).await?;
     let (notice, reason) = extension(body)?;
-    let view = patiently(
-        &gateway.settings,
-        |ledger| async move { ledger.read(id).await },
-    )
-    .await?
-    .ok_or_else(unknown)?;
+    let view = read(&gateway, id).await?;
     call_is_about(id);
     let too_late = "it has ended, or was extended before, which is possible once";
     if view.state.has_ended() {
@@ -346,13 +379,6 @@ pub(super) async fn done(gateway: &Shared, id: Uuid, changed: Changed, too_late:
             ProblemKind::WrongState,
             format!("nothing was changed: {too_late}"),
         )),
-        Changed::Yes | Changed::Already => {
-            let view = patiently(
-                &gateway.settings,
-                |ledger| async move { ledger.read(id).await },
-            )
-            .await?;
-            Ok(Json(view.ok_or_else(unknown)?.into()))
-        }
+        Changed::Yes | Changed::Already => Ok(Json(read(gateway, id).await?.into())),
     }
 }
