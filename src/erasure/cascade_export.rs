@@ -1,13 +1,15 @@
 //! Plans the export of rows that no rule lists, but that a deletion would reach through `ON DELETE CASCADE`.
 //!
 //! A cascade can also delete rows of other data subjects, such as their comments on the subject's post. A row is therefore
-//! exported only if its table has no rule for own rows, and none of its other keys leads to another data subject. Pure.
+//! exported only if its table has no rule for own rows, and either its key is named as the owner's or none of its other keys leads
+//! to another data subject. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
 use crate::joins::{Exclusions, Join, RuleJoins};
+use crate::key_names::names_owner;
 use crate::rule_graph::{ForeignKey, ReadAccess, RuleGraph, reachable};
 use domicile_ledger::model::Evidence;
 
@@ -139,13 +141,28 @@ pub fn plan(graph: &RuleGraph<'_>) -> CascadeExport {
     export
 }
 
-/// The other keys by which a row that `key` leads to could belong to another data subject. A direct key is no exception:
-/// the schema does not show whether `buyer_id` or `seller_id` names the owner.
+/// The other keys by which a row that `key` leads to could belong to another data subject. A direct key alone does not show
+/// ownership: either of `buyer_id` and `seller_id` could name the owner.
 fn other_keys<'a>(graph: &RuleGraph<'a>, key: &ForeignKey<'a>) -> Vec<ForeignKey<'a>> {
+    let keys = graph.outgoing(key.child).iter();
+    let owners: Vec<_> = keys.filter(|key| is_owner_key(graph, key)).collect();
+    if matches!(owners[..], [only] if only.is(key)) {
+        return Vec::new();
+    }
     let others = graph.outgoing(key.child).iter().filter(|other| {
         !other.is(key) && other.parent != key.child && graph.leads_to_subjects(other.parent)
     });
     others.copied().collect()
+}
+
+/// Whether a key refers to the data subjects themselves and is named as an owner's key, such as `comments.user_id`.
+fn is_owner_key(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
+    // Posts that a rule finds by their author's e-mail address, and that refer to `users`, are not the data subjects.
+    let mut upward = graph.outgoing(key.parent).iter();
+    let mut columns = key.columns.iter();
+    graph.identifies_subjects(key.parent)
+        && upward.all(|up| up.parent == key.parent || !graph.leads_to_subjects(up.parent))
+        && columns.any(|column| names_owner(column, graph.name(key.parent)))
 }
 
 fn number_rules(graph: &RuleGraph<'_>, drafts: &[(u32, Draft<'_>)]) -> Vec<CascadeRule> {

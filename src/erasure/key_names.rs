@@ -47,3 +47,11 @@ pub fn match_name(name: &str, table: &str) -> NameMatch {
     });
     matches.max().unwrap_or(NameMatch::Unrelated)
 }
+
+/// Whether a column that refers to a table of data subjects is named as the owner of its row: `user_id` for `users`, `author` or
+/// `owner_id`.
+pub fn names_owner(column: &str, subjects: &str) -> bool {
+    let role = entity(column).unwrap_or_else(|| plain(column));
+    ["author", "owner"].contains(&role.as_str())
+        || match_name(column, subjects) != NameMatch::Unrelated
+}

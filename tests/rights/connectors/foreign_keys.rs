@@ -300,6 +300,7 @@ async fn an_export_has_the_own_rows_of_cascading_tables_once_and_names_what_it_o
             let (evidence, pieces) = exported(&*server.connector(&rules), &una).await;
             let expected = [
                 "attachments:una",
+                "comments:una-on-bo",
                 "comments:una-on-una",
                 "posts:una",
                 "users:una",
@@ -307,24 +308,10 @@ async fn an_export_has_the_own_rows_of_cascading_tables_once_and_names_what_it_o
             assert_eq!(labels(&pieces, "label"), expected, "{rules}");
             assert_eq!(
                 taken(&evidence),
-                ["attachments 1", "comments 1", "posts 1", "users 1"]
+                ["attachments 1", "comments 2", "posts 1", "users 1"]
             );
             assert_eq!(evidence.0["partlyExportedTables"], json!(["comments"]));
         }
-
-        // Only a rule shows that a comment belongs to its author, not to the author of the post.
-        let comments = json!({"table": "comments", "follow": {"author": "users"}});
-        let (_, pieces) = exported(&*server.connector(&json!([by_id, comments])), &una).await;
-        assert_eq!(
-            labels(&pieces, "label"),
-            [
-                "attachments:una",
-                "comments:una-on-bo",
-                "comments:una-on-una",
-                "posts:una",
-                "users:una"
-            ]
-        );
 
         server.restrict_to_users().await;
         let connector = server.connector(&json!([by_id]));
