@@ -97,10 +97,12 @@ pub fn with_authenticator(ledger: &Ledger, hosts: &[&str], reception: Arc<dyn Re
     of_workflow(ledger, &workflow(ledger, hosts), reception)
 }
 
-/// A desk whose workflow also declares `customerId`, which no target uses. The targets require `email`.
+/// A desk whose workflow also declares `customerId`, which no target uses. One target requires `email`.
 pub fn with_second_identifier(ledger: &Ledger, visitor: Visitor) -> Arc<Desk> {
     let mut workflow = workflow(ledger, &[&ledger.bed.address]);
     workflow.identifiers.push("customerId".into());
+    let system = json!({"type": "PostgreSQL", "erase": [{"table": "customer", "where": {"email": "email"}}]});
+    workflow.targets[0].system = serde_json::from_value(system).unwrap();
     Arc::new(of_workflow(ledger, &workflow, Arc::new(Given(visitor))))
 }
 
