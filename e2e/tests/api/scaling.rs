@@ -102,7 +102,13 @@ impl<'a> Workers<'a> {
             busy,
             takes_over,
         };
-        Ok(scale(&self.place.world.client(), &self.recorder, &change).await)
+        // Status updates by the Deployment controller can use up all attempts. The operator then retries in its next reconcile.
+        until("the write is accepted", PATIENCE, PAUSE, || async {
+            let scaled = scale(&self.place.world.client(), &self.recorder, &change).await;
+            ensure!(!matches!(scaled, Scaled::Refused(_)), "{scaled:?}");
+            Ok(scaled)
+        })
+        .await
     }
 
     /// Waits until there are exactly so many, and says who.
