@@ -220,7 +220,8 @@ async fn documents_are_handed_on_in_portions_that_fit() {
     let fake = Fake::with(&[2]).await;
     // Seventeen megabytes take their time on a busy machine.
     let c = fake.connector(Limits {
-        answer: LIMITS.whole,
+        answer: 4 * LIMITS.whole,
+        whole: 4 * LIMITS.whole,
         ..LIMITS
     });
     // Of the larger ones a hundred would be too much, and one isn't.
