@@ -24,9 +24,13 @@ check_dependencies() {
 unit_tests() {
   # A number of failover schedules, not what fits in a minute: beside other tests that could be nearly none.
   export DOMICILE_SCHEDULES=${DOMICILE_SCHEDULES:-10000}
+  local status=0
+  # These make HTTP calls with timeouts of a few seconds, which a starved process misses.
+  tests --lib -- sign_in:: || status=$?
   # Component and API tests wait more than they compute: this computes with what they leave.
   renice --priority 19 --pid "$BASHPID" >/dev/null
-  tests --lib --bins -- "$@"
+  tests --lib --bins --no-fail-fast -- --skip sign_in:: || status=$?
+  return "$status"
 }
 
 # fetch_axe: axe-core, which finds what keeps people from using a page, to $1. It is under the MPL: a tool that tests fetch, never a file of ours.
