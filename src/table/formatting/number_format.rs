@@ -3,6 +3,7 @@
 //! The stored number may be another data subject's identifier, so a cell whose displayed text cannot be reproduced is marked as
 //! [`Form::UnsupportedFormat`]. Formats that only group thousands or add decimals leave the stored number as it is.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use crate::grid::{Cell, Form};
@@ -42,6 +43,13 @@ enum Token {
 }
 
 impl NumberFormat {
+    /// The predefined formats that display another value than the stored one, by the IDs that workbooks use without defining them
+    /// (ECMA-376, part 1, 18.8.30).
+    pub fn predefined<Id: From<u8> + Ord>() -> BTreeMap<Id, Self> {
+        let codes = [(9, "0%"), (10, "0.00%"), (12, "# ?/?"), (13, "# ??/??")];
+        BTreeMap::from(codes.map(|(id, code): (u8, _)| (id.into(), Self::parse(code))))
+    }
+
     pub fn parse(code: &str) -> Self {
         let (mut sections, mut section) = (Vec::new(), Section::default());
         let mut chars = code.chars().take(MAX_CODE_CHARS).peekable();

@@ -2,7 +2,6 @@
 //!
 //! Such a workbook is a stream of records: two bytes say which, two how long it is.
 
-use std::collections::BTreeMap;
 use std::io::{Cursor, Read as _};
 
 use super::number_format::NumberFormat;
@@ -151,7 +150,8 @@ pub fn read(bytes: &[u8], sheet: usize, cells: &mut Cells) -> Formatting {
 /// The workbook's cell styles, in the order in which cells refer to them.
 fn read_styles(stream: &[u8]) -> Vec<CellStyle> {
     let is_biff5 = word(stream, 4) == Some(BIFF5);
-    let (mut struck_fonts, mut formats, mut styles) = (Vec::new(), BTreeMap::new(), Vec::new());
+    let (mut struck_fonts, mut formats, mut styles) =
+        (Vec::new(), NumberFormat::predefined(), Vec::new());
     for (kind, record) in records(stream, 0).take_while(|(kind, _)| *kind != END) {
         match kind {
             FONT => {

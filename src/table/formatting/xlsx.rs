@@ -1,6 +1,6 @@
 //! Reads the formatting of an .xlsx sheet.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::Cursor;
 
 use quick_xml::events::BytesStart;
@@ -151,7 +151,7 @@ struct Styles {
 
 fn read_styles(bytes: &[u8], folder: &str) -> Styles {
     let mut styles = Styles::default();
-    let mut number_formats = BTreeMap::<u32, NumberFormat>::new();
+    let mut number_formats = NumberFormat::predefined::<u32>();
     let mut struck_fonts = BTreeSet::new();
     // The list being read, and how many of its fonts or conditional formats have started.
     let (mut list, mut count) = (String::new(), 0_usize);

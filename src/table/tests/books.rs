@@ -41,7 +41,7 @@ pub fn xlsx(sheet: &Sheet) -> Vec<u8> {
 
 /// An .xlsx with its parts in `folder`, and `separator` in the names of its entries.
 ///
-/// Styles: 1 is `00000`, 2 a date, 3 `"C-"000000`, 4 `"C-"#,##0`, 5 struck through, 6 has strikethrough switched off.
+/// Styles: 1 is `00000`, 2 a date, 3 `"C-"000000`, 4 `"C-"#,##0`, 5 struck through, 6 has strikethrough switched off, 7 is `0%`.
 pub fn relocated_xlsx(sheet: &Sheet, folder: &str, separator: &str) -> Vec<u8> {
     let main = "http://schemas.openxmlformats.org/spreadsheetml/2006/main";
     let office = "http://schemas.openxmlformats.org/officeDocument/2006/relationships";
@@ -59,7 +59,7 @@ pub fn relocated_xlsx(sheet: &Sheet, folder: &str, separator: &str) -> Vec<u8> {
     let styles = r#"<fonts><font/><font><strike/></font><font><strike val="0"/></font></fonts>
         <cellStyleXfs><xf fontId="1"/></cellStyleXfs>
         <cellXfs><xf numFmtId="0"/><xf numFmtId="164"/><xf numFmtId="14"/><xf numFmtId="165"/><xf numFmtId="166"/>
-        <xf numFmtId="0" fontId="1"/><xf numFmtId="0" fontId="2"/></cellXfs>
+        <xf numFmtId="0" fontId="1"/><xf numFmtId="0" fontId="2"/><xf numFmtId="9"/></cellXfs>
         <dxfs><dxf><font><b/></font></dxf><dxf><font><strike/></font></dxf></dxfs>"#;
     let mut parts = vec![
         (

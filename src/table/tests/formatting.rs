@@ -54,6 +54,12 @@ fn xlsx_numbers_are_submitted_as_displayed() {
 }
 
 #[test]
+fn a_predefined_percentage_format_is_rejected() {
+    let found = customers(&read_list(&xlsx(&customer_sheet(&["#12#7"])), &[]));
+    assert!(found[0].contains("displays a different value"), "{found:?}");
+}
+
+#[test]
 fn a_merged_cell_keeps_its_formatting_in_every_row() {
     let merged = |cell: &str| {
         let sheet = Sheet {
