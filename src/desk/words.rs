@@ -198,6 +198,7 @@ pub struct Obstacle {
 /// Of a word by which a target or its steps fail.
 #[must_use]
 pub fn obstacle(target: Option<&str>, reason: &str) -> Obstacle {
+    let is_at_target = target.is_some();
     let target = target.unwrap_or("a system");
     let (what, who) = match reason {
         "unreachable" => (format!("{target} doesn't answer"), TARGET),
@@ -227,6 +228,10 @@ pub fn obstacle(target: Option<&str>, reason: &str) -> Obstacle {
         "no-worker" => (format!("nobody works at {target}"), WORKFLOW),
         "retired" => (
             format!("{target} isn't part of the workflow any more"),
+            WORKFLOW,
+        ),
+        "rules-leave-out" if is_at_target => (
+            format!("deletions in {target} wait, because the workflow's rules omit linked data"),
             WORKFLOW,
         ),
         "rules-leave-out" => (

@@ -76,16 +76,26 @@ pub fn findings(graph: &RuleGraph<'_>, columns: &TableColumns) -> Vec<Finding> {
     let erased = erased_tables(graph);
     let children = erased.iter().flat_map(|table| graph.incoming(*table));
     let parents = erased.iter().flat_map(|table| graph.outgoing(*table));
-    let children = children.filter_map(|key| uncovered_child(graph, key));
-    let parents = parents.filter_map(|key| uncovered_parent(graph, key, &erased, columns));
+    let children = children.filter_map(|key| {
+        Some(Finding {
+            blocks_erasure: erasure_unlinks(graph, key),
+            ..omission(uncovered_child(graph, key)?)
+        })
+    });
+    // A parent row is found only through the data subject's row, which the erasure deletes or anonymizes.
+    let parents = parents.filter_map(|key| {
+        Some(Finding {
+            blocks_erasure: true,
+            ..omission(uncovered_parent(graph, key, &erased, columns)?)
+        })
+    });
     let references =
         (0..graph.rules.len()).filter_map(|at| ambiguous_reference(graph, at, &erased));
     let mut objects = BTreeSet::new();
     let omissions = children
         .chain(parents)
-        .chain(references)
-        .filter(|(object, _)| objects.insert(object.clone()));
-    let omissions = omissions.map(omission);
+        .chain(references.map(omission))
+        .filter(|finding| objects.insert(finding.about.clone()));
     let advice = cascade_advice(graph).into_iter();
     omissions
         .chain(advice.map(|detail| Finding::new(Weight::Advice, detail)))
@@ -142,6 +152,21 @@ fn object(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> String {
         Some(_) => format!("{child}.{}", key.columns.join(",")),
         None => child.to_owned(),
     }
+}
+
+/// Whether the rows that refer to a data subject's row by `key` can no longer be found after the erasure: the database clears
+/// the key, or a rule clears a column by which it found the row.
+fn erasure_unlinks(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
+    let mut rules = graph.own_rules_of(key.parent).peekable();
+    let unlinks_on_delete = key.key.on_delete == OnDelete::Unlink;
+    if rules.peek().is_none() {
+        return unlinks_on_delete;
+    }
+    rules.any(|(_, rule)| {
+        let is_matched = |c: &String| rule.columns.contains_key(c) || rule.follow.contains_key(c);
+        (rule.clear_columns.is_empty() && unlinks_on_delete)
+            || rule.clear_columns.iter().any(is_matched)
+    })
 }
 
 fn uncovered_child(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> Option<(String, String)> {

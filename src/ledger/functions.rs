@@ -74,7 +74,7 @@ mod tests {
     use crate::migrate::KNOWN;
 
     /// The version that ledgers have these functions with, and a digest of them.
-    const PRESENT: (i32, &str) = (25, "b45d05d768cc69f3");
+    const PRESENT: (i32, &str) = (25, "b6fa393ab7e6474a");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(OF_TABLES).chain(OTHERS);

@@ -269,6 +269,14 @@ pub struct Finding {
     /// are unchanged since the upgrade: see [`Acceptance::PENDING_REVIEW`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deferrable: bool,
+    /// An erasure by the current rules would remove the only link from the data subject to the omitted rows, so that a later rule could
+    /// not find them. The ledger starts no erasure at the target until the omission is resolved or accepted.
+    #[serde(
+        default,
+        rename = "blocksErasure",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub blocks_erasure: bool,
 }
 
 impl Finding {
@@ -280,6 +288,7 @@ impl Finding {
             about: None,
             detail: detail.into(),
             deferrable: false,
+            blocks_erasure: false,
         }
     }
 

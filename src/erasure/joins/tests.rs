@@ -217,6 +217,22 @@ fn a_cleared_column_that_may_name_the_owner_is_reported() {
 }
 
 #[test]
+fn omissions_block_an_erasure_that_would_remove_the_only_link_to_their_rows() {
+    let keys = "customer.id address.id customer.home>address.id note.customer>customer.id";
+    for (column, expected) in [("id", vec!["address"]), ("email", vec!["note", "address"])] {
+        let rules =
+            json!([{"table": "customer", "where": {column: "subject"}, "clearColumns": ["email"]}]);
+        let findings = with_graph(keys, &rules, |graph| {
+            coverage::findings(graph, &TableColumns::new())
+        });
+        assert_eq!(findings.len(), 2, "{findings:?}");
+        let blocking = findings.iter().filter(|finding| finding.blocks_erasure);
+        let names: Vec<&str> = blocking.filter_map(|f| f.about.as_deref()).collect();
+        assert_eq!(names, expected, "{rules}");
+    }
+}
+
+#[test]
 fn a_table_whose_name_only_ends_like_the_identifier_is_checked() {
     for (subjects, key, other, foreign_key) in [
         ("users", "id", "group_users", "group_users.member>users.id"),

@@ -38,6 +38,37 @@ BEGIN
 END
 $$;
 
+-- Whether erasures at a target must wait, because they would remove the only link to rows that the rules omit. If so, reports that as the
+-- reason why the target's steps are held up. The wait extends to two minutes after a change of the rules, since a worker may use the
+-- former rules for that long.
+CREATE OR REPLACE FUNCTION ledger.block_erasures(wanted text) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE why text;
+BEGIN
+    SELECT 'erasures wait until the rules cover ' || o.name || ' or the omission is accepted, because they would remove the only link '
+           || 'to its rows: see the workflow''s condition RulesComplete'
+    INTO why FROM ledger.omission o
+    WHERE o.target = wanted AND o.accepted IS NULL AND EXISTS (
+        SELECT FROM ledger.finding f CROSS JOIN LATERAL jsonb_array_elements(f.findings) AS j (one)
+        WHERE f.target = wanted AND j.one ? 'blocksErasure' AND ledger.name_of(j.one) = o.name)
+    ORDER BY o.name LIMIT 1;
+    IF why IS NULL THEN
+        SELECT 'erasures resume within two minutes, once all workers use the changed rules'
+        INTO why FROM ledger.target t JOIN ledger.lane l ON l.target = t.name
+        WHERE t.name = wanted AND t.ruled_at > now() - interval '2 minutes'
+          AND l.trouble = 'rules-leave-out' AND l.troubled_until > t.ruled_at
+        LIMIT 1;
+    END IF;
+    IF why IS NULL THEN
+        RETURN false;
+    END IF;
+    -- Workers poll every second. Rewriting the row each time would be needless WAL.
+    UPDATE ledger.lane l SET trouble = 'rules-leave-out', detail = left(why, 500), troubled_until = now() + interval '20 seconds'
+    WHERE l.target = wanted AND l.id > 0 AND coalesce(l.troubled_until < now() + interval '10 seconds', true);
+    RETURN true;
+END
+$$;
+
 -- Steps as ledger.step_view has them, and with what the rules leave out where they are done, and why that is accepted.
 CREATE OR REPLACE FUNCTION ledger.with_omissions(steps jsonb) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$

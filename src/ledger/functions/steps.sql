@@ -50,6 +50,10 @@ BEGIN
         OR EXISTS (SELECT FROM ledger.target t WHERE t.name = wanted AND t.regions @> ARRAY[region]));
     IF lanes IS NULL THEN
         RETURN;
+    ELSIF NOT exports THEN
+        IF ledger.block_erasures(wanted) THEN
+            RETURN;
+        END IF;
     END IF;
 
     -- What is due again goes back among the ready ones first, so that it takes its place by deadline. A lease that

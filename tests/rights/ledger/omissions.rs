@@ -185,6 +185,46 @@ async fn a_rule_that_completes_them_is_carried_out_before_a_request_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_erasure_that_would_orphan_omitted_rows_waits_for_new_rules_or_an_acceptance() {
+    bounded(async {
+        let targets = both();
+        let desk = Desk::with(&targets).await;
+        let address = Finding {
+            blocks_erasure: true,
+            ..Finding::new(Weight::LeavesOut, "add a rule").about("address")
+        };
+        let age_rules = "UPDATE ledger.target SET ruled_at = ruled_at - interval '2 minutes'";
+        desk.root.batch_execute(age_rules).await.unwrap();
+        let id = desk.file(&reviewed(true), &targets).await;
+        for target in &targets {
+            assert!(desk.look(target, std::slice::from_ref(&address)).await);
+            assert_eq!(claim(&desk.worker, &target.name, 1).await, []);
+        }
+        let held_up = desk.read(id).await.steps.remove(0).held_up.unwrap();
+        assert_eq!(held_up.reason, "rules-leave-out");
+        assert!(held_up.detail.contains("address"), "{held_up:?}");
+
+        let acceptance = [accepted("b", "address")];
+        desk.worker.accept(1, &acceptance).await.unwrap();
+        assert_eq!(claim(&desk.worker, "b", 1).await.len(), 1);
+
+        let [a, b] = targets;
+        let keys = vec!["address".to_owned()];
+        let complete = Target {
+            system: System::Redis { keys },
+            ..a
+        };
+        desk.worker.adopt(2, &[complete.clone(), b]).await.unwrap();
+        assert!(desk.look(&complete, &[]).await);
+        // Another worker may still have the former rules.
+        assert_eq!(claim(&desk.worker, "a", 1).await, []);
+        desk.root.batch_execute(age_rules).await.unwrap();
+        assert_eq!(claim(&desk.worker, "a", 1).await.len(), 1);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upgrade_holds_requests_over_what_was_known_to_be_left_out() {
     bounded(async {
         let mut desk = Desk::of_schema(11).await;
