@@ -22,7 +22,6 @@ const BELOW: &str = "below";
 const EMPTY: &str = "(empty)";
 /// The label of the status `*`, whose key would otherwise be the wildcard.
 const ASTERISK: &str = "(asterisk)";
-const HEADING_REASON: &str = "section heading";
 /// The reason for a row that is either a heading or an incomplete request. It is reported as an error, so that no request is overlooked.
 pub(crate) const POSSIBLE_HEADING_REASON: &str =
     "this row looks like a heading: if it is a request, complete it";
@@ -67,6 +66,24 @@ const OPEN_STATUSES: [&str; 8] = [
     "open", "new", "received", "approved", "verified", "todo", "offen", "neu",
 ];
 
+/// How certain it is that a row is a heading.
+#[derive(Clone, Copy)]
+enum Heading {
+    Certain,
+    /// The row may be an incomplete request instead.
+    Possible,
+}
+
+impl Heading {
+    /// The reason in the results.
+    fn reason(self) -> &'static str {
+        match self {
+            Self::Certain => "section heading",
+            Self::Possible => POSSIBLE_HEADING_REASON,
+        }
+    }
+}
+
 /// Rows that are submitted or left out together.
 struct RowGroup {
     key: String,
@@ -89,7 +106,7 @@ pub(crate) fn exclude_rows(
 ) -> HashMap<u32, &'static str> {
     let mut excluded = HashMap::new();
     let headings = find_headings(rows, width, columns);
-    excluded.extend(headings.iter().copied());
+    excluded.extend(headings.iter().map(|(row, kind)| (*row, kind.reason())));
     let data_rows = rows
         .iter()
         .filter(|row| !excluded.contains_key(&row.number));
@@ -293,16 +310,15 @@ pub(crate) fn find_stop_phrase(text: &str) -> Option<&'static str> {
 }
 
 /// Groups rows by the nearest heading above them. A possible heading starts a group, but does not end that of a certain one.
-fn section_groups(rows: &[&Row], headings: &[(u32, &str)]) -> Vec<RowGroup> {
+fn section_groups(rows: &[&Row], headings: &[(u32, Heading)]) -> Vec<RowGroup> {
     let mut sections = BTreeMap::<u32, Vec<u32>>::new();
     let mut headings = headings.iter().peekable();
     let (mut certain, mut possible) = (None, None);
     for row in rows {
-        while let Some(&(number, reason)) = headings.next_if(|heading| heading.0 < row.number) {
-            if reason == HEADING_REASON {
-                (certain, possible) = (Some(number), None);
-            } else {
-                possible = Some(number);
+        while let Some(&(number, kind)) = headings.next_if(|heading| heading.0 < row.number) {
+            match kind {
+                Heading::Certain => (certain, possible) = (Some(number), None),
+                Heading::Possible => possible = Some(number),
             }
         }
         for heading in [certain, possible].into_iter().flatten() {
@@ -318,8 +334,8 @@ fn section_groups(rows: &[&Row], headings: &[(u32, &str)]) -> Vec<RowGroup> {
     groups.collect()
 }
 
-/// The numbers of rows that hold a caption instead of a request and have rows below them, each with its reason in the results.
-fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, &'static str)> {
+/// The numbers of rows that hold a caption instead of a request and have rows below them.
+fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, Heading)> {
     if !columns
         .iter()
         .any(|c| matches!(c.meaning, Meaning::Identifier(_)))
@@ -334,7 +350,7 @@ fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, &
         codes.len() > others.len()
     };
     let code_columns: Vec<bool> = columns.iter().map(holds_codes).collect();
-    let heading_reason = |row: &Row, after_gap: bool| {
+    let classify = |row: &Row, after_gap: bool| {
         let filled = || {
             columns
                 .iter()
@@ -361,13 +377,13 @@ fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, &
             return None;
         }
         if filled().any(|(_, cell)| stop_phrase(cell).is_some()) {
-            return Some(HEADING_REASON);
+            return Some(Heading::Certain);
         }
         let (_, caption) =
             filled().find(|(_, cell)| plain(&cell.text).contains(char::is_alphabetic))?;
         match filled().count() {
-            1 => (width > 1 || after_gap || has_words(&caption.text)).then_some(HEADING_REASON),
-            count => (count <= MAX_HEADING_CELLS).then_some(POSSIBLE_HEADING_REASON),
+            1 => (width > 1 || after_gap || has_words(&caption.text)).then_some(Heading::Certain),
+            count => (count <= MAX_HEADING_CELLS).then_some(Heading::Possible),
         }
     };
     let mut headings = Vec::new();
@@ -375,8 +391,8 @@ fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, &
     for row in rows.iter().take(rows.len().saturating_sub(1)) {
         let after_gap = previous.is_some_and(|previous: u32| row.number > previous + 1);
         previous = Some(row.number);
-        if let Some(reason) = heading_reason(row, after_gap) {
-            headings.push((row.number, reason));
+        if let Some(kind) = classify(row, after_gap) {
+            headings.push((row.number, kind));
         }
     }
     headings
