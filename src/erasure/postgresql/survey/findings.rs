@@ -23,12 +23,7 @@ pub fn findings(seen: &TablesSeen, rules: &[TableErasure]) -> SurveyFindings {
         said.add("findings about foreign keys", finding.clone());
     }
     let left_out = seen.views.iter().filter(|v| !reach.has(v.oid));
-    let mut report = said.into_findings(left_out.map(|v| v.name.clone()).collect());
-    for finding in &mut report.findings {
-        let mut blocking = seen.coverage.iter().filter(|c| c.blocks_erasure);
-        finding.blocks_erasure = blocking.any(|c| c.about == finding.about);
-    }
-    report
+    said.into_findings(left_out.map(|v| v.name.clone()).collect())
 }
 
 #[cfg(test)]

@@ -86,6 +86,8 @@ pub struct Said {
     all: BTreeMap<(Weight, &'static str), Vec<Finding>>,
     /// What was named as left out.
     left_out: HashSet<String>,
+    /// The objects for which any finding blocks erasures, including a finding that was dropped as a duplicate.
+    blocking: HashSet<String>,
     tenants: TenantSchemas,
 }
 
@@ -111,6 +113,9 @@ impl Said {
             finding.detail = format!("{}. For all tenants, the name is {name}", finding.detail);
             finding.about = Some(name);
         }
+        if finding.blocks_erasure {
+            self.blocking.extend(finding.about.clone());
+        }
         let of_kind = self.all.entry((finding.weight, kind)).or_default();
         let is_new = match &finding.about {
             Some(object) => self.left_out.insert(object.clone()),
@@ -132,17 +137,30 @@ impl Said {
     pub fn into_findings(self, views: Vec<String>) -> SurveyFindings {
         let mut findings = Vec::new();
         let mut fails = BTreeMap::new();
-        for ((weight, kind), of_kind) in self.all {
+        for ((weight, kind), mut of_kind) in self.all {
+            for finding in &mut of_kind {
+                finding.blocks_erasure = finding
+                    .about
+                    .as_ref()
+                    .is_some_and(|object| self.blocking.contains(object));
+            }
             if weight == Weight::Fails {
                 let details = of_kind.iter().map(|finding| finding.detail.clone());
                 fails.insert(kind, details.collect());
             }
             let more = of_kind.len().saturating_sub(MAX_FINDINGS_PER_KIND);
+            let blocks_erasure = of_kind
+                .iter()
+                .skip(MAX_FINDINGS_PER_KIND)
+                .any(|f| f.blocks_erasure);
             findings.extend(of_kind.into_iter().take(MAX_FINDINGS_PER_KIND));
             if more > 0 {
                 let rest = Finding::new(weight, format!("{more} more {kind} like these"));
                 findings.push(match weight {
-                    Weight::LeavesOut => rest.about(format!("more {kind}")),
+                    Weight::LeavesOut => Finding {
+                        blocks_erasure,
+                        ..rest.about(format!("more {kind}"))
+                    },
                     Weight::Fails | Weight::Advice => rest,
                 });
             }

@@ -161,3 +161,27 @@ fn the_worst_comes_first_and_many_of_a_kind_are_counted() {
     assert_eq!(named.collect::<Vec<_>>(), tables);
     assert_eq!(listing(&["a"; 7]), "a, a, a, a, a and 2 more");
 }
+
+#[test]
+fn an_omission_blocks_erasures_also_under_the_name_for_all_tenants() {
+    let schemas =
+        ["tenant_a", "tenant_b"].map(|schema| (schema.to_owned(), ["people".to_owned()].into()));
+    let expansion = crate::tenants::expand(&[rule("tenant_*.people", &[], &[])], &schemas.into());
+    let omission = |table: &str, blocks_erasure| Finding {
+        blocks_erasure,
+        ..Finding::new(Weight::LeavesOut, format!("no rule erases {table}")).about(table)
+    };
+    let seen = TablesSeen {
+        tenants: expansion.tenants,
+        coverage: vec![
+            omission("tenant_a.address", false),
+            omission("tenant_b.address", true),
+            omission("tenant_a.note", false),
+        ],
+        ..TablesSeen::default()
+    };
+    let found = findings(&seen, &expansion.rules).findings;
+    let blocking = found.iter().filter(|f| f.blocks_erasure);
+    let names: Vec<&str> = blocking.filter_map(|f| f.about.as_deref()).collect();
+    assert_eq!(names, ["tenant_*.address"]);
+}
