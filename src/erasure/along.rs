@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::rule_graph::{can_find_by, matches_column};
 use domicile_api::rights_targets::TableErasure;
 
 /// A foreign key.
@@ -44,7 +45,11 @@ where
         let people: BTreeSet<u32> = people.into_iter().filter(|t| self.has_people(*t)).collect();
         let mut told = BTreeSet::new();
         let mut findings = Vec::new();
-        for key in self.keys.iter().filter(|key| key.child != key.parent) {
+        // A cascade within one table reaches other data subjects' replies. Coverage reports cascades among the data subjects themselves.
+        let is_relevant = |key: &&Reference<'_>| {
+            key.child != key.parent || (key.cascades && !people.contains(&key.child))
+        };
+        for key in self.keys.iter().filter(is_relevant) {
             let follows = !key.cascades && (self.rules)(key.child).any(|rule| follows(rule, key));
             if !key.cascades && !follows {
                 continue;
@@ -71,7 +76,7 @@ where
                     own.contains(column.as_str())
                         || (self.rules)(key.child).any(|rule| names(rule, column))
                 };
-                is_direct && !other.columns.iter().any(named)
+                is_direct && !other.columns.iter().all(named)
             });
             if let Some(other) = others.next()
                 && told.insert(key.child)
@@ -138,14 +143,14 @@ pub fn either_end(rules: &[TableErasure]) -> Vec<String> {
 /// Whether a rule deletes the rows that a key leads to.
 fn follows(rule: &TableErasure, key: &Reference<'_>) -> bool {
     let mut columns = key.columns.iter();
-    rule.clear_columns.is_empty() && columns.any(|column| rule.follow.contains_key(column))
+    rule.clear_columns.is_empty()
+        && can_find_by(rule, key.columns)
+        && columns.any(|column| rule.follow.contains_key(column))
 }
 
 /// Whether a rule has thought of a column.
 fn names(rule: &TableErasure, column: &String) -> bool {
-    rule.columns.contains_key(column)
-        || rule.follow.contains_key(column)
-        || rule.clear_columns.contains(column)
+    matches_column(rule, column) || rule.clear_columns.contains(column)
 }
 
 fn words(key: &Reference<'_>, other: &Reference<'_>, follows: bool) -> String {
@@ -229,6 +234,21 @@ mod tests {
         let received = (4, rule("recipient", Some("users")));
         assert_eq!(said(&ends, &[users.clone(), sent, received]), [""; 0]);
         assert_eq!(said(&ends, &[users]), [""; 0]);
+    }
+
+    #[test]
+    fn a_cascade_within_one_table_deletes_the_replies_of_other_data_subjects() {
+        let rules = [
+            (USERS, rule("id", None)),
+            (4, rule("sender", Some("users"))),
+        ];
+        let thread = |cascades| [(4, "sender", USERS, false), (4, "reply_to", 4, cascades)];
+        let found = said(&thread(true), &rules);
+        assert!(
+            found[0].starts_with("rows of messages go with those of messages, also where sender"),
+            "{found:?}"
+        );
+        assert_eq!(said(&thread(false), &rules), [""; 0]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::along::{Along, Reference};
 use crate::cascade_export;
 use crate::kinds::plain;
-use crate::rule_graph::{ForeignKey, Listed, OnDelete, RuleGraph};
+use crate::rule_graph::{ForeignKey, Listed, OnDelete, RuleGraph, matches_column};
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name;
 use domicile_ledger::model::{Finding, Weight};
@@ -121,9 +121,8 @@ pub fn restricting_keys(graph: &RuleGraph<'_>) -> Vec<Finding> {
         let (child, parent) = (graph.name(key.child), graph.name(key.parent));
         let columns = key.columns.join(", ");
         let detail = format!(
-            "an erasure from {parent} fails while rows of {child} refer to the data subject's row by {columns}: add a rule for \
-             {child} with follow: {}. If the rows belong to other data subjects, also set clearColumns: [{columns}]",
-            as_map(key, parent)
+            "an erasure from {parent} fails while rows of {child} refer to the data subject's row by {columns}: {}",
+            follow_remedy(graph, key)
         );
         omission((object(graph, key), detail))
     });
@@ -145,6 +144,15 @@ fn as_map(key: &ForeignKey<'_>, table: &str) -> String {
     format!("{{{}}}", entries.collect::<Vec<_>>().join(", "))
 }
 
+fn follow_remedy(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> String {
+    format!(
+        "add a rule for {} with follow: {}. If the rows belong to other data subjects, also set clearColumns: [{}]",
+        graph.name(key.child),
+        as_map(key, graph.name(key.parent)),
+        graph.columns_to_clear(key).join(", ")
+    )
+}
+
 /// The name by which an omitted key is accepted: the table's, or `table.column` if a rule lists the table.
 fn object(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> String {
     let child = graph.name(key.child);
@@ -163,9 +171,8 @@ fn erasure_unlinks(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
         return unlinks_on_delete;
     }
     rules.any(|(_, rule)| {
-        let is_matched = |c: &String| rule.columns.contains_key(c) || rule.follow.contains_key(c);
         (rule.clear_columns.is_empty() && unlinks_on_delete)
-            || rule.clear_columns.iter().any(is_matched)
+            || rule.clear_columns.iter().any(|c| matches_column(rule, c))
     })
 }
 
@@ -190,9 +197,8 @@ fn uncovered_child(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> Option<(Strin
     }
     let fate = if anonymized { "anonymized" } else { "deleted" };
     let detail = format!(
-        "rows of {child} refer to {parent} by {columns}, and remain when the data subject's row there is {fate}: add a rule for \
-         {child} with follow: {}. If the rows belong to other data subjects, also set clearColumns: [{columns}]",
-        as_map(key, parent)
+        "rows of {child} refer to {parent} by {columns}, and remain when the data subject's row there is {fate}: {}",
+        follow_remedy(graph, key)
     );
     Some((object(graph, key), detail))
 }
@@ -311,8 +317,8 @@ fn cascade_advice(graph: &RuleGraph<'_>) -> Vec<String> {
         let (child, parent, columns) = (graph.name(key.child), graph.name(key.parent), key.columns.join(", "));
         format!(
             "deleting a row of {parent} cascades to the rows of {child} that refer to it by {columns}, which may belong to other data \
-             subjects: to keep them, add a rule for {child} with follow: {} and clearColumns: [{columns}]",
-            as_map(key, parent)
+             subjects: to keep them, add a rule for {child} with follow: {} and clearColumns: [{}]",
+            as_map(key, parent), graph.columns_to_clear(key).join(", ")
         )
     }));
     let unreadable = cascade_export::plan(graph).unreadable.into_iter();

@@ -6,6 +6,11 @@ use domicile_api::table_name;
 /// Endings of the names of surrogate keys.
 const KEY_SUFFIXES: [&str; 8] = ["uuid", "guid", "id", "pk", "key", "number", "no", "nr"];
 
+/// Parts of the names of tables that hold another table's rows under their original keys.
+const ARCHIVE_MARKERS: [&str; 10] = [
+    "archive", "archived", "backup", "bak", "copy", "deleted", "history", "legacy", "old", "shard",
+];
+
 /// The entity that a key is named after: `customer` for `customer_id`, and an empty string for `id`. `None` for a name that
 /// is not a surrogate key's.
 pub fn entity(name: &str) -> Option<String> {
@@ -48,10 +53,24 @@ pub fn match_name(name: &str, table: &str) -> NameMatch {
     matches.max().unwrap_or(NameMatch::Unrelated)
 }
 
+/// Whether a column or identifier is named after a table, exactly or by a suffix.
+pub fn is_named_after(name: &str, table: &str) -> bool {
+    match_name(name, table) != NameMatch::Unrelated
+}
+
+/// Whether a table is named like an archive or a shard of the entity that an identifier is named after: `users_archive` or
+/// `user_07` for `userId`.
+pub fn is_archive_of(identifier: &str, table: &str) -> bool {
+    let name = plain(&table_name::split(table).1).replace(|c: char| c.is_ascii_digit(), "");
+    let mut stems = ARCHIVE_MARKERS
+        .iter()
+        .filter_map(|marker| name.strip_suffix(marker));
+    is_named_after(identifier, &name) || stems.any(|stem| is_named_after(identifier, stem))
+}
+
 /// Whether a column that refers to a table of data subjects is named as the owner of its row: `user_id` for `users`, `author` or
 /// `owner_id`.
 pub fn names_owner(column: &str, subjects: &str) -> bool {
     let role = entity(column).unwrap_or_else(|| plain(column));
-    ["author", "owner"].contains(&role.as_str())
-        || match_name(column, subjects) != NameMatch::Unrelated
+    ["author", "owner"].contains(&role.as_str()) || is_named_after(column, subjects)
 }

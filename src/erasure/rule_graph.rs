@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::key_names::{NameMatch, match_name};
+use crate::key_names::is_named_after;
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name::split_or;
 
@@ -18,6 +18,8 @@ pub struct Key {
     pub table_name: String,
     /// The key's columns.
     pub columns: Vec<String>,
+    /// For a primary key: those of `columns` that the database numbers itself: serial, identity and `AUTO_INCREMENT` columns.
+    pub auto_increment: Vec<String>,
     /// For a foreign key: the parent table, and its columns in the order of `columns`.
     pub refers_to: Option<(u32, Vec<String>)>,
     /// The parent table's name, as a workflow writes it.
@@ -98,7 +100,7 @@ pub struct RuleGraph<'a> {
     default_schema: &'a str,
     by_name: BTreeMap<(String, String), Vec<usize>>,
     by_table: BTreeMap<u32, Vec<usize>>,
-    primary_keys: BTreeMap<u32, &'a [String]>,
+    primary_keys: BTreeMap<u32, &'a Key>,
     outgoing: BTreeMap<u32, Vec<ForeignKey<'a>>>,
     incoming: BTreeMap<u32, Vec<ForeignKey<'a>>>,
 }
@@ -124,7 +126,7 @@ impl<'a> RuleGraph<'a> {
         graph.rules = rules;
         for key in keys {
             let Some((parent, referenced)) = &key.refers_to else {
-                graph.primary_keys.insert(key.table, &key.columns);
+                graph.primary_keys.insert(key.table, key);
                 continue;
             };
             let foreign = ForeignKey {
@@ -185,7 +187,14 @@ impl<'a> RuleGraph<'a> {
     /// The columns of a table's primary key.
     #[must_use]
     pub fn primary_key(&self, table: u32) -> Option<&'a [String]> {
-        self.primary_keys.get(&table).copied()
+        Some(&self.primary_keys.get(&table)?.columns)
+    }
+
+    /// Whether a column is part of the primary key and the database numbers it itself.
+    #[must_use]
+    pub fn is_auto_increment(&self, table: u32, column: &String) -> bool {
+        let key = self.primary_keys.get(&table);
+        key.is_some_and(|key| key.auto_increment.contains(column))
     }
 
     /// All foreign keys.
@@ -265,8 +274,7 @@ impl<'a> RuleGraph<'a> {
     ///
     /// `reviews.moderator_id` and `reviews.order_id` have the same structure, so `key` must be named after its parent.
     fn is_detail_of_owner(&self, key: &ForeignKey<'_>, other: &ForeignKey<'_>) -> bool {
-        let names_parent =
-            |column: &String| match_name(column, self.name(key.parent)) != NameMatch::Unrelated;
+        let names_parent = |column: &String| is_named_after(column, self.name(key.parent));
         let is_erased_along = |link: &ForeignKey<'_>| {
             let mut rules = self.rules_of(link.child).map(|(_, rule)| rule);
             (link.key.on_delete == OnDelete::Cascade && !self.is_covered(link))
@@ -304,13 +312,31 @@ impl<'a> RuleGraph<'a> {
     /// Whether a rule finds rows by this foreign key of its table.
     #[must_use]
     pub fn matches_by(&self, rule: &TableErasure, key: &ForeignKey<'_>) -> bool {
-        let matched = |c: &String| rule.columns.contains_key(c) || rule.follow.contains_key(c);
+        let matched = |column: &String| matches_column(rule, column);
+        if !can_find_by(rule, key.columns) {
+            return false;
+        }
         // A column such as tenant_id, which other keys have too, does not select this key.
         let distinctive = |column: &&String| {
             let mut others = self.outgoing(key.child).iter().filter(|k| !k.is(key));
             !others.any(|other| other.columns.contains(column))
         };
         key.columns.iter().all(matched) || key.columns.iter().filter(distinctive).any(matched)
+    }
+
+    /// The columns to set to NULL in order to remove a reference. One suffices, so those that the primary key or another foreign key
+    /// needs, such as `tenant_id`, are spared if possible.
+    #[must_use]
+    pub fn columns_to_clear(&self, key: &ForeignKey<'a>) -> Vec<&'a str> {
+        let is_needed = |column: &String| {
+            let mut others = self.outgoing(key.child).iter().filter(|k| !k.is(key));
+            self.primary_key(key.child)
+                .is_some_and(|own| own.contains(column))
+                || others.any(|other| other.columns.contains(column))
+        };
+        let all_needed = key.columns.iter().all(is_needed);
+        let columns = key.columns.iter().filter(|c| all_needed || !is_needed(c));
+        columns.map(String::as_str).collect()
     }
 
     /// Whether any rule of the referencing table finds rows by this foreign key.
@@ -332,22 +358,41 @@ impl<'a> RuleGraph<'a> {
     /// The foreign keys along which the database cascades a deletion by these rules, nearest first.
     ///
     /// A key that a rule covers is left out, since the rule decides about its rows. So are the keys to rows that
-    /// `referencedBy` deletes, since no row refers to those.
+    /// `referencedBy` deletes, since only the data subject's own rows refer to those. In both cases the database still deletes
+    /// a row that a rule anonymizes without clearing the key, and the cascade continues from there.
     #[must_use]
     pub fn cascades(&self) -> Vec<ForeignKey<'a>> {
         let deletes = |l: &&Listed<'_>| l.rule.clear_columns.is_empty();
-        let roots = self.rules.iter().filter(deletes);
-        let roots = roots.filter(|listed| listed.rule.referenced_by.is_empty());
-        let mut visited: BTreeSet<u32> = roots.map(|listed| listed.table).collect();
+        let cascading = |table| {
+            let keys = self.incoming(table).iter();
+            keys.filter(|key| key.key.on_delete == OnDelete::Cascade)
+        };
+        let mut visited = BTreeSet::new();
+        for listed in self.rules.iter().filter(deletes) {
+            if listed.rule.referenced_by.is_empty() {
+                visited.insert(listed.table);
+                continue;
+            }
+            for key in cascading(listed.table) {
+                if self
+                    .own_rules_of(key.child)
+                    .any(|(_, rule)| keeps_reference(rule, key))
+                {
+                    visited.insert(key.child);
+                }
+            }
+        }
         let mut queue: VecDeque<u32> = visited.iter().copied().collect();
         let mut cascades = Vec::new();
         while let Some(table) = queue.pop_front() {
-            for key in self.incoming(table) {
-                if key.key.on_delete == OnDelete::Cascade && !self.is_covered(key) {
+            for key in cascading(table) {
+                let rules = self.rules_of(key.child).map(|(_, rule)| rule);
+                let mut covering = rules.filter(|rule| self.matches_by(rule, key)).peekable();
+                if covering.peek().is_none() {
                     cascades.push(*key);
-                    if visited.insert(key.child) {
-                        queue.push_back(key.child);
-                    }
+                }
+                if covering.all(|rule| keeps_reference(rule, key)) && visited.insert(key.child) {
+                    queue.push_back(key.child);
                 }
             }
         }
@@ -355,11 +400,31 @@ impl<'a> RuleGraph<'a> {
     }
 }
 
+/// Whether a rule finds rows by this column, in its `where` or its `follow`.
+#[must_use]
+pub fn matches_column(rule: &TableErasure, column: &str) -> bool {
+    rule.columns.contains_key(column) || rule.follow.contains_key(column)
+}
+
+/// Whether a rule can find all rows that refer to a data subject's row by these columns: it matches all of them, or a part and
+/// nothing else. `where: {tenant_id, id}` does not find rows by `(tenant_id, manager_id)`.
+#[must_use]
+pub fn can_find_by(rule: &TableErasure, key: &[String]) -> bool {
+    let mut matched = rule.columns.keys().chain(rule.follow.keys()).peekable();
+    key.iter().all(|column| matches_column(rule, column))
+        || (matched.peek().is_some() && matched.all(|column| key.contains(column)))
+}
+
+/// Whether the rows that a rule finds remain, and still refer to their parent by `key`.
+fn keeps_reference(rule: &TableErasure, key: &ForeignKey<'_>) -> bool {
+    let mut cleared = rule.clear_columns.iter();
+    !rule.clear_columns.is_empty() && !cleared.any(|column| key.columns.contains(column))
+}
+
 /// Whether a rule clears nothing but the columns by which it finds a row.
 #[must_use]
 pub fn clears_only_matched_columns(rule: &TableErasure) -> bool {
-    let matched = |c: &String| rule.columns.contains_key(c) || rule.follow.contains_key(c);
-    !rule.clear_columns.is_empty() && rule.clear_columns.iter().all(matched)
+    !rule.clear_columns.is_empty() && rule.clear_columns.iter().all(|c| matches_column(rule, c))
 }
 
 /// `start`, and everything that repeating `next` leads to.

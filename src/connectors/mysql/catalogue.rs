@@ -80,7 +80,7 @@ pub struct Catalogue {
 const TABLES: &str =
     "SELECT TABLE_SCHEMA, TABLE_NAME, TABLE_TYPE, ENGINE FROM information_schema.TABLES";
 const COLUMNS: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, CHARACTER_SET_NAME, COLLATION_NAME, \
-     NUMERIC_PRECISION, NUMERIC_SCALE, CHARACTER_MAXIMUM_LENGTH, IS_NULLABLE, COLUMN_KEY, GENERATION_EXPRESSION \
+     NUMERIC_PRECISION, NUMERIC_SCALE, CHARACTER_MAXIMUM_LENGTH, IS_NULLABLE, COLUMN_KEY, GENERATION_EXPRESSION, EXTRA \
      FROM information_schema.COLUMNS";
 const KEYS: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, ORDINAL_POSITION, COLUMN_NAME, REFERENCED_TABLE_SCHEMA, \
      REFERENCED_TABLE_NAME, REFERENCED_COLUMN_NAME FROM information_schema.KEY_COLUMN_USAGE";
@@ -142,7 +142,11 @@ impl Catalogue {
                 seen.tables.insert(name, table);
             }
         }
+        let mut auto_increment: HashMap<Name, String> = HashMap::new();
         for row in columns {
+            if text(row, 13).to_lowercase().contains("auto_increment") {
+                auto_increment.insert((text(row, 0), text(row, 1)), text(row, 2));
+            }
             if let Some(table) = seen.tables.get_mut(&(text(row, 0), text(row, 1))) {
                 table.columns.insert(text(row, 2), column(row));
             }
@@ -182,12 +186,15 @@ impl Catalogue {
             let (name, _) = constraint;
             parts.sort_unstable();
             let referenced = parts.iter().map(|(_, _, column)| column.clone()).collect();
+            let columns: Vec<String> = parts.into_iter().map(|(_, column, _)| column).collect();
+            let numbered = auto_increment.get(&name).filter(|c| columns.contains(c));
             seen.keys.push(Key {
+                auto_increment: Vec::from_iter(numbered.cloned()),
                 table_name: table_name::join(database, &name.0, &name.1),
                 parent_name: table_name::join(database, &other.0, &other.1),
                 on_delete,
                 table: number(name),
-                columns: parts.into_iter().map(|(_, column, _)| column).collect(),
+                columns,
                 refers_to: (!other.1.is_empty()).then(|| (number(other), referenced)),
                 ..Key::default()
             });

@@ -6,16 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::JoinError;
-use crate::key_names::{NameMatch, entity, is_generic, match_name};
+use crate::key_names::{NameMatch, entity, is_archive_of, is_generic, is_named_after, match_name};
 use crate::kinds::plain;
 use crate::rule_graph::{ForeignKey, RuleGraph, reachable};
 
 /// A table and one of its columns.
 type Column<'a> = (u32, &'a String);
-
-fn is_named_after(name: &str, table: &str) -> bool {
-    match_name(name, table) != NameMatch::Unrelated
-}
 
 /// Like [`match_name`], but `user_id` is unrelated to a table `group_users` that refers to `users` or `auth_user`.
 fn match_table(graph: &RuleGraph<'_>, name: &str, table: u32) -> NameMatch {
@@ -77,6 +73,7 @@ pub(super) fn check_undeclared_join(
         .any(|k| k.referenced == std::slice::from_ref(column.1));
     let uses_foreign_keys = !incoming.is_empty() || !graph.outgoing(column.0).is_empty();
     let is_own_key = referenced_alone
+        || graph.is_auto_increment(column.0, column.1)
         || (is_primary_key(graph, column)
             && (uses_foreign_keys || is_named_after(column.1, table)))
         || (uses_foreign_keys && is_surrogate_in_primary_key(graph, column));
@@ -113,6 +110,7 @@ fn origins<'a>(graph: &RuleGraph<'a>, column: Column<'a>) -> BTreeSet<Column<'a>
         }
         let is_key = is_referenced(graph, column)
             || is_primary_key(graph, column)
+            || graph.is_auto_increment(column.0, column.1)
             || is_surrogate_in_primary_key(graph, column);
         if open.len() == before && is_key {
             origins.insert(column);
@@ -213,7 +211,7 @@ fn check_matches(
     let anchors = || matches.iter().copied().filter(|m| Some(m.naming) == best);
     let suspects = matches.iter().copied();
     for suspect in suspects.filter(|m| !any_intended || Some(m.naming) != best) {
-        let agrees = |anchor: &KeyMatch<'_>| !conflict(graph, anchor, suspect);
+        let agrees = |anchor: &KeyMatch<'_>| !conflict(graph, identifier, anchor, suspect);
         if any_intended && anchors().any(agrees) {
             continue;
         }
@@ -224,16 +222,28 @@ fn check_matches(
     Ok(())
 }
 
-/// Whether the foreign keys show that `suspect` holds the surrogate key of another entity than `anchor` does.
-fn conflict(graph: &RuleGraph<'_>, anchor: &KeyMatch<'_>, suspect: &KeyMatch<'_>) -> bool {
+/// Whether the keys show that `suspect` holds the surrogate key of another entity than `anchor` does.
+fn conflict(
+    graph: &RuleGraph<'_>,
+    identifier: &str,
+    anchor: &KeyMatch<'_>,
+    suspect: &KeyMatch<'_>,
+) -> bool {
     let parents = |table| graph.outgoing(table).iter().map(|key| key.parent);
+    // This needs no foreign key. An archive or a shard keeps the column's definition but not its own numbering, and no foreign key
+    // could declare that.
+    let is_own_key = |(table, key): Column<'_>| {
+        anchor.naming != NameMatch::Unrelated
+            && (graph.is_auto_increment(table, key) || is_named_after(key, graph.name(table)))
+            && !is_archive_of(identifier, graph.name(table))
+    };
     let differ = |a: Column<'_>, s: Column<'_>| {
         let leads = |from, to| from != to && reachable(from, parents).contains(&to);
         a != s
             && entity(s.1).is_some()
             && !is_named_like(graph, s, a)
             && !is_named_like(graph, a, s)
-            && (is_referenced(graph, s) || leads(a.0, s.0) || leads(s.0, a.0))
+            && (is_referenced(graph, s) || is_own_key(s) || leads(a.0, s.0) || leads(s.0, a.0))
     };
     let mut anchors = anchor.origins.iter();
     anchors.all(|a| suspect.origins.iter().all(|s| differ(*a, *s)))

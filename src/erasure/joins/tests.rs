@@ -4,13 +4,14 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::coverage::{self, TableColumns};
-use crate::rule_graph::Key;
+use crate::rule_graph::{Key, OnDelete};
 
 fn resolved(keys: &str, rules: &Value) -> Result<Vec<RuleJoins>, JoinError> {
     with_graph(keys, rules, resolve)
 }
 
-/// Builds the graph of `rules` and of keys written as `table.column` (a primary key) or `table.column>parent.column`.
+/// Builds the graph of `rules` and of keys written as `table.column` (a primary key) or `table.column>parent.column`. `+` after a
+/// primary key makes its last column auto-increment, and `!` after a foreign key makes it `ON DELETE CASCADE`.
 fn with_graph<T>(keys: &str, rules: &Value, inspect: impl FnOnce(&RuleGraph<'_>) -> T) -> T {
     let number = |name: &str| {
         name.bytes()
@@ -24,13 +25,18 @@ fn with_graph<T>(keys: &str, rules: &Value, inspect: impl FnOnce(&RuleGraph<'_>)
         )
     };
     let keys = keys.split_whitespace().map(|key| {
+        let (key, on_delete) = key
+            .strip_suffix('!')
+            .map_or((key, OnDelete::Restrict), |key| (key, OnDelete::Cascade));
         let (own, parent) = key
             .split_once('>')
             .map_or((key, None), |(a, b)| (a, Some(column(b))));
-        let (table_name, columns) = column(own);
+        let (table_name, columns) = column(own.trim_end_matches('+'));
         Key {
+            auto_increment: Vec::from_iter(columns.last().filter(|_| own.ends_with('+')).cloned()),
             table: number(&table_name),
             table_name,
+            on_delete,
             columns,
             parent_name: parent.clone().unwrap_or_default().0,
             refers_to: parent.map(|(name, columns)| (number(&name), columns)),
@@ -93,6 +99,31 @@ fn joins_between_the_keys_of_different_entities_are_refused() {
             follow("address", "address_id"),
             "key of address itself",
         ),
+        (
+            "address.address_id",
+            by("address", "address_id"),
+            "identifies rows of address",
+        ),
+        (
+            "address.id+",
+            follow("address", "id"),
+            "key of address itself",
+        ),
+        (
+            "address.id+",
+            by("address", "id"),
+            "identifies rows of address",
+        ),
+        (
+            "address.tenant,id+",
+            by("address", "id"),
+            "identifies rows of address",
+        ),
+        (
+            "customer_notes.id+",
+            by("customer_notes", "id"),
+            "identifies rows of customer_notes",
+        ),
     ] {
         let error = resolved(&format!("customer.id {keys}"), &with_customer(&rule)).unwrap_err();
         assert!(
@@ -133,6 +164,22 @@ fn undeclared_joins_that_no_key_contradicts_are_accepted() {
     ]);
     let natural_keys = "customer.email subscriber.address delivery.to>subscriber.address";
     assert!(resolved(natural_keys, &by_email).is_ok());
+}
+
+#[test]
+fn archives_and_shards_may_have_an_auto_increment_key() {
+    for tables in [
+        ["customer", "customers_archive"],
+        ["customer", "deleted_customers"],
+        ["customer", "customer_history_2024"],
+        ["customer", "customer_07"],
+        ["customers_eu", "customers_us"],
+    ] {
+        let keys = tables.map(|table| format!("{table}.id+")).join(" ");
+        let rules = tables.map(|table| json!({"table": table, "where": {"id": "customerId"}}));
+        let result = resolved(&keys, &json!(rules));
+        assert!(result.is_ok(), "{keys}: {result:?}");
+    }
 }
 
 #[test]
@@ -294,4 +341,63 @@ fn a_key_to_the_owners_address_does_not_make_the_owner_a_reference() {
     ] {
         assert_eq!(result.unwrap_err().contradicting, [3]);
     }
+}
+
+fn details(keys: &str, rules: &Value) -> String {
+    let findings = with_graph(keys, rules, |graph| {
+        coverage::findings(graph, &TableColumns::new())
+    });
+    Vec::from_iter(findings.into_iter().map(|finding| finding.detail)).join("\n")
+}
+
+#[test]
+fn a_tenant_column_alone_does_not_cover_a_composite_key() {
+    let keys = "staff.tenant,id staff.tenant,manager>staff.tenant,id!";
+    let rules = json!([{"table": "staff", "where": {"tenant": "tenant", "id": "staffId"}}]);
+    let found = details(keys, &rules);
+    assert!(
+        found.contains("cascades to the rows of staff")
+            && found.ends_with("clearColumns: [manager]"),
+        "{found}"
+    );
+
+    let keys = "customer.tenant,id note.tenant,id note.tenant,customer>customer.tenant,id";
+    let with_note = |columns: Value| {
+        let customer = json!({"table": "customer", "where": {"tenant": "tenant", "id": "customerId"}, "clearColumns": ["name"]});
+        details(
+            keys,
+            &json!([customer, {"table": "note", "where": columns}]),
+        )
+    };
+    let found = with_note(json!({"tenant": "tenant", "email": "email"}));
+    assert!(
+        found.starts_with("rows of note refer to customer"),
+        "{found}"
+    );
+    assert_eq!(with_note(json!({"customer": "customerId"})), "");
+}
+
+#[test]
+fn a_cascade_continues_through_rows_that_a_rule_only_anonymizes() {
+    let comments = "customer.id post.id post.author>customer.id! comment.post>post.id! comment.writer>customer.id";
+    let posts = |clear: &[&str]| {
+        with_customer(
+            &json!({"table": "post", "follow": {"author": "customer"}, "clearColumns": clear}),
+        )
+    };
+    let report = "rows of comment go with those of post";
+    assert!(details(comments, &posts(&["body"])).contains(report));
+    assert!(!details(comments, &posts(&["body", "author"])).contains(report));
+
+    let referrals =
+        "customer.id address.id customer.home>address.id! customer.referrer>customer.id!";
+    let customers = |clear: &[&str]| {
+        json!([
+            {"table": "customer", "where": {"id": "customerId"}, "clearColumns": clear},
+            {"table": "address", "referencedBy": {"home": "customer"}},
+        ])
+    };
+    let report = "cascades to the rows of customer that refer to it by referrer";
+    assert!(details(referrals, &customers(&["name"])).contains(report));
+    assert!(!details(referrals, &customers(&["name", "home"])).contains(report));
 }

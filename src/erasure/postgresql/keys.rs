@@ -38,7 +38,13 @@ const KEYS: &str = "WITH RECURSIVE listed AS ( \
        k.confdeltype::pg_catalog.text, x.operators, \
        pg_catalog.has_schema_privilege(cs.oid, 'USAGE') AND NOT pg_catalog.row_security_active(c.oid), \
        pg_catalog.has_table_privilege(c.oid, 'SELECT'), \
-       (SELECT pg_catalog.bool_and(pg_catalog.has_column_privilege(c.oid, n, 'SELECT')) FROM pg_catalog.unnest(x.columns) AS n) \
+       (SELECT pg_catalog.bool_and(pg_catalog.has_column_privilege(c.oid, n, 'SELECT')) FROM pg_catalog.unnest(x.columns) AS n), \
+       ARRAY(SELECT a.attname::pg_catalog.text FROM pg_catalog.pg_depend AS d \
+         JOIN pg_catalog.pg_sequence AS q ON q.seqrelid OPERATOR(pg_catalog.=) d.objid \
+         JOIN pg_catalog.pg_attribute AS a ON a.attrelid OPERATOR(pg_catalog.=) d.refobjid AND a.attnum OPERATOR(pg_catalog.=) d.refobjsubid \
+         WHERE p.oid IS NULL AND d.refobjid OPERATOR(pg_catalog.=) k.conrelid AND a.attnum OPERATOR(pg_catalog.=) ANY (k.conkey) \
+           AND d.refclassid OPERATOR(pg_catalog.=) 'pg_catalog.pg_class'::pg_catalog.regclass::pg_catalog.oid \
+           AND d.classid OPERATOR(pg_catalog.=) d.refclassid) \
      FROM found AS k \
      JOIN pg_catalog.pg_class AS c ON c.oid OPERATOR(pg_catalog.=) CASE WHEN k.of_listed THEN k.conrelid \
        ELSE COALESCE(pg_catalog.pg_partition_root(k.conrelid)::pg_catalog.oid, k.conrelid) END \
@@ -62,7 +68,7 @@ const KEYS: &str = "WITH RECURSIVE listed AS ( \
 pub const CONSTRAINTS_VERSION: &str = "SELECT pg_catalog.concat(pg_catalog.count(*), ' ', \
      pg_catalog.sum(k.oid::pg_catalog.int8)) FROM pg_catalog.pg_constraint AS k";
 
-/// Bounds how long a renamed column goes unnoticed, which does not change [`CONSTRAINTS_VERSION`].
+/// Bounds how long a renamed column or a new sequence goes unnoticed, which do not change [`CONSTRAINTS_VERSION`].
 const CACHE_MAX_AGE: Duration = Duration::from_secs(60);
 
 /// The keys that the last erasure used. Planning [`KEYS`] takes longer than erasing a small batch.
@@ -127,6 +133,7 @@ fn from_row(row: &Row) -> Result<Key, tokio_postgres::Error> {
         table: row.try_get(0)?,
         table_name: name(1)?,
         columns: row.try_get(3)?,
+        auto_increment: row.try_get(13)?,
         refers_to: (parent != 0).then_some((parent, referenced)),
         parent_name: name(5)?,
         on_delete: match row.try_get(8)? {

@@ -147,6 +147,32 @@ async fn a_join_against_the_foreign_key_is_refused_and_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_join_by_an_auto_increment_key_is_refused_without_any_foreign_key() {
+    // `serial` implies AUTO_INCREMENT in MariaDB.
+    let schema = "
+        CREATE TABLE customer (customer_id serial PRIMARY KEY, home int);
+        CREATE TABLE address (id serial PRIMARY KEY, street varchar(50));
+        CREATE TABLE profile (id int PRIMARY KEY, nickname varchar(50));
+        INSERT INTO customer VALUES (1, 2), (2, 1);
+        INSERT INTO address VALUES (1, 'Bo'), (2, 'Una');
+        INSERT INTO profile VALUES (1, 'Una'), (2, 'Bo')";
+    for server in Server::both(schema).await {
+        for wrong in [
+            json!({"table": "address", "where": {"id": "customerId"}}),
+            json!({"table": "address", "follow": {"id": "customer"}}),
+        ] {
+            let connector = server.connector(&json!([customer(), wrong]));
+            let failure = erase(&*connector, &subjects(&["1"])).await.unwrap_err();
+            assert!(failure.detail.contains("other data subjects"), "{failure}");
+        }
+        assert_eq!(server.values("address", "street").await, "Bo Una");
+        let shared_key = json!([customer(), {"table": "profile", "where": {"id": "customerId"}}]);
+        erased(&*server.connector(&shared_key), &subjects(&["1"])).await;
+        assert_eq!(server.values("profile", "nickname").await, "Bo");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_referenced_row_is_erased_with_the_last_data_subject_who_shares_it() {
     // In two transactions, and in one.
     for (clear, batches) in [

@@ -1,6 +1,6 @@
 //! A seeded property test on PostgreSQL: random schemas and random rules, some of them wrong.
 //!
-//! `DOMICILE_SCHEMAS=n` sets the number of seeds. A failure prints the seed's schema and rules.
+//! `DOMICILE_SCHEMAS=n` sets the number of seeds, and `DOMICILE_FIRST_SEED=n` the first. A failure prints the seed's schema and rules.
 
 mod model;
 
@@ -46,22 +46,37 @@ enum Verdict {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_accepted_rule_set_erases_or_exports_another_data_subjects_rows() {
-    let seeds = std::env::var("DOMICILE_SCHEMAS").map_or(DEFAULT_SEEDS, |n| n.parse().unwrap());
+    let setting = |name, default| std::env::var(name).map_or(default, |n| n.parse().unwrap());
+    let (first, seeds) = (
+        setting("DOMICILE_FIRST_SEED", 0),
+        setting("DOMICILE_SCHEMAS", DEFAULT_SEEDS),
+    );
+    check_seeds(first, seeds).await;
+}
+
+#[ignore = "make soak: 2,000 more schemas, about a quarter of an hour"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rare_schemas_erase_and_export_only_the_data_subjects_rows() {
+    check_seeds(DEFAULT_SEEDS, 2_000).await;
+}
+
+async fn check_seeds(first: u64, seeds: u64) {
     let world = Postgres::bare().await;
     let admin = world.server.admin().await;
     let mut verdicts: BTreeMap<Verdict, u64> = BTreeMap::new();
-    for seed in 0..seeds {
+    let mut violations = Vec::new();
+    for seed in first..first + seeds {
         let model = Model::generate(seed);
         let grant =
             format!("GRANT SELECT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO \"{ROLE}\"");
         admin.batch_execute(&(model.sql() + &grant)).await.unwrap();
         match Box::pin(check(&world, &admin, &model)).await {
             Ok(verdict) => *verdicts.entry(verdict).or_default() += 1,
-            Err(violation) => panic!(
+            Err(violation) => violations.push(format!(
                 "seed {seed}: {violation}\n{}\n{}",
                 json!(model.rules),
                 model.sql()
-            ),
+            )),
         }
         let tables: Vec<&str> = model.tables.iter().map(|t| t.name.as_str()).collect();
         admin
@@ -69,11 +84,12 @@ async fn no_accepted_rule_set_erases_or_exports_another_data_subjects_rows() {
             .await
             .unwrap();
     }
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
     // Refusing every rule set, or reporting an omission for each, would satisfy the properties too.
     println!("{verdicts:?}");
     for verdict in [Verdict::Refused, Verdict::Incomplete, Verdict::Complete] {
         assert!(
-            verdicts.get(&verdict).is_some_and(|n| *n >= seeds / 8),
+            verdicts.get(&verdict).copied().unwrap_or(0) >= seeds / 8,
             "{verdicts:?}"
         );
     }
@@ -145,7 +161,9 @@ fn check_other_subjects_row(
     };
     let mut expected = before[&row.uid()].clone();
     for (key, to) in model.references(row) {
-        if (to == SUBJECT || is_deleted(to)) && now[&key.column].is_null() {
+        if (model.owners(to) == BTreeSet::from([SUBJECT]) || is_deleted(to))
+            && now[&key.column].is_null()
+        {
             expected[&key.column] = Value::Null;
         }
     }

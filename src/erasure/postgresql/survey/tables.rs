@@ -6,7 +6,7 @@ use super::report::{Reach, Said};
 use super::seen::{Key, TablesSeen};
 use crate::postgresql::catalogue::in_statement;
 use crate::postgresql::finding_kinds as kinds;
-use crate::rule_graph::clears_only_matched_columns;
+use crate::rule_graph::{can_find_by, clears_only_matched_columns};
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::model::Weight;
 
@@ -168,11 +168,10 @@ fn listed_child(key: &Key, reach: &Reach<'_>, said: &mut Said) {
 /// Whether rows that refer to a person's may be other people's, whose rows stay: no rule finds them by what refers, and it
 /// refers to a person, to others of its own table, or to rows that are found by other identifiers than its own.
 fn may_be_others(key: &Key, reach: &Reach<'_>) -> bool {
-    let finds = |rule: &TableErasure| {
-        let by = |c: &String| rule.columns.contains_key(c) || rule.follow.contains_key(c);
-        key.columns.iter().any(by)
-    };
-    if reach.rules(key.child).any(finds) {
+    if reach
+        .rules(key.child)
+        .any(|rule| can_find_by(rule, &key.columns))
+    {
         return false;
     }
     let known_by = |table| {
@@ -183,7 +182,11 @@ fn may_be_others(key: &Key, reach: &Reach<'_>) -> bool {
     let shared = parent
         .iter()
         .any(|(_, id)| child.iter().any(|(_, other)| other == id));
-    let to_person = parent.iter().any(|(c, _)| key.referenced.contains(c));
+    // A tenant column that the rules of both tables match does not make this a key to the data subject.
+    let to_person = parent.iter().any(|&(column, identifier)| {
+        let mut pairs = key.columns.iter().zip(&key.referenced);
+        pairs.any(|(own, referenced)| referenced == column && !child.contains(&(own, identifier)))
+    });
     !parent.is_empty() && (to_person || key.child == key.parent || !child.is_empty() && !shared)
 }
 
