@@ -327,7 +327,7 @@ pub struct RestoreRecord {
     #[schemars(range(min = 0))]
     pub left: i64,
 
-    /// Tables whose stored erasure rule was not replayed because it contradicts a foreign key, or depends on a rule that does.
+    /// Tables whose stored erasure rule was not replayed because it contradicts the database's keys, or depends on a rule that does.
     /// Rows of erased data subjects may remain there. At most 8 are listed; the restore's log has all, with the reasons.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8), inner(length(min = 1, max = 140)))]
@@ -357,7 +357,7 @@ impl RestoreRecord {
     pub fn skipped_rules_warning(&self) -> Option<String> {
         (!self.skipped_rules.is_empty()).then(|| {
             format!(
-                "the restore skipped the stored erasure rules of {}, which contradict foreign keys: rows of erased data subjects may \
+                "the restore skipped the stored erasure rules of {}, which contradict the database's keys: rows of erased data subjects may \
                  remain there",
                 self.skipped_rules.join(", ")
             )

@@ -156,6 +156,12 @@ fn names(rule: &TableErasure, column: &String) -> bool {
 fn words(key: &Reference<'_>, other: &Reference<'_>, follows: bool) -> String {
     let (child, parent) = (key.child_name, key.parent_name);
     let (by, whom) = (key.columns.join(", "), other.columns.join(", "));
+    if key.child == key.parent {
+        return format!(
+            "deleting a row of {child} cascades to the rows of {child} that refer to it by {by}, even if their {whom} names another data \
+             subject: to keep them, make the foreign key of {by} ON DELETE SET NULL"
+        );
+    }
     let instead = if follows {
         format!("clear {by} there instead (clearColumns)")
     } else {
@@ -245,7 +251,7 @@ mod tests {
         let thread = |cascades| [(4, "sender", USERS, false), (4, "reply_to", 4, cascades)];
         let found = said(&thread(true), &rules);
         assert!(
-            found[0].starts_with("rows of messages go with those of messages, also where sender"),
+            found[0].starts_with("deleting a row of messages cascades to the rows of messages that refer to it by reply_to"),
             "{found:?}"
         );
         assert_eq!(said(&thread(false), &rules), [""; 0]);

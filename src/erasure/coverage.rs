@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::along::{Along, Reference};
 use crate::cascade_export;
 use crate::kinds::plain;
-use crate::rule_graph::{ForeignKey, Listed, OnDelete, RuleGraph, matches_column};
+use crate::rule_graph::{
+    ForeignKey, Listed, OnDelete, RuleGraph, columns_to_clear, matches_column,
+};
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name;
 use domicile_ledger::model::{Finding, Weight};
@@ -149,7 +151,7 @@ fn follow_remedy(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> String {
         "add a rule for {} with follow: {}. If the rows belong to other data subjects, also set clearColumns: [{}]",
         graph.name(key.child),
         as_map(key, graph.name(key.parent)),
-        graph.columns_to_clear(key).join(", ")
+        columns_to_clear(key.columns, key.referenced)
     )
 }
 
@@ -318,7 +320,7 @@ fn cascade_advice(graph: &RuleGraph<'_>) -> Vec<String> {
         format!(
             "deleting a row of {parent} cascades to the rows of {child} that refer to it by {columns}, which may belong to other data \
              subjects: to keep them, add a rule for {child} with follow: {} and clearColumns: [{}]",
-            as_map(key, parent), graph.columns_to_clear(key).join(", ")
+            as_map(key, parent), columns_to_clear(key.columns, key.referenced)
         )
     }));
     let unreadable = cascade_export::plan(graph).unreadable.into_iter();

@@ -1,6 +1,6 @@
 //! Resolves the joins that table rules imply (`follow`, `referencedBy`) against the database's keys.
 //!
-//! Pure. A rule is refused if it joins by part of a key or contradicts a foreign key, since it would then reach rows of
+//! Pure. A rule is refused if it joins by part of a key or contradicts the keys, since it would then reach rows of
 //! other data subjects.
 
 mod contradictions;
@@ -50,7 +50,7 @@ pub struct Exclusions {
 pub struct JoinError {
     /// What is wrong, and the remedy.
     pub message: String,
-    /// The rules that contradict the foreign keys. Empty if the error has another cause.
+    /// The rules that contradict the keys. Empty if the error has another cause.
     pub contradicting: Vec<usize>,
 }
 
@@ -138,10 +138,11 @@ fn source_rules(graph: &RuleGraph<'_>, index: usize, table: u32) -> Result<Vec<u
         return Ok(vec![index]);
     }
     // A cleared reference is taken for the owner's only if the table has no other link to the same data subjects.
-    let mut cleared = graph
-        .outgoing(table)
-        .iter()
-        .filter(|key| graph.is_covered(key));
+    let mut cleared = graph.outgoing(table).iter().filter(|key| {
+        graph
+            .rules_of(table)
+            .any(|(_, rule)| graph.uses_key(rule, key))
+    });
     if let Some((key, other)) = cleared.find_map(|key| Some((key, graph.rival_key(key)?))) {
         let rule = graph.rules.get(index).map_or("", |l| l.rule.table.as_str());
         let name = graph.name(table);

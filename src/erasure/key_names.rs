@@ -6,11 +6,6 @@ use domicile_api::table_name;
 /// Endings of the names of surrogate keys.
 const KEY_SUFFIXES: [&str; 8] = ["uuid", "guid", "id", "pk", "key", "number", "no", "nr"];
 
-/// Parts of the names of tables that hold another table's rows under their original keys.
-const ARCHIVE_MARKERS: [&str; 10] = [
-    "archive", "archived", "backup", "bak", "copy", "deleted", "history", "legacy", "old", "shard",
-];
-
 /// The entity that a key is named after: `customer` for `customer_id`, and an empty string for `id`. `None` for a name that
 /// is not a surrogate key's.
 pub fn entity(name: &str) -> Option<String> {
@@ -58,14 +53,10 @@ pub fn is_named_after(name: &str, table: &str) -> bool {
     match_name(name, table) != NameMatch::Unrelated
 }
 
-/// Whether a table is named like an archive or a shard of the entity that an identifier is named after: `users_archive` or
-/// `user_07` for `userId`.
-pub fn is_archive_of(identifier: &str, table: &str) -> bool {
-    let name = plain(&table_name::split(table).1).replace(|c: char| c.is_ascii_digit(), "");
-    let mut stems = ARCHIVE_MARKERS
-        .iter()
-        .filter_map(|marker| name.strip_suffix(marker));
-    is_named_after(identifier, &name) || stems.any(|stem| is_named_after(identifier, stem))
+/// Whether a table's name contains another's, as the names of archives and shards do: `users_archive` or `deleted_users` for `users`.
+pub fn is_variant_of(table: &str, original: &str) -> bool {
+    let name = |table| table_name::split(table).1.to_lowercase();
+    name(table).contains(&name(original))
 }
 
 /// Whether a column that refers to a table of data subjects is named as the owner of its row: `user_id` for `users`, `author` or

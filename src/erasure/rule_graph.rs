@@ -245,7 +245,7 @@ impl<'a> RuleGraph<'a> {
                 && (by_foreign_key || same_identifier(other))
         };
         let has_rival =
-            |key: &ForeignKey<'a>| self.matches_by(rule, key) && self.rival_key(key).is_some();
+            |key: &ForeignKey<'a>| self.uses_key(rule, key) && self.rival_key(key).is_some();
         rule.columns.is_empty()
             || self.rules_of(table).any(finds_own_rows)
             || (by_foreign_key && self.outgoing(table).iter().any(has_rival))
@@ -309,34 +309,22 @@ impl<'a> RuleGraph<'a> {
         self.has_own_rows(table) && rules.all(|(_, rule)| !rule.referenced_by.is_empty())
     }
 
-    /// Whether a rule finds rows by this foreign key of its table.
+    /// Whether a rule finds all rows that refer to a data subject's row by this foreign key of its table.
     #[must_use]
     pub fn matches_by(&self, rule: &TableErasure, key: &ForeignKey<'_>) -> bool {
+        can_find_by(rule, key.columns) && self.uses_key(rule, key)
+    }
+
+    /// Whether a rule finds rows by this foreign key of its table, possibly only some of them.
+    #[must_use]
+    pub fn uses_key(&self, rule: &TableErasure, key: &ForeignKey<'_>) -> bool {
         let matched = |column: &String| matches_column(rule, column);
-        if !can_find_by(rule, key.columns) {
-            return false;
-        }
         // A column such as tenant_id, which other keys have too, does not select this key.
         let distinctive = |column: &&String| {
             let mut others = self.outgoing(key.child).iter().filter(|k| !k.is(key));
             !others.any(|other| other.columns.contains(column))
         };
         key.columns.iter().all(matched) || key.columns.iter().filter(distinctive).any(matched)
-    }
-
-    /// The columns to set to NULL in order to remove a reference. One suffices, so those that the primary key or another foreign key
-    /// needs, such as `tenant_id`, are spared if possible.
-    #[must_use]
-    pub fn columns_to_clear(&self, key: &ForeignKey<'a>) -> Vec<&'a str> {
-        let is_needed = |column: &String| {
-            let mut others = self.outgoing(key.child).iter().filter(|k| !k.is(key));
-            self.primary_key(key.child)
-                .is_some_and(|own| own.contains(column))
-                || others.any(|other| other.columns.contains(column))
-        };
-        let all_needed = key.columns.iter().all(is_needed);
-        let columns = key.columns.iter().filter(|c| all_needed || !is_needed(c));
-        columns.map(String::as_str).collect()
     }
 
     /// Whether any rule of the referencing table finds rows by this foreign key.
@@ -413,6 +401,21 @@ pub fn can_find_by(rule: &TableErasure, key: &[String]) -> bool {
     let mut matched = rule.columns.keys().chain(rule.follow.keys()).peekable();
     key.iter().all(|column| matches_column(rule, column))
         || (matched.peek().is_some() && matched.all(|column| key.contains(column)))
+}
+
+/// The columns of a foreign key to set to NULL in order to remove the reference, separated by commas. One suffices, so a column that
+/// has the same name in both tables, such as `tenant_id`, is spared.
+#[must_use]
+pub fn columns_to_clear(columns: &[String], referenced: &[String]) -> String {
+    let renamed = columns
+        .iter()
+        .zip(referenced)
+        .filter(|(own, other)| own != other);
+    let renamed: Vec<&str> = renamed.map(|(own, _)| own.as_str()).collect();
+    match columns.last() {
+        Some(last) if renamed.is_empty() => last.clone(),
+        _ => renamed.join(", "),
+    }
 }
 
 /// Whether the rows that a rule finds remain, and still refer to their parent by `key`.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::JoinError;
-use crate::key_names::{NameMatch, entity, is_archive_of, is_generic, is_named_after, match_name};
+use crate::key_names::{NameMatch, entity, is_generic, is_named_after, is_variant_of, match_name};
 use crate::kinds::plain;
 use crate::rule_graph::{ForeignKey, RuleGraph, reachable};
 
@@ -42,6 +42,14 @@ fn is_primary_key(graph: &RuleGraph<'_>, (table, column): Column<'_>) -> bool {
     graph.primary_key(table) == Some(std::slice::from_ref(column))
 }
 
+/// Whether the database numbers both keys independently of each other. Archives and shards are exempt: they copy the original's
+/// column definition, but hold the original's keys.
+fn are_numbered_separately(graph: &RuleGraph<'_>, key: Column<'_>, original: Column<'_>) -> bool {
+    graph.is_auto_increment(key.0, key.1)
+        && graph.is_auto_increment(original.0, original.1)
+        && !is_variant_of(graph.name(key.0), graph.name(original.0))
+}
+
 /// Checks a `follow` that compares `column`, which has no foreign key, with the primary key `id` of the followed table.
 pub(super) fn check_undeclared_join(
     graph: &RuleGraph<'_>,
@@ -73,7 +81,7 @@ pub(super) fn check_undeclared_join(
         .any(|k| k.referenced == std::slice::from_ref(column.1));
     let uses_foreign_keys = !incoming.is_empty() || !graph.outgoing(column.0).is_empty();
     let is_own_key = referenced_alone
-        || graph.is_auto_increment(column.0, column.1)
+        || are_numbered_separately(graph, column, id)
         || (is_primary_key(graph, column)
             && (uses_foreign_keys || is_named_after(column.1, table)))
         || (uses_foreign_keys && is_surrogate_in_primary_key(graph, column));
@@ -230,12 +238,14 @@ fn conflict(
     suspect: &KeyMatch<'_>,
 ) -> bool {
     let parents = |table| graph.outgoing(table).iter().map(|key| key.parent);
-    // This needs no foreign key. An archive or a shard keeps the column's definition but not its own numbering, and no foreign key
-    // could declare that.
-    let is_own_key = |(table, key): Column<'_>| {
-        anchor.naming != NameMatch::Unrelated
-            && (graph.is_auto_increment(table, key) || is_named_after(key, graph.name(table)))
-            && !is_archive_of(identifier, graph.name(table))
+    // Without a foreign key, only a table that the identifier is named after shows whose key the identifier is.
+    let are_own_keys = |a: Column<'_>, s: Column<'_>| {
+        let naming = match_table(graph, identifier, a.0);
+        let (table, original) = (graph.name(s.0), graph.name(a.0));
+        (naming != NameMatch::Unrelated && are_numbered_separately(graph, s, a))
+            || (naming == NameMatch::Exact
+                && is_named_after(s.1, table)
+                && !is_variant_of(table, original))
     };
     let differ = |a: Column<'_>, s: Column<'_>| {
         let leads = |from, to| from != to && reachable(from, parents).contains(&to);
@@ -243,7 +253,7 @@ fn conflict(
             && entity(s.1).is_some()
             && !is_named_like(graph, s, a)
             && !is_named_like(graph, a, s)
-            && (is_referenced(graph, s) || is_own_key(s) || leads(a.0, s.0) || leads(s.0, a.0))
+            && (is_referenced(graph, s) || are_own_keys(a, s) || leads(a.0, s.0) || leads(s.0, a.0))
     };
     let mut anchors = anchor.origins.iter();
     anchors.all(|a| suspect.origins.iter().all(|s| differ(*a, *s)))

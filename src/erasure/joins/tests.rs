@@ -119,13 +119,8 @@ fn joins_between_the_keys_of_different_entities_are_refused() {
             by("address", "id"),
             "identifies rows of address",
         ),
-        (
-            "customer_notes.id+",
-            by("customer_notes", "id"),
-            "identifies rows of customer_notes",
-        ),
     ] {
-        let error = resolved(&format!("customer.id {keys}"), &with_customer(&rule)).unwrap_err();
+        let error = resolved(&format!("customer.id+ {keys}"), &with_customer(&rule)).unwrap_err();
         assert!(
             error.message.contains(expected),
             "{rule}: {}",
@@ -172,7 +167,7 @@ fn archives_and_shards_may_have_an_auto_increment_key() {
         ["customer", "customers_archive"],
         ["customer", "deleted_customers"],
         ["customer", "customer_history_2024"],
-        ["customer", "customer_07"],
+        ["customers", "customers_eu"],
         ["customers_eu", "customers_us"],
     ] {
         let keys = tables.map(|table| format!("{table}.id+")).join(" ");
@@ -180,6 +175,49 @@ fn archives_and_shards_may_have_an_auto_increment_key() {
         let result = resolved(&keys, &json!(rules));
         assert!(result.is_ok(), "{keys}: {result:?}");
     }
+}
+
+#[test]
+fn an_auto_increment_key_may_be_the_source_of_a_shared_key() {
+    let by = |table, column: &str| json!({"table": table, "where": {column: "userId"}});
+    let backup = json!({"table": "users_backup", "follow": {"id": "users"}});
+    for (keys, rules) in [
+        (
+            "accounts.id+ user_settings.user_id",
+            [by("accounts", "id"), by("user_settings", "user_id")],
+        ),
+        (
+            "accounts.id+ group_users.group_id,user_id",
+            [by("accounts", "id"), by("group_users", "user_id")],
+        ),
+        (
+            "accounts.id+ users.id",
+            [by("accounts", "id"), by("users", "id")],
+        ),
+        ("users.id+ users_backup.id+", [by("users", "id"), backup]),
+    ] {
+        let result = resolved(keys, &json!(rules));
+        assert!(result.is_ok(), "{keys}: {result:?}");
+    }
+    let rules = json!([by("users", "id"), by("user_sessions", "id")]);
+    assert_eq!(
+        resolved("users.id+ user_sessions.id+", &rules)
+            .unwrap_err()
+            .contradicting,
+        [1]
+    );
+}
+
+#[test]
+fn a_reference_that_is_matched_in_part_leads_to_no_other_rows() {
+    let keys = "users.region,id orders.id orders.shop>shop.id orders.region,seller>users.region,id \
+                orders.region,buyer>users.region,id line.orders>orders.id";
+    let rules = json!([
+        {"table": "users", "where": {"id": "userId"}},
+        {"table": "orders", "where": {"shop": "shopId", "seller": "userId"}, "clearColumns": ["seller"]},
+        {"table": "line", "follow": {"orders": "orders"}},
+    ]);
+    assert_eq!(resolved(keys, &rules).unwrap_err().contradicting, [2]);
 }
 
 #[test]

@@ -20,6 +20,9 @@ use domicile_api::table_name;
 ///
 /// A foreign key of an unlisted partition counts as its root table's. The copies that PostgreSQL keeps of a constraint for
 /// each partition are returned only for listed partitions.
+///
+/// The last column lists the columns of a primary key that own a sequence. Its subqueries keep the planner on the catalog's indexes
+/// while statistics are stale.
 const KEYS: &str = "WITH RECURSIVE listed AS ( \
        SELECT c.oid FROM unnest($1::pg_catalog.text[], $2::pg_catalog.text[]) AS w(s, t) \
        JOIN pg_catalog.pg_namespace AS s ON s.nspname OPERATOR(pg_catalog.=) w.s::pg_catalog.name \
@@ -39,12 +42,11 @@ const KEYS: &str = "WITH RECURSIVE listed AS ( \
        pg_catalog.has_schema_privilege(cs.oid, 'USAGE') AND NOT pg_catalog.row_security_active(c.oid), \
        pg_catalog.has_table_privilege(c.oid, 'SELECT'), \
        (SELECT pg_catalog.bool_and(pg_catalog.has_column_privilege(c.oid, n, 'SELECT')) FROM pg_catalog.unnest(x.columns) AS n), \
-       ARRAY(SELECT a.attname::pg_catalog.text FROM pg_catalog.pg_depend AS d \
-         JOIN pg_catalog.pg_sequence AS q ON q.seqrelid OPERATOR(pg_catalog.=) d.objid \
-         JOIN pg_catalog.pg_attribute AS a ON a.attrelid OPERATOR(pg_catalog.=) d.refobjid AND a.attnum OPERATOR(pg_catalog.=) d.refobjsubid \
-         WHERE p.oid IS NULL AND d.refobjid OPERATOR(pg_catalog.=) k.conrelid AND a.attnum OPERATOR(pg_catalog.=) ANY (k.conkey) \
-           AND d.refclassid OPERATOR(pg_catalog.=) 'pg_catalog.pg_class'::pg_catalog.regclass::pg_catalog.oid \
-           AND d.classid OPERATOR(pg_catalog.=) d.refclassid) \
+       ARRAY(SELECT x.columns[pg_catalog.array_position(k.conkey, d.refobjsubid::pg_catalog.int2)] \
+         FROM (SELECT classid, objid, refobjsubid FROM pg_catalog.pg_depend WHERE p.oid IS NULL \
+           AND refclassid OPERATOR(pg_catalog.=) c.tableoid AND refobjid OPERATOR(pg_catalog.=) k.conrelid OFFSET 0) AS d \
+         WHERE d.classid OPERATOR(pg_catalog.=) c.tableoid AND d.refobjsubid OPERATOR(pg_catalog.=) ANY (k.conkey) \
+           AND (SELECT relkind OPERATOR(pg_catalog.=) 'S' FROM pg_catalog.pg_class WHERE oid OPERATOR(pg_catalog.=) d.objid)) \
      FROM found AS k \
      JOIN pg_catalog.pg_class AS c ON c.oid OPERATOR(pg_catalog.=) CASE WHEN k.of_listed THEN k.conrelid \
        ELSE COALESCE(pg_catalog.pg_partition_root(k.conrelid)::pg_catalog.oid, k.conrelid) END \

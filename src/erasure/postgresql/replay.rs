@@ -1,6 +1,6 @@
 //! Selects the stored rules that a restore can replay.
 //!
-//! An earlier release accepted joins that contradict foreign keys, and the erasure journal still holds such rules. Replaying
+//! An earlier release accepted joins that contradict the keys, and the erasure journal still holds such rules. Replaying
 //! one would erase other data subjects' rows again; failing on it would make the backup impossible to restore.
 
 use tokio_postgres::types::Type;
@@ -23,7 +23,7 @@ pub struct ReplayableRules {
 }
 
 impl PostgreSql {
-    /// The rules without those that contradict the database's foreign keys, and without those that depend on these.
+    /// The rules without those that contradict the database's keys, and without those that depend on these.
     ///
     /// # Errors
     /// If the catalog cannot be read. Rules that are refused for another reason are returned, and fail when they run.

@@ -73,7 +73,7 @@ pub struct ErasedAgain {
     pub listed: usize,
     /// Those who were found.
     pub erased: usize,
-    /// The tables whose rules were not replayed, since they contradict a foreign key.
+    /// The tables whose rules were not replayed, since they contradict the database's keys.
     pub skipped_rules: BTreeSet<String>,
 }
 

@@ -1245,9 +1245,9 @@ spec:
                             type: integer
                           skippedRules:
                             description: >-
-                              Tables whose stored erasure rule was not replayed because it contradicts a
-                              foreign key, or depends on a rule that does. Rows of erased data subjects may remain
-                              there. At most 8 are listed; the restore's log has all, with the reasons.
+                              Tables whose stored erasure rule was not replayed because it contradicts the
+                              database's keys, or depends on a rule that does. Rows of erased data subjects may
+                              remain there. At most 8 are listed; the restore's log has all, with the reasons.
                             items:
                               maxLength: 140
                               minLength: 1
@@ -1930,9 +1930,9 @@ spec:
                     type: integer
                   skippedRules:
                     description: >-
-                      Tables whose stored erasure rule was not replayed because it contradicts a
-                      foreign key, or depends on a rule that does. Rows of erased data subjects may remain
-                      there. At most 8 are listed; the restore's log has all, with the reasons.
+                      Tables whose stored erasure rule was not replayed because it contradicts the
+                      database's keys, or depends on a rule that does. Rows of erased data subjects may
+                      remain there. At most 8 are listed; the restore's log has all, with the reasons.
                     items:
                       maxLength: 140
                       minLength: 1

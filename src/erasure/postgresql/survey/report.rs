@@ -149,16 +149,16 @@ impl Said {
                 fails.insert(kind, details.collect());
             }
             let more = of_kind.len().saturating_sub(MAX_FINDINGS_PER_KIND);
-            let blocks_erasure = of_kind
-                .iter()
-                .skip(MAX_FINDINGS_PER_KIND)
-                .any(|f| f.blocks_erasure);
+            let skipped = || of_kind.iter().skip(MAX_FINDINGS_PER_KIND);
+            let blocks_erasure = skipped().any(|finding| finding.blocks_erasure);
+            let deferrable = skipped().all(|finding| finding.deferrable);
             findings.extend(of_kind.into_iter().take(MAX_FINDINGS_PER_KIND));
             if more > 0 {
                 let rest = Finding::new(weight, format!("{more} more {kind} like these"));
                 findings.push(match weight {
                     Weight::LeavesOut => Finding {
                         blocks_erasure,
+                        deferrable,
                         ..rest.about(format!("more {kind}"))
                     },
                     Weight::Fails | Weight::Advice => rest,

@@ -6,7 +6,9 @@ use super::report::{Reach, Said};
 use super::seen::{Key, TablesSeen};
 use crate::postgresql::catalogue::in_statement;
 use crate::postgresql::finding_kinds as kinds;
-use crate::rule_graph::{can_find_by, clears_only_matched_columns};
+use crate::rule_graph::{
+    can_find_by, clears_only_matched_columns, columns_to_clear, matches_column,
+};
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::model::Weight;
 
@@ -126,7 +128,7 @@ fn unlisted_child(key: &Key, reach: &Reach<'_>, said: &mut Said) {
 fn listed_child(key: &Key, reach: &Reach<'_>, said: &mut Said) {
     if reach.deletes(key.child) {
         if !matches!(key.action.as_str(), "c" | "n" | "d") && may_be_others(key, reach) {
-            others_child(key, said);
+            others_child(key, reach, said);
         }
         return;
     }
@@ -182,15 +184,28 @@ fn may_be_others(key: &Key, reach: &Reach<'_>) -> bool {
     let shared = parent
         .iter()
         .any(|(_, id)| child.iter().any(|(_, other)| other == id));
-    // A tenant column that the rules of both tables match does not make this a key to the data subject.
-    let to_person = parent.iter().any(|&(column, identifier)| {
+    let to_person = parent.iter().any(|&(column, _)| {
         let mut pairs = key.columns.iter().zip(&key.referenced);
-        pairs.any(|(own, referenced)| referenced == column && !child.contains(&(own, identifier)))
+        pairs.any(|(own, referenced)| referenced == column && !is_matched(own, key, reach))
     });
     !parent.is_empty() && (to_person || key.child == key.parent || !child.is_empty() && !shared)
 }
 
-fn others_child(key: &Key, said: &mut Said) {
+/// Whether a rule of the referencing table matches this column of a key. In a key that no rule finds rows by, that is a tenant column.
+fn is_matched(column: &str, key: &Key, reach: &Reach<'_>) -> bool {
+    reach
+        .rules(key.child)
+        .any(|rule| matches_column(rule, column))
+}
+
+fn others_child(key: &Key, reach: &Reach<'_>, said: &mut Said) {
+    // Earlier releases did not report a key of which a rule matches a part, and an upgrade must not make a working target unready.
+    let is_partly_matched = key.columns.iter().any(|c| is_matched(c, key, reach));
+    let severity = if is_partly_matched {
+        Weight::Advice
+    } else {
+        Weight::Fails
+    };
     let (child, parent) = (&key.child_name, &key.parent_name);
     let columns = key.columns.join(", ");
     let follow: Vec<String> = key
@@ -199,14 +214,15 @@ fn others_child(key: &Key, said: &mut Said) {
         .map(|c| format!("{c}: {parent}"))
         .collect();
     said.say(
-        Weight::Fails,
+        severity,
         "foreign keys of listed tables",
         format!(
             "who has rows in {parent} can't be erased while other people's rows of {child} refer to them by {columns} (foreign \
-             key {}): list {child} once more, with follow: {{{}}} and clearColumns: [{columns}]; without the latter \
+             key {}): list {child} once more, with follow: {{{}}} and clearColumns: [{}]; without the latter \
              they are deleted, too",
             key.name,
-            follow.join(", ")
+            follow.join(", "),
+            columns_to_clear(&key.columns, &key.referenced)
         ),
     );
 }

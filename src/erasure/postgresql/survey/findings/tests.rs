@@ -134,6 +134,27 @@ fn rows_of_others_that_refer_to_a_person_are_told_of() {
 }
 
 #[test]
+fn a_restricting_key_that_only_the_tenant_column_matches_is_advice() {
+    let mut staff = rule("people", &[], &[]);
+    staff.columns.insert("tenant".into(), "tenant".into());
+    let seen = TablesSeen {
+        listed: vec![listed(0, 1, "people")],
+        keys: vec![Key {
+            columns: vec!["tenant".into(), "manager".into()],
+            referenced: vec!["tenant".into(), "id".into()],
+            ..key(1, "people", "a")
+        }],
+        ..TablesSeen::default()
+    };
+    let found = findings(&seen, &[staff]).findings;
+    assert_eq!(found[0].weight, Weight::Advice);
+    assert!(
+        found[0].detail.contains("clearColumns: [manager]"),
+        "{found:?}"
+    );
+}
+
+#[test]
 fn the_worst_comes_first_and_many_of_a_kind_are_counted() {
     let said = |keys: Vec<Key>| {
         let seen = TablesSeen {
