@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use kube::runtime::wait::await_condition;
 use kube::{Api, Client, ResourceExt};
 
 use super::errors;
 use super::promote_and_fence::set;
+use super::watch::await_condition;
 use domicile_api::conditions;
 use domicile_api::{RightsWorkflow, labels};
 use domicile_operator::workflow::lost_keys::word;

@@ -33,6 +33,7 @@ pub mod statement_text;
 pub mod status;
 
 mod record;
+mod watch;
 
 use kube::Client;
 use kube::config::{KubeConfigOptions, Kubeconfig};
@@ -80,7 +81,7 @@ impl ClusterArgs {
         // A person waits: an answer or an error, not minutes of silent retries.
         config.default_retry = false;
         config.connect_timeout = Some(std::time::Duration::from_secs(5));
-        config.read_timeout = Some(std::time::Duration::from_secs(10));
+        config.read_timeout = Some(watch::READ_TIMEOUT);
         let namespace = self
             .namespace
             .clone()

@@ -10,18 +10,18 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use kube::api::{Patch, PatchParams};
-use kube::runtime::wait::await_condition;
 use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::explain;
 use super::status::{ask, get, serves};
+use super::watch::await_condition;
 use domicile_api::instance_status::Status;
 use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_api::{PrivacyDataStore, labels};
 use domicile_operator::store::annotations::fenced;
-use domicile_operator::store::successor::{best, obstacle};
+use domicile_operator::store::successor::{best, missing_slots, obstacle};
 use domicile_operator::store::{elsewhere, primary};
 
 /// How long a request is waited for.
@@ -132,6 +132,12 @@ pub async fn promote(
     }
     if let Some(why) = obstacle(&store.seen_everywhere(), &target) {
         bail!("{target} can't become primary: {why}");
+    }
+    let missing = missing_slots(&store.seen_everywhere(), &target);
+    if missing > 0 {
+        eprintln!(
+            "warning: {target} lacks {missing} of the primary's failover slots. The switchover waits briefly for them; a slot that is still missing then is lost"
+        );
     }
     let api: Api<PrivacyDataStore> = Api::namespaced(client, namespace);
     set(&api, store, labels::PROMOTE, |_| Some(target.clone())).await?;

@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
-use kube::runtime::wait::await_condition;
 use kube::{Api, Client};
 
 use super::promote_and_fence::set;
 use super::status::get;
+use super::watch::await_condition;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::{PrivacyDataStore, labels};
 use domicile_operator::store::rotation::clients_have;

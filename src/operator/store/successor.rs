@@ -44,7 +44,17 @@ pub fn obstacle(store: &PrivacyDataStore, name: &str) -> Option<String> {
     None
 }
 
-/// The standby that is best placed to become primary.
+/// How many of the primary's failover slots an instance has not synchronized. A switchover to it would lose them.
+#[must_use]
+pub fn missing_slots(store: &PrivacyDataStore, name: &str) -> i32 {
+    let slots = |name: &str| {
+        let entry = entries(store).iter().find(|e| e.name == name);
+        entry.and_then(|e| e.failover_slots).unwrap_or(0)
+    };
+    primary::of(store).map_or(0, |primary| (slots(primary.name) - slots(name)).max(0))
+}
+
+/// The standby that is best placed to become primary. Keeping the failover slots takes precedence.
 #[must_use]
 pub fn best(store: &PrivacyDataStore) -> Option<&str> {
     let primary = primary::of(store).map(|l| l.name.to_owned());
@@ -62,7 +72,14 @@ pub fn best(store: &PrivacyDataStore) -> Option<&str> {
         .iter()
         .filter(|e| Some(&e.name) != primary.as_ref() && e.may_be_primary == Some(true))
         .filter(|e| obstacle(store, &e.name).is_none())
-        .min_by_key(|e| (!waited_for(&e.name), e.region != home, e.name.clone()))
+        .min_by_key(|e| {
+            (
+                missing_slots(store, &e.name),
+                !waited_for(&e.name),
+                e.region != home,
+                e.name.clone(),
+            )
+        })
         .map(|e| e.name.as_str())
 }
 
@@ -84,6 +101,17 @@ mod tests {
                 "configuration": { "term": 4, "syncMembers": ["s-1/a", "s-3/c"] } },
         }))
         .unwrap()
+    }
+
+    #[test]
+    fn a_standby_that_has_the_failover_slots_is_preferred() {
+        let mut s = store();
+        let instances = &mut s.status.as_mut().unwrap().instances;
+        for instance in &mut instances[..2] {
+            instance.failover_slots = Some(1);
+        }
+        assert_eq!(["s-1", "s-3"].map(|name| missing_slots(&s, name)), [0, 1]);
+        assert_eq!(best(&s), Some("s-1"));
     }
 
     #[test]
