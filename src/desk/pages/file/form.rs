@@ -187,7 +187,7 @@ impl Form {
         for name in &workflow.identifiers {
             let text = self.who.get(name).map_or("", String::as_str);
             let writing = Writing::of(name);
-            for one in text.split(['\n', '\r', ';']) {
+            for one in text.split(['\n', '\r']) {
                 match values(&Cell::text(one), writing, Some(Digits::Any)) {
                     Ok(found) if found.is_empty() => {}
                     Ok(found) => all.entry(name.clone()).or_default().extend(found),
@@ -262,10 +262,12 @@ mod tests {
             fields("kind=access&received=soon&who.customerId=1.23E%2B15"),
             ["received", "who.customerId"]
         );
-        assert_eq!(
-            fields("kind=access&who.customerId=c-53%2C+c-54"),
-            ["who.customerId"]
-        );
+        for list in ["c-53%2C+c-54", "4866%3B+4867"] {
+            assert_eq!(
+                fields(&format!("kind=access&who.customerId={list}")),
+                ["who.customerId"]
+            );
+        }
         for (pointer, field) in [
             ("/identifiers/email/1", "who.email"),
             ("/identifiers", "who"),
