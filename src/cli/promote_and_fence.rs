@@ -130,10 +130,11 @@ pub async fn promote(
             "the primary {far} is in another cluster, and hands over from there: ask in that one"
         );
     }
-    if let Some(why) = obstacle(&store.seen_everywhere(), &target) {
+    let all_clusters = store.seen_everywhere();
+    if let Some(why) = obstacle(&all_clusters, &target) {
         bail!("{target} can't become primary: {why}");
     }
-    let missing = missing_slots(&store.seen_everywhere(), &target);
+    let missing = missing_slots(&all_clusters, &target);
     if missing > 0 {
         eprintln!(
             "warning: {target} lacks {missing} of the primary's failover slots. The switchover waits briefly for them; a slot that is still missing then is lost"
