@@ -1,7 +1,7 @@
-//! Where an instance lives and what it is called.
+//! The command line of `domicile instance`, and the paths, ports and timeouts that tests override.
 //!
-//! Owns the command line of `domicile instance` and every path, port and bound that a test sets otherwise.
-//! Never: holds anything that can change while the process lives; that is the store's object.
+//! These values are fixed for the life of the process. Settings that can change come from the
+//! `PrivacyDataStore`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -54,7 +54,7 @@ pub struct Args {
     pub bin: Option<PathBuf>,
 }
 
-/// Where an instance lives, what it is called, and its bounds.
+/// An instance's identity, paths, ports and timeouts.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Name of the store.
@@ -65,66 +65,68 @@ pub struct Config {
     pub instance: String,
     /// Address at which the other instances reach this one.
     pub address: IpAddr,
-    /// A mark of the disk that the volume is on.
+    /// Identifier of the disk that backs the volume.
     pub disk: Option<String>,
-    /// The volume.
+    /// Mount path of the data volume.
     pub volume: PathBuf,
-    /// Sockets, private keys and configuration, in memory.
+    /// In-memory directory for sockets, private keys and configuration files.
     pub run: PathBuf,
     /// Directory with ca.crt, tls.crt and tls.key.
     pub tls: PathBuf,
     /// Directory with the application's username and password.
     pub app: PathBuf,
-    /// Directory with the passwords of declared roles, by their names.
+    /// Directory with the passwords of declared roles, one file per role.
     pub roles: PathBuf,
-    /// Directory that says where backups go; empty while there are to be none.
+    /// Directory with the backup destination. Empty if backups are disabled.
     pub backup: PathBuf,
-    /// Directory that says in which bucket the witness is; empty if it is in the API server.
+    /// Directory with the settings of the witness bucket. Empty if the witness is a ConfigMap.
     pub witness: PathBuf,
-    /// Directory with PostgreSQL's programs; found by itself if not given.
+    /// Directory with the PostgreSQL binaries. Detected automatically if unset.
     pub bin: Option<PathBuf>,
     /// PostgreSQL's `listen_addresses`.
     pub listen: String,
-    /// PostgreSQL's port, here and on the other instances.
+    /// PostgreSQL's port, which is the same on all instances.
     pub port: u16,
-    /// Where probes, metrics and status are served.
+    /// Listen address for probes, metrics and status.
     pub http: SocketAddr,
-    /// Where the other instances of the store are listened to; they reach it at `address` and the same port.
+    /// Listen address for peer connections. Other instances connect to `address` on this port.
     pub peers: SocketAddr,
-    /// Where names of instances in other clusters lead, if no name server knows them.
+    /// Static addresses for the host names of remote instances. They take precedence over DNS.
     pub hosts: BTreeMap<String, IpAddr>,
-    /// This program itself, for the watchdog.
+    /// Path of this executable, used to start the watchdog and the archiver.
     pub program: PathBuf,
-    /// The bounds.
     pub timing: Timing,
 }
 
-/// How long things may take.
+/// Intervals and timeouts of the instance manager.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Between two looks at a PostgreSQL that serves.
+    /// Interval for polling a running PostgreSQL.
     pub tick: Duration,
-    /// Between two looks at one that starts.
+    /// Interval for polling PostgreSQL while it starts.
     pub starting_tick: Duration,
-    /// Between two looks at certificates and credentials, and at what PostgreSQL uses up.
+    /// Interval for checking certificates, credentials and PostgreSQL's resource usage.
     pub files: Duration,
-    /// How long the API server is given before a remembered store is gone by.
+    /// How long to wait for the API server before using the store that is cached on the volume.
     pub remember_after: Duration,
-    /// One statement of the manager's.
+    /// Timeout for the manager's SQL statements.
     pub statement: Duration,
-    /// How long a standby whose WAL is gone on the primary waits before it is cloned anew.
+    /// How long a standby waits before it is re-cloned, once the primary has removed WAL that it
+    /// needs.
     pub stranded_after: Duration,
     /// How long a clone may make no progress.
     pub clone_stall: Duration,
-    /// First pause after a failure; it doubles.
+    /// Delay after the first failure. It doubles with each further failure.
     pub backoff: Duration,
-    /// Longest pause after failures.
+    /// Maximum delay after failures.
     pub backoff_max: Duration,
-    /// A graceful stop becomes an immediate one after this.
+    /// Time after which a graceful shutdown escalates to an immediate one.
     pub stop: Duration,
-    /// Between two looks for what erased rows left in files, and for log that slots hold back without need.
+    /// Interval for checking for remnants of erased rows in files, and for WAL that slots retain
+    /// needlessly.
     pub residue: Duration,
-    /// How far away an instance is, there and back, with which a session is kept ready for the next failover.
+    /// Round-trip time from which an instance counts as distant, so that the relay keeps a
+    /// connection to it ready for a failover.
     pub far: Duration,
 }
 
@@ -142,7 +144,7 @@ impl Default for Timing {
             backoff_max: Duration::from_secs(30),
             stop: Duration::from_secs(45),
             residue: Duration::from_secs(30),
-            // Between zones it is one or two; the nearest regions are ten apart.
+            // Zones are 1 to 2 ms apart, and the closest regions about 10 ms.
             far: Duration::from_millis(10),
         }
     }

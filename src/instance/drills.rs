@@ -1,16 +1,20 @@
-//! The databases of failover drills: one for each run that the store's status names, with a role of the same name.
+//! Creates and drops the databases of failover drills: one per run in the store's status, owned by
+//! a role of the same name.
 //!
-//! Owns that they are made, and that whatever isn't named any more is dropped, also what an earlier primary made or a restored backup
-//! had. Beside the loop: a turn only begins work, or takes its result. What is there is seen with PostgreSQL's other vitals, so that
-//! nothing is remembered which another primary wouldn't know.
-//! Never: touches a role outside the group of drills, or a database that doesn't belong to its role of the same name; waits for a
-//! standby; does anything in a store without drills.
+//! A drill database that is no longer listed is dropped, even if an earlier primary created it or
+//! it came from a restored backup. The work runs in a background task, which the manager's loop
+//! only starts and collects. The existing databases are read with each poll of PostgreSQL, so there
+//! is no state that another primary would lack.
 //!
-//! # What dropping a database costs
-//! PostgreSQL makes a checkpoint for it, and doesn't spread that over time: all that was changed in `shared_buffers` is written at once,
-//! and each page is logged whole when it changes next. With the usual 128 MB that takes well below a second; with tens of gigabytes under
-//! heavy writes commits get slower for some seconds. It comes after the drill has measured, and once a run. To make one costs no
-//! checkpoint: the few files of `template0` are copied through the log.
+//! This module touches only roles in the drill group and the same-named databases that they own. It
+//! never waits for a standby, and does nothing in a store without drills.
+//!
+//! # Cost of dropping a database
+//! `DROP DATABASE` forces an immediate checkpoint: all dirty pages in `shared_buffers` are written
+//! at once, and the next change to each page causes a full-page write. With the usual 128 MB, this
+//! takes well under a second. With tens of gigabytes under heavy writes, commits slow down for
+//! several seconds. It happens once per run, after the drill has finished measuring. Creating a
+//! database needs no checkpoint, because the few files of `template0` are copied through the WAL.
 
 pub mod twin;
 
@@ -31,25 +35,25 @@ use domicile_api::names::drills::{CONNECTIONS, GROUP_ROLE, is_run};
 use domicile_api::names::rights::{Role, role};
 use domicile_api::privacy_data_store::RightsAccess;
 
-/// The pause after a failure.
 const PAUSE: Duration = Duration::from_secs(5);
-/// The longest that a connection may take.
 const CONNECT: Duration = Duration::from_secs(5);
-/// A checkpoint of a large and busy PostgreSQL takes long; one that was given up is to end there, too.
+/// The timeout is long because a checkpoint is slow on a large, busy server. It is set on the
+/// server so that an abandoned statement ends there too.
 const OPTIONS: &str = "-c statement_timeout=300s";
 
-/// A drill's role, and whether its database is as it should be.
+/// A drill's role, and the state of its database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DrillDatabase {
     /// Name of the run, of the role and of the database.
     pub run: String,
-    /// Whether the database is there and closed to everybody else.
+    /// Whether the database exists and `PUBLIC` has no access to it.
     pub complete: bool,
-    /// Whether the twin of a workflow can work there.
+    /// Whether the database is ready for a shadow workflow.
     pub twin: bool,
 }
 
-/// The role is made first and dropped last, so it stands for both. That PUBLIC has lost its right to connect is the last step of making.
+/// Lists drills by their role, which is created first and dropped last. Revoking access from
+/// `PUBLIC` is the last step of creation.
 const THERE: &str = "SELECT DISTINCT m.rolname::text, EXISTS (SELECT FROM pg_database d \
       WHERE d.datname = m.rolname AND d.datdba = m.oid AND d.datacl IS NOT NULL), \
       ARRAY(SELECT x.grantee::regrole::text FROM pg_database d, aclexplode(d.datacl) x \
@@ -57,10 +61,7 @@ const THERE: &str = "SELECT DISTINCT m.rolname::text, EXISTS (SELECT FROM pg_dat
     FROM pg_auth_members a JOIN pg_roles m ON m.oid = a.member \
     WHERE a.roleid = (SELECT oid FROM pg_roles WHERE rolname = $1::text::name) ORDER BY 1";
 
-/// Those that are there.
-///
-/// # Errors
-/// As PostgreSQL's.
+/// Returns the drills that have a role or a database in PostgreSQL.
 pub async fn read(session: &Session) -> anyhow::Result<Vec<DrillDatabase>> {
     let mut all = Vec::new();
     for row in session.ask(THERE, &[GROUP_ROLE]).await? {
@@ -80,16 +81,17 @@ pub async fn read(session: &Session) -> anyhow::Result<Vec<DrillDatabase>> {
     Ok(all)
 }
 
-/// The runs that the store's status names.
+/// Returns the runs that the store's status lists.
 #[must_use]
 pub fn wanted(store: &PrivacyDataStore) -> Vec<String> {
     let mut runs = store.status.as_ref().map_or(vec![], |s| s.drills.clone());
-    // The schema refuses other names, but an object may be older than its schema.
+    // The CRD schema rejects other names, but an object can predate the schema.
     runs.retain(|run| is_run(run));
     runs
 }
 
-/// What the primary says is there: a database that is still being made isn't, one that is being dropped is.
+/// Returns the runs to report as present. A database that is still being created is excluded, and
+/// one that is being dropped is included.
 #[must_use]
 pub fn reported(there: &[DrillDatabase], wanted: &[String]) -> Vec<String> {
     there
@@ -99,7 +101,7 @@ pub fn reported(there: &[DrillDatabase], wanted: &[String]) -> Vec<String> {
         .collect()
 }
 
-/// What there is to do.
+/// The changes that are needed to reach the desired state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Due {
     make: Vec<String>,
@@ -125,7 +127,7 @@ fn due(there: &[DrillDatabase], wanted: &[String], twins: &[RightsAccess]) -> Du
     }
 }
 
-/// Has them made and dropped.
+/// Creates and drops drill databases in a background task.
 #[derive(Debug, Default)]
 pub struct DrillKeeper {
     work: Option<AbortOnDropHandle<anyhow::Result<()>>>,
@@ -134,13 +136,13 @@ pub struct DrillKeeper {
 }
 
 impl DrillKeeper {
-    /// Why one can't be made or dropped.
+    /// Returns why a database could not be created or dropped.
     #[must_use]
     pub fn trouble(&self) -> Option<&str> {
         self.trouble.as_deref()
     }
 
-    /// One turn.
+    /// Collects the result of a finished task, or starts a task if changes are pending.
     pub fn turn(
         &mut self,
         (wanted, twins): (&[String], &[RightsAccess]),
@@ -156,7 +158,7 @@ impl DrillKeeper {
                 )),
             };
             self.note(done, now);
-            // What was seen may be older than what was just done.
+            // `existing` may have been read before the task finished.
             return;
         }
         let due = due(there, wanted, twins);
@@ -180,7 +182,7 @@ impl DrillKeeper {
     }
 }
 
-/// One that can't be dropped keeps no other from being made.
+/// Applies all changes and returns the first error. One failure does not block the other changes.
 async fn carry_out(due: Due, socket: PostgresSocket) -> anyhow::Result<()> {
     let link = Link::connect(&socket.run, socket.port, "postgres", OPTIONS, CONNECT);
     let link = link
@@ -208,18 +210,18 @@ async fn carry_out(due: Due, socket: PostgresSocket) -> anyhow::Result<()> {
     done
 }
 
-/// Whether there is such a role in the group, such a role at all, and such a database of that role.
+/// Selects whether the role is in the drill group, whether it exists at all, and whether it owns a
+/// database of the same name.
 const STATE: &str = "SELECT EXISTS (SELECT FROM pg_auth_members a JOIN pg_roles g ON g.oid = a.roleid \
         WHERE a.member = r.oid AND g.rolname = $2::text::name), r.oid IS NOT NULL, \
       EXISTS (SELECT FROM pg_database d WHERE d.datname = $1::text::name AND d.datdba = r.oid) \
     FROM (SELECT $1::text::name AS name) run LEFT JOIN pg_roles r ON r.rolname = run.name";
 
 struct State {
-    /// The role is a drill's.
     ours: bool,
-    /// A role of this name is there, whosever.
+    /// Whether a role of this name exists, even if it is not a drill's.
     role: bool,
-    /// The database is there and the role's.
+    /// Whether the database exists and the role owns it.
     database: bool,
 }
 
@@ -233,7 +235,8 @@ async fn state(client: &Client, run: &str) -> anyhow::Result<State> {
     })
 }
 
-/// Makes what is missing of a role and its database. The role owns the database, by which both are known as a drill's.
+/// Creates a run's role and database if they are missing. The role owns the database, which
+/// identifies both as a drill's.
 async fn make(client: &Client, run: &str) -> anyhow::Result<()> {
     let state = state(client, run).await?;
     anyhow::ensure!(
@@ -246,7 +249,7 @@ async fn make(client: &Client, run: &str) -> anyhow::Result<()> {
             "BEGIN IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = {}) THEN CREATE ROLE {group} NOLOGIN; END IF; END",
             escape_literal(GROUP_ROLE)
         );
-        // One message is one transaction: there is no moment at which the role isn't in the group.
+        // A simple query runs as one transaction, so the role never exists outside the group.
         let sql = format!(
             "DO {}; CREATE ROLE {name} LOGIN PASSWORD NULL CONNECTION LIMIT {CONNECTIONS} IN ROLE {group}",
             escape_literal(&missing)
@@ -261,14 +264,16 @@ async fn make(client: &Client, run: &str) -> anyhow::Result<()> {
         )
         .await?;
     }
-    // Nobody who is erased there is a person: the bucket's list of the erased mustn't hear of them.
+    // The data subjects in this database are synthetic, so their erasures must not reach the
+    // erasure journal in the bucket.
     let sql = format!(
         "ALTER DATABASE {name} SET {SEALED_FOR} = ''; REVOKE ALL ON DATABASE {name} FROM PUBLIC"
     );
     execute(client, &sql).await
 }
 
-/// Drops the database, with whoever is connected, and then the role. A database of that name which isn't the role's stays.
+/// Drops the database, terminating its sessions, and then the role. A database of that name with
+/// another owner is kept.
 async fn remove(client: &Client, run: &str) -> anyhow::Result<()> {
     let state = state(client, run).await?;
     if !state.ours {
@@ -312,7 +317,7 @@ mod tests {
         let todo = due(&seen, &wanted, &[]);
         assert_eq!(todo.make, ["drill-0000000b", "drill-0000000c"]);
         assert_eq!(todo.remove, ["drill-0000000d", "drill-0000000e"]);
-        // Neither "there" before it is, nor "gone".
+        // A database is reported only once it is complete, and until it is fully dropped.
         assert_eq!(
             reported(&seen, &wanted),
             ["drill-0000000a", "drill-0000000d", "drill-0000000e"]

@@ -1,6 +1,5 @@
-//! The init container's work: brings this program, and names for its user, into a pod of any image.
-//!
-//! Owns what lies in the injected directory. Never: runs in the main container.
+//! The init container's task: injects this executable, and `passwd` and `group` entries for its
+//! user, into a pod with an arbitrary image.
 
 use std::path::Path;
 
@@ -10,12 +9,12 @@ use nix::unistd::{getegid, geteuid};
 use domicile_api::names::{SUPERUSER, paths};
 use domicile_shared::files;
 
-/// Copies the running executable to `target`/domicile, and writes `target`/passwd and `target`/group, which
-/// the pod mounts over /etc's: initdb refuses a user without a name, and the image is arbitrary. The user is the one who runs
-/// this, since all containers of the pod run as the same.
+/// Copies the running executable to `target/domicile`, and writes `target/passwd` and
+/// `target/group`.
 ///
-/// # Errors
-/// If the executable can't be read or the directory not be written.
+/// The pod mounts the last two over those in `/etc`, because `initdb` refuses to run as a user
+/// without a name. They describe the current user, since all containers of the pod run as the same
+/// user.
 pub fn install(target: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(target)
         .with_context(|| format!("failed to create directory {}", target.display()))?;
@@ -25,7 +24,7 @@ pub fn install(target: &Path) -> anyhow::Result<()> {
     for (name, content, mode) in [
         ("passwd", passwd(user, group).into_bytes(), 0o644),
         ("group", groups(group).into_bytes(), 0o644),
-        // Last: its presence means that the others are there.
+        // Written last, so that its presence implies that the other files exist.
         ("domicile", program, 0o755),
     ] {
         let path = target.join(name);
@@ -45,7 +44,7 @@ fn passwd(user: u32, group: u32) -> String {
 }
 
 fn groups(group: u32) -> String {
-    // OpenShift assigns the group of root: the first of several names is taken.
+    // OpenShift assigns GID 0, which then has two entries. The first one wins.
     format!("root:x:0:\n{SUPERUSER}:x:{group}:\nnobody:x:65534:\n")
 }
 

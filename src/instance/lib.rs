@@ -1,22 +1,26 @@
-//! `domicile instance`: the first process of every store pod. It runs and looks after PostgreSQL.
+//! `domicile instance`: the instance manager, which runs as PID 1 of every store pod and supervises
+//! PostgreSQL.
 //!
-//! - [`manager`]: the loop: observe → plan → apply → report
-//! - [`agent`]: this instance's votes, beside the loop; [`domicile_failover`] decides
-//! - [`postgres`]: programs, processes, files, settings, roles
-//! - [`replication`]: streaming from an upstream, and whose acknowledgement a commit waits for
-//! - [`peers`]: messages between the instances of a store
-//! - [`clusters`]: a store over several Kubernetes clusters
-//! - [`apiserver`]: the store's object comes in, this instance's report goes out
-//! - [`workflows`]: databases, roles and rights for privacy requests; [`residue`]: what erased rows leave in files
-//! - [`declared`]: databases, roles and extensions of the store's spec
-//! - [`drills`]: databases and roles of failover drills
-//! - [`archiving`]: log and base backups, into a bucket
-//! - [`restore`]: a store's first copy from a backup, before any of this
-//! - [`poolers`]: what the store's poolers are told of a hand-over
-//! - [`probes`], [`metrics`]: what it shows over HTTP
+//! - [`manager`]: the reconcile loop (observe, plan, apply, report)
+//! - [`agent`]: runs the failover protocol of [`domicile_failover`] in its own task
+//! - [`postgres`]: binaries, processes, files, settings and roles
+//! - [`replication`]: streaming replication and the synchronous quorum
+//! - [`peers`]: messaging between the instances of a store
+//! - [`multi_cluster`]: stores that span several Kubernetes clusters
+//! - [`apiserver`]: watches the store and writes the instance's status
+//! - [`workflows`]: databases, roles and privileges for privacy requests
+//! - [`residue`]: remnants of erased rows in files
+//! - [`declared`]: the databases, roles and extensions in the store's spec
+//! - [`drills`]: the databases and roles of failover drills
+//! - [`archiving`]: WAL archiving and base backups
+//! - [`restore`]: restores a new store's first data directory from a backup, before the manager
+//!   starts
+//! - [`poolers`]: notifies the connection poolers of a switchover
+//! - [`probes`], [`metrics`]: the HTTP endpoints
 //!
-//! Never: asks the operator or the API server who is primary, since the instances agree on that; writes outside its own store's
-//! objects; needs the API server to go on serving; lets personal data into a log, metric or object.
+//! The instances elect the primary among themselves, without the operator, and keep serving while
+//! the API server is unreachable. An instance writes only to its own store's objects, and never
+//! puts personal data in a log, a metric or a Kubernetes object.
 
 pub mod agent;
 pub mod apiserver;
@@ -46,11 +50,11 @@ use tracing::info;
 
 use postgres::postmaster::Stop;
 
-/// Runs an instance until it's told to stop: SIGTERM or SIGINT stop PostgreSQL gracefully, SIGQUIT at once.
+/// Runs an instance until it receives a signal. SIGTERM and SIGINT stop PostgreSQL gracefully, and
+/// SIGQUIT stops it immediately.
 ///
-/// # Errors
-/// If the instance can't even begin (its volume can't be written, its port is taken). Everything later is
-/// reported and tried again.
+/// Fails only during startup, for example if the volume is not writable or a port is in use. Later
+/// errors are reported and retried.
 pub async fn run(config: Config) -> anyhow::Result<()> {
     let (stop, stopping) = watch::channel(None);
     let mut terminate = signal(SignalKind::terminate())?;
@@ -64,7 +68,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
                 _ = quit.recv() => Stop::Immediate,
             };
             info!(?how, "received a shutdown signal");
-            // A polite request doesn't soften an earlier urgent one.
+            // A graceful shutdown request does not downgrade an earlier immediate one.
             stop.send_modify(|now| {
                 if *now != Some(Stop::Immediate) {
                     *now = Some(how);
@@ -76,10 +80,8 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     Box::pin(run_with(config, api, stopping)).await
 }
 
-/// As [`run`], with the API server and the wish to stop given: what the tests call.
-///
-/// # Errors
-/// As [`run`].
+/// Like [`run`], but with the API server channels and the shutdown signal supplied by the caller,
+/// for tests.
 pub async fn run_with(
     config: Config,
     api: apiserver::store_view::Api,
@@ -94,7 +96,7 @@ pub async fn run_with(
         tasks.spawn(postgres::reaper::run(children));
     }
     let result = Box::pin(manager.run()).await;
-    // Until the port is free again.
+    // Wait until the HTTP port is released.
     tasks.shutdown().await;
     result
 }

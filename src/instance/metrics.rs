@@ -1,7 +1,8 @@
-//! An instance's metrics, in OpenMetrics' text.
+//! The instance's Prometheus metrics, in OpenMetrics text format.
 //!
-//! Owns their names and units; `usage` has those of what PostgreSQL uses up. Never: a label from a user's object; the only
-//! label values are names of instances and their slots, roles, and the two kinds of work.
+//! `usage` defines the metrics of PostgreSQL's resource usage. Label values never come from
+//! user-defined objects. They are limited to instance and slot names, roles, failover milestones
+//! and job types.
 
 mod usage;
 
@@ -43,7 +44,7 @@ struct WorkLabels {
 
 type Float = Gauge<f64, AtomicU64>;
 
-/// An instance's metrics.
+/// The metrics registry of an instance.
 pub struct Metrics {
     registry: Registry,
     role: Family<RoleLabels, Gauge>,
@@ -65,7 +66,7 @@ pub struct Metrics {
     free_bytes: Gauge,
     size_bytes: Gauge,
     archive_sent: Counter,
-    /// What the present sender had sent when it was last asked.
+    /// The byte count that the current WAL archiver last reported.
     archive_noted: AtomicU64,
     archive_behind: Gauge,
     archive_fails: Gauge,
@@ -230,7 +231,7 @@ fn int(n: u64) -> i64 {
 }
 
 impl Metrics {
-    /// Takes over what the status says.
+    /// Updates the role, readiness and replication metrics from the instance's status.
     pub fn observe(&self, status: &Status, acks_present: usize) {
         for (role, name) in [
             (InstanceRole::Starting, "Starting"),
@@ -262,10 +263,11 @@ impl Metrics {
         self.replay_lag_bytes.set(replay.unwrap_or(0));
     }
 
-    /// This instance has become primary.
+    /// Records the promotion of this instance and the duration of each failover stage.
     pub fn promoted(&self, failover: &super::agent::Failover) {
         self.promotions.inc();
-        // What this failover has no time of isn't shown with the time of another.
+        // Clear first, so that a milestone that this failover lacks does not keep the value of an
+        // earlier one.
         self.milestones.clear();
         let Some(begun) = failover.detected else {
             return;
@@ -283,7 +285,7 @@ impl Metrics {
         }
     }
 
-    /// Clients have been led here, so many seconds after the sign that the old primary is gone.
+    /// Records the time from failure detection until clients were routed to this instance.
     pub fn routed(&self, seconds: f64) {
         let milestone = "routed";
         self.milestones
@@ -291,62 +293,59 @@ impl Metrics {
             .set(seconds);
     }
 
-    /// PostgreSQL was started.
     pub fn started(&self) {
         self.starts.inc();
     }
 
-    /// PostgreSQL ended by itself.
     pub fn crashed(&self) {
         self.crashes.inc();
     }
 
-    /// Somebody's replication was ended.
+    /// Counts a terminated connection of an unauthorized replication client.
     pub fn cut_stranger(&self) {
         self.strangers_cut.inc();
     }
 
-    /// How many errors clients have had so far.
+    /// Advances the client error counter to the running total `errors`.
     pub fn clients(&self, errors: u64) {
         self.client_errors
             .inc_by(errors.saturating_sub(self.client_errors.get()));
     }
 
-    /// A piece of work took this long.
     pub fn worked(&self, work: &'static str, took: Duration) {
         self.work_seconds
             .get_or_create(&WorkLabels { work })
             .set(took.as_secs_f64());
     }
 
-    /// How archiving is.
     pub fn archived(&self, state: &ArchivingState) {
         let before = self.archive_noted.swap(state.sent, Ordering::Relaxed);
-        // After a failure another sender begins to count anew.
+        // An archiver that restarts after a failure counts from zero.
         let more = state.sent.checked_sub(before).unwrap_or(state.sent);
         self.archive_sent.inc_by(more);
         self.archive_behind.set(int(state.behind));
         self.archive_fails.set(i64::from(state.trouble.is_some()));
     }
 
-    /// What PostgreSQL uses up, while it answers, and how many parameters aren't in force.
+    /// Updates PostgreSQL's resource usage (`None` while it does not respond) and the number of
+    /// parameters that are not applied.
     pub fn uses(&self, usage: Option<&Usage>, idle_parameters: usize) {
         self.usage.observe(usage);
         self.idle_parameters.set(int(idle_parameters as u64));
     }
 
-    /// When the instance's certificate ends, in seconds since 1970.
+    /// Sets the certificate's expiry time, in seconds since the Unix epoch.
     pub fn certified(&self, ends: Option<i64>) {
         self.usage.certified(ends);
     }
 
-    /// The volume's space.
+    /// Sets the free and total size of the volume, in bytes.
     pub fn space(&self, free: u64, size: u64) {
         self.free_bytes.set(int(free));
         self.size_bytes.set(int(size));
     }
 
-    /// All of it as text.
+    /// Renders all metrics in OpenMetrics text format.
     #[must_use]
     pub fn text(&self) -> String {
         let mut out = String::new();
@@ -395,7 +394,7 @@ mod tests {
         ] {
             assert!(text.contains(line), "{line} in\n{text}");
         }
-        // A standby that is gone leaves no line behind.
+        // The series of a removed standby disappear.
         metrics.observe(&Status::default(), 0);
         assert!(!metrics.text().contains("s-2"));
     }
@@ -438,7 +437,7 @@ mod tests {
         assert!(text.contains("domicile_instance_parameters_not_in_force 3"));
     }
 
-    /// Of all metrics that may be shown, without the end that counters have.
+    /// Returns the names of all metrics, without the `_total` suffix of counters.
     fn names() -> Vec<String> {
         let metrics = Metrics::default();
         metrics.uses(Some(&usage()), 0);
@@ -465,7 +464,7 @@ mod tests {
         }
     }
 
-    /// An alert or a panel on a metric that isn't there would never show anything.
+    /// An alert or dashboard panel on a nonexistent metric would silently show nothing.
     #[test]
     fn alerts_and_panels_name_metrics_that_there_are() {
         let names = names();

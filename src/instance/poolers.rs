@@ -1,7 +1,8 @@
-//! What poolers are told of a hand-over, and for how long it waits for them.
+//! Coordinates a switchover with the store's connection poolers.
 //!
-//! Owns which poolers listen, whether they have paused, and the moment between the notice and the stop. Never: waits for longer
-//! than a second, or where nobody listens.
+//! Poolers poll each instance. Before a switchover, the primary announces it in its responses and
+//! waits for the poolers to pause. It waits at most one second, and not at all if no pooler is
+//! polling.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,34 +13,34 @@ use tokio::time::sleep;
 
 use crate::postgres::session::Session;
 
-/// A pooler that hasn't asked for so long is gone.
+/// A pooler that has not polled for this long is considered gone.
 const SILENCE: Duration = Duration::from_secs(1);
-/// More poolers than a store has. Anybody can say that they are one.
+/// More than any store has. The limit is needed because polls are not authenticated.
 const MOST: usize = 64;
-/// The longest that sessions are waited for.
+/// The maximum time to wait for poolers to pause and for sessions to become idle.
 const LONGEST: Duration = Duration::from_secs(1);
-/// Between two looks whether any is busy.
 const PAUSE: Duration = Duration::from_millis(10);
 
 const BUSY: &str = "SELECT 1 FROM pg_stat_activity WHERE backend_type = 'client backend' AND state <> 'idle' AND pid <> pg_backend_pid()";
 
-/// What a pooler says of itself when it asks, in the query.
+/// The query parameters of a pooler's poll.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct PoolerWord {
-    /// Tells it from the others.
+    /// The pooler's unique ID.
     pub pooler: u64,
-    /// Its clients' transactions have ended, and they begin no other.
+    /// Whether its clients' transactions have finished and it starts no new ones.
     pub paused: bool,
 }
 
-/// The poolers of the store, as far as this instance hears of them.
+/// The poolers that poll this instance. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct Poolers(Arc<Mutex<PoolersHeard>>);
 
 #[derive(Debug, Default)]
 struct PoolersHeard {
-    /// By pooler: when it asked last, and whether it had paused for the present notice.
+    /// By pooler ID: the time of its last poll, and whether it has paused for the pending
+    /// switchover.
     asked: BTreeMap<u64, (Instant, bool)>,
     leaves: bool,
 }
@@ -54,7 +55,7 @@ impl PoolersHeard {
     }
 }
 
-/// Poolers are told that this instance hands over, until this goes.
+/// A guard that announces a pending switchover to poolers until it is dropped.
 #[derive(Debug)]
 pub struct Notice(Poolers);
 
@@ -69,7 +70,7 @@ impl Poolers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A pooler asks. Whether this instance is about to hand over.
+    /// Records a pooler's poll and returns whether a switchover is pending.
     #[must_use]
     pub fn answer(&self, word: PoolerWord) -> bool {
         let mut heard = self.heard();
@@ -83,8 +84,8 @@ impl Poolers {
         heard.leaves
     }
 
-    /// Tells poolers that this instance hands over, and waits until they begin nothing more: until each says so, and no session
-    /// is busy, as far as `session` can say that. None: nobody listens.
+    /// Announces a switchover, then waits until all poolers have paused and, if `session` is given,
+    /// no client session is busy. Returns `None` if no pooler is polling.
     pub async fn give_notice(&self, session: Option<&Session>) -> Option<Notice> {
         let begun = Instant::now();
         {
@@ -96,7 +97,8 @@ impl Poolers {
             heard.leaves = true;
         }
         let notice = Notice(self.clone());
-        // Sessions are idle, too, while their pooler waits for a processor.
+        // Idle sessions alone prove nothing, because they are also idle while their pooler is
+        // starved of CPU.
         while begun.elapsed() < LONGEST && !self.heard().have_all_paused() {
             sleep(PAUSE).await;
         }
@@ -119,7 +121,7 @@ mod tests {
         let poolers = Poolers::default();
         let ask = |pooler, paused| poolers.answer(PoolerWord { pooler, paused });
         assert!(poolers.give_notice(None).await.is_none());
-        // The second is still paused for a hand-over of before.
+        // The second pooler is still paused from an earlier switchover.
         assert!(!ask(1, false) && !ask(2, true));
         let mut notice = std::pin::pin!(poolers.give_notice(None));
         assert!(futures::poll!(&mut notice).is_pending());

@@ -1,7 +1,8 @@
-//! Probes, metrics and status over HTTP: read-only, nothing secret.
+//! Serves the instance manager's read-only HTTP endpoints: probes, metrics, status, and the primary
+//! status for poolers.
 //!
-//! Owns the six paths. Never: asks PostgreSQL or the API server anything; it
-//! shows what the manager's last turn left behind, so that a probe can't hang.
+//! The responses contain no secrets. Handlers never query PostgreSQL or the API server. They return
+//! what the control loop last published, so a probe cannot hang.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,33 +22,30 @@ use domicile_api::pooling::{PRIMARY, PrimaryWord};
 use domicile_shared::http::serve_routes;
 use domicile_shared::telemetry;
 
-/// The manager's loop counts as stuck if its last turn is older than this. A turn's own waits are bounded well
-/// below it.
+/// The control loop counts as stalled if its last tick is older than this. All waits within a tick
+/// have much shorter timeouts.
 pub const STUCK_AFTER: Duration = Duration::from_secs(30);
 
-/// What the manager's last turn left behind.
+/// The state that the control loop publishes after each tick.
 #[derive(Clone, Debug)]
 pub struct Published {
-    /// When that was.
     pub turn: Instant,
-    /// Whether it serves, and why not if it doesn't.
+    /// `Ok` if the instance is ready, otherwise the reason why it is not.
     pub ready: Result<(), String>,
-    /// All of it.
+    /// The response of `/status`.
     pub status: Status,
 }
 
-/// What the paths need.
+/// The state that the handlers share.
 #[derive(Clone)]
 pub struct View {
-    /// What a pooler is told that asks now.
+    /// Computes the response to a pooler's poll.
     pub primary: Arc<dyn Fn(PoolerWord) -> PrimaryWord + Send + Sync>,
-    /// What the manager's last turn left behind.
+    /// The control loop's latest snapshot.
     pub published: watch::Receiver<Published>,
-    /// The metrics.
     pub metrics: Arc<Metrics>,
 }
 
-/// The paths.
 pub fn router(view: View) -> Router {
     Router::new()
         .route("/livez", get(livez))
@@ -87,8 +85,9 @@ async fn readyz(State(view): State<View>) -> Response {
     })
 }
 
-/// Up as soon as the manager turns. A clone or a recovery may take hours, and to be killed for that would only
-/// begin it anew; a clone that makes no progress ends by itself, and what can't go on says so in the status.
+/// Succeeds as soon as the control loop runs. Cloning or recovery can take hours, and killing the
+/// container would only restart it. A clone that makes no progress times out by itself, and other
+/// blockers are reported in the status.
 async fn startupz(view: State<View>) -> Response {
     livez(view).await
 }
@@ -105,7 +104,7 @@ async fn primary(State(view): State<View>, Query(word): Query<PoolerWord>) -> Re
     axum::Json((view.primary)(word)).into_response()
 }
 
-/// Serves the paths for ever.
+/// Serves the endpoints until the future is dropped.
 pub async fn serve(listener: TcpListener, view: View) {
     serve_routes(listener, router(view)).await;
 }

@@ -1,7 +1,8 @@
-//! The clean stop of a primary that hands over.
+//! Shuts down the primary cleanly for a switchover.
 //!
-//! Owns how long PostgreSQL is waited for: until the last checkpoint is on disk, and with whoever is to take over.
-//! Never: waits for a standby that can get the rest from there; says where the log ends unless PostgreSQL has said so itself.
+//! The shutdown waits until the final checkpoint is on disk and the successor has received it. It
+//! does not wait for other standbys, which can stream the rest from the successor. The end of the
+//! WAL is reported only if PostgreSQL itself recorded a clean shutdown.
 
 use std::time::{Duration, Instant};
 
@@ -17,16 +18,16 @@ use crate::postgres::session::Session;
 use crate::postgres::wal;
 use domicile_failover::Lsn;
 
-/// Between two checks whether it has ended.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// Those who send the log to standbys. Each ends by itself when its standby has confirmed the last record.
+/// The primary's WAL sender processes. During shutdown, each exits once its standby has confirmed
+/// the last record.
 #[derive(Default)]
 struct Senders {
-    /// To whoever is to take over, while that one is waited for.
+    /// The sender that serves the successor, until its exit has been observed.
     heir: Option<Proc>,
     others: Vec<Proc>,
-    /// To consumers of logical slots.
+    /// The senders that serve logical replication consumers.
     logical: Vec<Proc>,
 }
 
@@ -48,13 +49,15 @@ impl Senders {
         Ok(all)
     }
 
-    /// Ends the others once the heir has everything: one that is far away, or stands still, would hold up PostgreSQL's end.
+    /// Terminates the other senders once the successor has all WAL. A distant or stalled standby
+    /// would otherwise delay the shutdown.
     fn dismiss(&mut self, complete: impl FnOnce() -> bool) {
         if self.heir.take_if(|heir| !heir.alive()).is_none() {
             return;
         }
         if !complete() {
-            // Its connection broke before there was a last record: now all are waited for.
+            // The successor's connection broke before the shutdown checkpoint was written, so wait
+            // for all standbys.
             return;
         }
         for other in self.others.drain(..) {
@@ -66,8 +69,8 @@ impl Senders {
 }
 
 impl LocalPostgres {
-    /// Stops PostgreSQL so that `heir`, or every connected standby if that is nobody, gets all of it. The end of the log, if
-    /// it went so.
+    /// Shuts down PostgreSQL so that `successor` (or every connected standby, if there is none)
+    /// receives all WAL. Returns the end of the WAL if the shutdown was clean.
     pub async fn stop_cleanly(&self, limit: Duration, heir: Option<String>) -> Option<Lsn> {
         let begun = Instant::now();
         let mut senders = Senders::default();
@@ -78,8 +81,9 @@ impl LocalPostgres {
                 senders = Senders::read(session, heir.as_deref())
                     .await
                     .unwrap_or_default();
-                // So that the shutdown's own checkpoint, during which nobody can connect, is short. Last: a long one is given
-                // up, but holds up whatever this session is asked next.
+                // Checkpoint now to shorten the shutdown checkpoint, during which clients cannot
+                // connect. This is the last statement because a checkpoint that times out still
+                // blocks the session.
                 let done = session.execute_within("CHECKPOINT", limit / 2).await;
                 last = done.is_ok().then_some(session);
             }
@@ -118,11 +122,12 @@ impl LocalPostgres {
         wal::clean_end(&self.data)
     }
 
-    /// Whether everything is on disk and with the standbys, and nothing is left but clients that came meanwhile, and are to
-    /// be told so once they have said who they are. From far away that takes a while; one that says nothing takes a minute,
-    /// in which nobody would serve.
+    /// Returns whether all WAL is on disk and on the standbys, and the only remaining backends
+    /// belong to clients that connected during the shutdown. PostgreSQL rejects such a client only
+    /// after receiving its startup packet. That is slow for a distant client and takes a minute for
+    /// a silent one, during which the store would have no primary.
     fn is_all_but_over(&self, postmaster: Proc) -> bool {
-        // If its processes can't be listed, it takes as long as it takes.
+        // If the processes cannot be listed, let the shutdown take its normal course.
         wal::clean_end(&self.data).is_some() && processes::only_unnamed(postmaster).unwrap_or(false)
     }
 }

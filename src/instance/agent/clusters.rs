@@ -1,7 +1,8 @@
-//! The agent's link to the store's other clusters.
+//! Connects the agent to the store's instances in other Kubernetes clusters.
 //!
-//! Owns when their instances are told of this one's: at once when something changes, when they can be reached, and now and then. Never:
-//! reads what they say (that is [`crate::clusters`]).
+//! The agent sends the local cluster's report when the report changes, when a remote instance
+//! becomes reachable, and periodically. It forwards incoming reports to [`crate::multi_cluster`]
+//! without interpreting them.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,27 +16,27 @@ use domicile_api::names;
 use domicile_api::privacy_data_store::ExternalServiceKind;
 use domicile_failover::{Configuration, Message};
 
-/// Between two times that the same is said.
+/// Interval at which an unchanged report is sent again.
 const AGAIN: Duration = Duration::from_secs(15);
 
-/// The ways from and to [`crate::clusters`].
+/// The agent's channels to and from [`crate::multi_cluster`].
 pub struct ClusterLink {
     word: watch::Receiver<Option<Arc<Vec<u8>>>>,
     heard: mpsc::Sender<(String, ClusterWord)>,
     detections: watch::Receiver<Vec<u32>>,
     said_at: Option<Instant>,
-    /// By which configuration the primary goes that was heard last.
+    /// The newest configuration seen in a primary's heartbeat.
     told: Option<Configuration<String>>,
-    /// For which configuration the store's wish was last looked at.
+    /// The (term, version) of the configuration from which the desired configuration was last
+    /// computed.
     pub(super) wished_for: Option<(u64, u64)>,
 }
 
 impl ClusterLink {
-    /// The agent's ends.
     #[must_use]
     pub fn to(clusters: &Joined) -> Self {
         let mut detections = clusters.detections.clone();
-        // What the volume remembers counts from the beginning.
+        // Apply the values cached on the volume from the start.
         detections.mark_changed();
         Self {
             word: clusters.word.clone(),
@@ -47,12 +48,14 @@ impl ClusterLink {
         }
     }
 
-    /// An instance of another cluster has said this. If too much is said at a time, it will be said again.
+    /// Forwards a remote instance's report. The report is dropped if the channel is full, because
+    /// reports are resent periodically.
     pub(super) fn hear(&self, from: &str, word: ClusterWord) {
         let _ = self.heard.try_send((from.to_owned(), word));
     }
 
-    /// A primary says by what it goes: that has its majority.
+    /// Records the configuration from a heartbeat. A majority has accepted any configuration that a
+    /// primary sends in one.
     pub(super) fn note_primary(&mut self, message: &Message<String>) {
         if let Message::Heartbeat { configuration, .. } = message
             && self
@@ -64,7 +67,7 @@ impl ClusterLink {
         }
     }
 
-    /// What the primary goes by that is heard now.
+    /// Returns the recorded configuration, if it names `primary` as the primary.
     pub(super) fn told(&self, primary: Option<&str>) -> Option<Configuration<String>> {
         let told = self.told.as_ref()?;
         (Some(voter_names::instance_of(&told.primary)) == primary).then(|| told.clone())
@@ -72,13 +75,13 @@ impl ClusterLink {
 }
 
 impl Agent {
-    /// Whether an instance is in this one's cluster.
     pub(super) fn is_here(&self, instance: &str) -> bool {
         let cluster = |name: &str| names::cluster_of(&self.config.store, name);
         cluster(instance) == cluster(&self.config.instance)
     }
 
-    /// Whether nothing is between this instance and another one that could refuse a connection in its place.
+    /// Returns whether connections reach `instance` without an intermediary, such as a load
+    /// balancer, that could refuse them on its behalf.
     pub(super) fn is_reached_itself(&self, instance: &str) -> bool {
         let number = names::cluster_of(&self.config.store, instance);
         let store = self.directory.store();
@@ -89,7 +92,8 @@ impl Agent {
             || service.is_some_and(|service| service.kind == ExternalServiceKind::Headless)
     }
 
-    /// Goes by the intervals of all clusters: their manifests may differ, for good or while they are changed one after the other.
+    /// Updates the protocol's timing when a remote cluster's detection time changes. The manifests
+    /// of the clusters can differ, either permanently or during a rollout.
     pub(super) fn keep_time(&mut self) {
         if self.clusters.detections.has_changed().unwrap_or(false) {
             let elsewhere = self.clusters.detections.borrow_and_update().clone();
@@ -98,7 +102,7 @@ impl Agent {
         }
     }
 
-    /// Tells instances of other clusters what this one's has to say, if it is time.
+    /// Sends the local report to all remote instances, if it has changed or is due to be resent.
     pub(super) fn tell_clusters(&mut self) {
         let changed = self.clusters.word.has_changed().unwrap_or(false);
         let due = self.clusters.said_at.is_none_or(|at| at.elapsed() >= AGAIN);
@@ -115,7 +119,7 @@ impl Agent {
         }
     }
 
-    /// The same to one that can be reached again.
+    /// Sends the local report to a remote instance that has become reachable.
     pub(super) fn tell_cluster_of(&self, instance: &str) {
         if let Some(word) = self.clusters.word.borrow().clone()
             && !self.is_here(instance)

@@ -1,6 +1,5 @@
-//! Whether this instance may stop: it has handed over, or has nothing to hand over.
+//! Tracks whether the instance may shut down, which a primary may do only after a switchover.
 
-/// How far it is.
 #[derive(Default)]
 pub(super) struct Departure {
     asked_for: bool,
@@ -8,22 +7,22 @@ pub(super) struct Departure {
 }
 
 impl Departure {
-    /// The instance is to stop.
     pub(super) fn ask(&mut self) {
         self.asked_for = true;
     }
 
-    /// PostgreSQL was stopped cleanly for a hand-over.
+    /// Records that PostgreSQL was shut down cleanly for a switchover.
     pub(super) fn note_stopped(&mut self) {
         self.stopped = true;
     }
 
-    /// PostgreSQL serves again.
+    /// Records that PostgreSQL is serving as the primary again.
     pub(super) fn note_promoted(&mut self) {
         self.stopped = false;
     }
 
-    /// Whether there is nothing left to hand over: also if it stopped serving for another reason than its hand-over.
+    /// Returns whether no switchover remains to be done. This includes a primary that stopped
+    /// serving for another reason.
     pub(super) fn complete(&self, serving: bool) -> bool {
         self.stopped || (self.asked_for && !serving)
     }

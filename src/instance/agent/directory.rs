@@ -1,7 +1,8 @@
-//! What this instance knows of its store: the object, and where the other instances are.
+//! Holds the latest `PrivacyDataStore` and the addresses of the store's instances.
 //!
-//! Owns the order in which news of an address counts. Never: believes a name that isn't in a certificate (its callers
-//! see to that); asks anybody.
+//! An address comes from the store's status or from the instance itself, and the most recent change
+//! wins. Callers must pass only instance names that a certificate has authenticated. This module
+//! does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -12,27 +13,27 @@ use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::Durability as WantedDurability;
 use domicile_failover::{Durability, Timing};
 
-/// The store, as far as the agent knows it.
+/// The agent's knowledge of the store and its instances.
 #[derive(Default)]
 pub(super) struct Directory {
     store: Option<Arc<PrivacyDataStore>>,
-    /// Where each instance was last said to be, by whomever.
+    /// The most recently learned address of each instance, from any source.
     addresses: BTreeMap<String, IpAddr>,
-    /// Where the store's object says it is.
+    /// The address of each instance according to the store's status.
     listed: BTreeMap<String, IpAddr>,
-    /// After how many seconds of silence a primary counts as dead in other clusters.
+    /// `failover.detectionSeconds` of each remote cluster.
     detections_elsewhere: Vec<u32>,
 }
 
 impl Directory {
-    /// The store's object, once it was read.
     pub(super) fn store(&self) -> Option<Arc<PrivacyDataStore>> {
         self.store.clone()
     }
 
-    /// Takes the object as it is now. Which instances have another address there than it said before: that is news,
-    /// also against what the instance itself said earlier on its own connection. Two that are both back with other
-    /// addresses can't tell each other.
+    /// Replaces the store, and returns the instances whose address in the status has changed.
+    ///
+    /// Such a change overrides the address that an instance reported on its own connection: two
+    /// instances that both restart with new addresses cannot reach each other to report them.
     pub(super) fn replace_store(&mut self, new: &Arc<PrivacyDataStore>) -> Vec<(String, IpAddr)> {
         self.store = Some(new.clone());
         let mut moved = Vec::new();
@@ -46,7 +47,7 @@ impl Directory {
         moved
     }
 
-    /// An instance is at this address. True: that is news.
+    /// Records an instance's address, and returns whether it changed.
     pub(super) fn learn(&mut self, instance: &str, address: IpAddr) -> bool {
         self.addresses.insert(instance.to_owned(), address) != Some(address)
     }
@@ -55,7 +56,7 @@ impl Directory {
         &self.addresses
     }
 
-    /// An instance as somebody to stream from, if it's known where it is.
+    /// Returns `instance` as a replication upstream, if its address is known.
     pub(super) fn upstream(&self, instance: &str, port: u16) -> Option<Upstream> {
         Some(Upstream {
             name: instance.to_owned(),
@@ -64,7 +65,7 @@ impl Directory {
         })
     }
 
-    /// Where every instance but `me` may be found, at this port.
+    /// Returns the candidate socket addresses of every instance except `me`.
     pub(super) fn peers(&self, me: &str, port: u16) -> BTreeMap<String, BTreeSet<SocketAddr>> {
         let others = self.addresses.iter().filter(|(name, _)| *name != me);
         others
@@ -83,7 +84,7 @@ impl Directory {
         }
     }
 
-    /// After how many seconds of silence a primary counts as dead: by this cluster's manifest, and by those of others.
+    /// Returns `failover.detectionSeconds` of the local cluster and of each remote cluster.
     fn detections(&self) -> impl Iterator<Item = u32> {
         let store = self.store.as_deref();
         let own = store.map(|s| s.spec.failover.detection_seconds);
@@ -92,12 +93,12 @@ impl Directory {
             .chain(self.detections_elsewhere.iter().copied())
     }
 
-    /// The same by the manifests of other clusters.
     pub(super) fn note_detections(&mut self, elsewhere: Vec<u32>) {
         self.detections_elsewhere = elsewhere;
     }
 
-    /// The longest of them: nobody is impatient with a primary that waits for longer.
+    /// Returns the longest detection time of all clusters, so that no standby gives up on a primary
+    /// that uses a longer one.
     pub(super) fn detection_seconds(&self) -> u32 {
         self.detections().max().unwrap_or(3)
     }

@@ -1,9 +1,9 @@
-//! The receiver that is there before its upstream serves.
+//! Starts a standby's WAL receiver while the elected primary is still being promoted.
 //!
-//! Owns when it is begun, and when it was for nothing. Between regions nothing is acknowledged before a standby streams from
-//! the new primary, and PostgreSQL takes longest for what needs no primary: to read its configuration, and to begin a
-//! process. That is done while the other is still being promoted.
-//! Never: lets anything go to or from that one before the protocol says that this instance follows it.
+//! A new primary cannot acknowledge commits until a standby streams from it. Across regions, most
+//! of that delay is work that needs no primary: reloading the configuration and starting the
+//! receiver process. This module overlaps that work with the promotion. No data passes between the
+//! receiver and the new primary until the protocol tells this instance to follow it.
 
 use std::time::{Duration, Instant};
 
@@ -13,16 +13,17 @@ use super::{Agent, voter_names};
 use crate::postgres::settings;
 use domicile_failover::{Local, Role, held};
 
-/// Whom this instance expects to follow.
+/// The election winner that this instance expects to follow.
 pub(super) struct Expected {
     term: u64,
     since: Instant,
-    /// A receiver waits for it.
+    /// Whether a WAL receiver has been started and is waiting for the promotion.
     waits: bool,
 }
 
 impl Agent {
-    /// Who is about to serve: this instance has accepted that one's configuration, and is cut off from everybody.
+    /// Returns the term and voter ID of the primary that is about to be promoted, if this instance
+    /// has accepted its configuration and has no upstream.
     fn successor(&self) -> Option<(u64, &String)> {
         let durable = self.node.durable();
         let c = durable.configuration.as_ref()?;
@@ -37,7 +38,7 @@ impl Agent {
         (idle && cut && next).then_some((c.term, &c.primary))
     }
 
-    /// The timeline that the copy ends with.
+    /// Returns the last timeline of the local WAL.
     fn timeline(&self) -> Option<u32> {
         let Local::Standing { end } = self.node.local() else {
             return None;
@@ -46,13 +47,15 @@ impl Agent {
         last.map(|era| era.timeline).filter(|t| *t > 0)
     }
 
-    /// Has a receiver begun for whoever is about to serve, once in each term; and ended, if that one doesn't come to it.
+    /// Starts a WAL receiver for the elected primary, once per term, and stops it if the promotion
+    /// does not happen.
     pub(super) fn prepare_receiver(&mut self) {
         let next = self.successor().map(|(term, who)| (term, who.clone()));
         let waits = self.following.expected.as_ref().is_some_and(|e| e.waits);
         let begun = match (&next, &self.following.expected) {
             (None, _) => false,
-            // About as long as a promotion may take. Whoever takes longer is followed when it serves.
+            // Wait about as long as a promotion may take. After a slower promotion, the standby
+            // follows the primary in the usual way.
             (Some((term, _)), Some(e)) if e.term == *term => {
                 waits
                     && e.since.elapsed() < Duration::from_millis(self.directory.timing().promotion)
@@ -80,7 +83,8 @@ impl Agent {
         }
     }
 
-    /// Has a receiver begun for this one, if it is far away.
+    /// Starts a WAL receiver for `voter` if that instance is distant. Returns whether one was
+    /// started.
     fn begin_for(&self, voter: &str) -> bool {
         let Some(upstream) = self
             .directory

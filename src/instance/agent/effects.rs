@@ -1,7 +1,8 @@
-//! What the protocol wants done: on disk, over the network, to PostgreSQL, and told.
+//! Applies the failover protocol's effects: disk writes, messages, PostgreSQL operations and log
+//! events.
 //!
-//! Owns the order: an effect begins only when the one before it is where it has to be.
-//! Never: goes on after a promise that the disk didn't take.
+//! Effects are applied strictly in order. In particular, nothing follows a promise until that
+//! promise is on disk.
 
 use std::time::Duration;
 
@@ -52,8 +53,9 @@ impl Agent {
         }
     }
 
-    /// Until the disk has it, nothing else happens: no vote, no heartbeat. If that lasts, the lease ends, and the
-    /// watchdog sees to it that PostgreSQL does, too.
+    /// Writes the durable state, and retries until it succeeds. The agent sends no vote or
+    /// heartbeat in the meantime. If the write takes too long, the lease expires and the watchdog
+    /// kills PostgreSQL.
     pub(super) async fn persist(&mut self, state: Durable<String>) {
         loop {
             match self.state_file.write(&state) {

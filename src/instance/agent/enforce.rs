@@ -1,6 +1,5 @@
-//! Has PostgreSQL go by a synchronous rule.
-//!
-//! Owns the proof that every walsender does. Never: says which rule.
+//! Applies a quorum configuration (`synchronous_standby_names`) and verifies that every WAL sender
+//! has loaded it.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,16 +14,15 @@ use crate::postgres::{proc, wal};
 use crate::replication::synchronous_rule;
 use domicile_failover::{Lsn, Rule};
 
-/// Between two questions whether PostgreSQL has read it.
+/// Interval between checks whether PostgreSQL has loaded the new setting.
 const PAUSE: Duration = Duration::from_millis(1);
-/// How long a walsender may take to show that it has read a new rule, before it's ended. It reports every second.
+/// Time that a WAL sender has to show that it has reloaded, before it is terminated. Standbys reply
+/// every second.
 const RELOAD_LIMIT: Duration = Duration::from_millis(3500);
 
 impl LocalPostgres {
-    /// Has PostgreSQL enforce `rule`; the end of the log once it certainly does.
-    ///
-    /// # Errors
-    /// If PostgreSQL doesn't take it.
+    /// Applies `quorum`, and returns the end of the WAL at a point when the setting is certain to
+    /// be in effect.
     pub async fn enforce(&self, rule: &Rule<String>) -> anyhow::Result<Lsn> {
         let text = synchronous_rule::render(rule);
         let changed = synchronous_rule::write(&self.run, &text)?;
@@ -47,7 +45,8 @@ impl LocalPostgres {
             let primary = !session.row(RECOVERING).await?.try_get::<_, bool>(0)?;
             if primary {
                 if before.is_empty() {
-                    // Backends wait for standbys only once the checkpointer has read that there is a rule.
+                    // Backends start waiting for standbys only after the checkpointer has seen a
+                    // non-empty setting.
                     session
                         .execute_within("CHECKPOINT", Duration::from_secs(60))
                         .await?;
@@ -60,9 +59,12 @@ impl LocalPostgres {
     }
 }
 
-/// Waits until every walsender has read the rule. One that wakes up reads its configuration before it takes a
-/// reply, so two more replies than at the time of the reload are proof; one that shows none in time is ended, and
-/// its successor has read it. PostgreSQL was told to, and this session's own process has.
+/// Waits until every WAL sender has reloaded the configuration. The caller has signaled the reload
+/// and has seen it take effect in `session`.
+///
+/// A WAL sender that wakes up reloads before it processes a reply, so two further replies prove the
+/// reload. A sender that does not show them in time is terminated, and its replacement starts with
+/// the new setting.
 async fn reloaded(session: &Session) -> anyhow::Result<()> {
     let begun = Instant::now();
     let since: f64 = session.row(NOW).await?.try_get(0)?;
@@ -74,7 +76,8 @@ async fn reloaded(session: &Session) -> anyhow::Result<()> {
             let pid: i32 = row.try_get(0)?;
             let reply: String = row.try_get(1)?;
             match replies.get_mut(&pid) {
-                // One that began after the reload has read it. One that was ready before, and streams only now, may not.
+                // A sender that started after the reload has the new setting. One that started
+                // earlier and only now begins to stream may not.
                 None if !first && row.try_get::<_, f64>(2)? > since => {}
                 None => {
                     replies.insert(pid, (reply, 0));

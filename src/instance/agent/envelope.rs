@@ -1,7 +1,6 @@
-//! What goes over the wire between two agents.
+//! Wire format of the failover protocol's messages between two agents.
 //!
-//! Owns the form of a message's body, which fits a frame however long a store has lived. Never: knows what a message
-//! means.
+//! An encoded message always fits in one frame, regardless of the store's age.
 
 use std::net::IpAddr;
 
@@ -9,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use domicile_failover::Message;
 
-/// A message, from which voter to which, and where its sender is.
+/// A protocol message with the voter IDs of its sender and recipient, and the sender's address.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Envelope {
     pub(super) from: String,
@@ -19,12 +18,10 @@ pub(super) struct Envelope {
 }
 
 impl Envelope {
-    /// As a frame's body.
     pub(super) fn encode(&self) -> serde_json::Result<Vec<u8>> {
         serde_json::to_vec(self)
     }
 
-    /// From a frame's body.
     pub(super) fn decode(body: &[u8]) -> serde_json::Result<Self> {
         serde_json::from_slice(body)
     }
@@ -39,7 +36,7 @@ mod tests {
     use crate::peers::LIMIT;
     use domicile_failover::{Configuration, Copy, Durability, Era, KEPT, Rule};
 
-    /// What the store's status has room for.
+    /// Limits imposed by the schema of the store's status.
     const VOTERS: usize = 32;
     const NAME: usize = 128;
 

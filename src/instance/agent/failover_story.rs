@@ -1,6 +1,6 @@
-//! What the agent tells of failovers: their milestones, and why there is no primary.
+//! Records and logs the milestones of a failover, and the reason why an election is stalled.
 //!
-//! Owns the words in the log and in the view. Never: changes what the protocol does.
+//! This state is for reporting only and does not influence the protocol.
 
 use jiff::Timestamp;
 use tracing::{info, warn};
@@ -10,44 +10,42 @@ use super::voter_names;
 use domicile_api::privacy_data_store::failover_reasons;
 use domicile_failover::{Message, Story, Term};
 
-/// The failover under way, and the last that this instance won.
+/// The failover in progress, and the last failover that made this instance the primary.
 #[derive(Default)]
 pub(super) struct FailoverStory {
     current: Failover,
     last: Option<Failover>,
-    /// Why there is no election, or none that came to something.
+    /// Why no election is being held, or why the last one failed.
     stuck: Option<&'static str>,
-    /// The primary has said that it hands over.
+    /// Whether the primary has announced a switchover.
     hand_over_announced: bool,
 }
 
 impl FailoverStory {
-    /// Takes from a message whether the primary's end is a hand-over.
+    /// Tracks, from the primary's messages, whether its step-down is a switchover.
     pub(super) fn hear(&mut self, message: &Message<String>) {
         match message {
             Message::Farewell { successor, .. } => self.hand_over_announced = successor.is_some(),
-            // Of a hand-over before this reign.
+            // Any earlier announcement came from a previous primary's switchover.
             Message::Heartbeat { .. } | Message::Ending { .. } => self.hand_over_announced = false,
             _ => {}
         }
     }
 
-    /// There is a primary.
     pub(super) fn note_primary(&mut self) {
         self.stuck = None;
     }
 
-    /// The last failover that this instance won.
+    /// Returns the last failover that made this instance the primary.
     pub(super) fn last(&self) -> Option<&Failover> {
         self.last.as_ref()
     }
 
-    /// Why there is no primary.
     pub(super) fn stuck(&self) -> Option<&'static str> {
         self.stuck
     }
 
-    /// Takes a milestone; `term` is the one of this instance's configuration.
+    /// Records and logs a milestone. `term` is the term of this instance's configuration.
     pub(super) fn record(&mut self, story: Story<String>, term: Term) {
         let now = Some(Timestamp::now());
         match story {
@@ -96,7 +94,8 @@ impl FailoverStory {
         }
     }
 
-    /// Why there is to be another primary, as the kinds name it.
+    /// Returns the reason for the failover, as the API names it. `direct` means that the primary's
+    /// failure was observed, rather than inferred from a timeout.
     fn reason(&self, term: Term, direct: bool) -> &'static str {
         if term <= 1 {
             failover_reasons::FOUNDING

@@ -1,7 +1,6 @@
-//! Whom PostgreSQL streams from, as the protocol says.
+//! Configures the standby to stream from the upstream that the protocol has chosen.
 //!
-//! Owns the upstream that PostgreSQL was told, and the wait for one whose address isn't known yet. Never: picks an
-//! upstream.
+//! If the upstream's address is not known yet, the configuration is deferred until it is.
 
 use tracing::warn;
 
@@ -13,19 +12,20 @@ use crate::replication::relay::{Level, Other};
 use domicile_failover::Local;
 use domicile_shared::clock::boottime_ms;
 
-/// The upstream, and what comes before there is one.
+/// The standby's configured or pending upstream.
 #[derive(Default)]
 pub(super) struct Following {
-    /// As PostgreSQL was told.
+    /// The upstream that PostgreSQL is configured with.
     pub(super) upstream: Option<Upstream>,
-    /// Whom it is going to follow, as soon as that one serves.
+    /// The elected primary that this instance will follow once it is promoted.
     pub(super) expected: Option<Expected>,
-    /// Where the copy ended when the upstream couldn't be set; it has received nothing since.
+    /// The end of the local WAL when configuring the upstream failed. No WAL has been received
+    /// since.
     copy_end: Option<Level>,
 }
 
 impl Agent {
-    /// Has PostgreSQL follow this voter from now on.
+    /// Makes `voter` the upstream.
     pub(super) fn begin_following(&mut self, voter: &str) {
         let copy_end = self.copy_end();
         self.following = Following {
@@ -35,7 +35,8 @@ impl Agent {
         self.follow(voter, copy_end);
     }
 
-    /// Follows whom the protocol named, if that one's address wasn't known then, or PostgreSQL wasn't there.
+    /// Configures the upstream if an earlier attempt failed because its address was unknown or
+    /// PostgreSQL was not running.
     pub(super) fn follow_at_last(&mut self) {
         if !self.operations.running()
             && self.following.upstream.is_none()
@@ -50,7 +51,7 @@ impl Agent {
         }
     }
 
-    /// The upstream may be back with another address.
+    /// Reconfigures replication if `instance`, whose address has changed, is the upstream.
     pub(super) fn follow_to_new_address(&mut self, instance: &str) {
         if let Some(upstream) = &self.following.upstream
             && upstream.name == instance
@@ -73,7 +74,8 @@ impl Agent {
         }
     }
 
-    /// `copy_end`: if that is certain: not what was received meanwhile, which may be half a record.
+    /// Points PostgreSQL at `voter`. Pass `wal_end` only if it is certain: WAL that was received in
+    /// the meantime may end in a partial record.
     fn follow(&mut self, voter: &str, copy_end: Option<Level>) {
         let instance = voter_names::instance_of(voter);
         let (Some(upstream), Some(certificate)) = (
@@ -87,8 +89,9 @@ impl Agent {
             return;
         };
         let timeout = settings::replication_timeout(self.directory.detection_seconds());
-        // Only a serving primary has a slot for each for certain: one that is to be caught up with, or not yet promoted, may
-        // be too new for that, and asked for one that isn't there it would refuse.
+        // Only a serving primary is certain to have a slot for every standby. A catch-up source or
+        // a primary that is not yet promoted may be too new to have one, and would reject a request
+        // for a missing slot.
         let slot = self
             .node
             .primary(boottime_ms())
@@ -108,7 +111,8 @@ impl Agent {
         }
     }
 
-    /// Where the copy ends, and how whom it is to follow goes on from there.
+    /// Returns the end of the local WAL, and the timeline on which the upstream continues from
+    /// there.
     fn copy_end(&self) -> Option<Level> {
         let Local::Following { end, .. } = self.node.local() else {
             return None;
@@ -116,7 +120,8 @@ impl Agent {
         Level::of(&self.node.durable().history, *end)
     }
 
-    /// Has sessions made ready with those whom this instance may have to follow next.
+    /// Tells the relay to open connections in advance to the instances that could become the
+    /// upstream.
     pub(super) fn prepare_sessions(&self) {
         let upstream = self.following.upstream.as_ref().map(|u| u.name.as_str());
         let leads = self.node.local() == &Local::Leading;

@@ -1,6 +1,7 @@
-//! What comes from outside: the peers, the witness, the manager, the store's object.
+//! Handles the agent's inputs: peer messages, witness events, messages from the manager, and store
+//! updates.
 //!
-//! Never: believes a name that isn't in a certificate.
+//! A sender's instance name is trusted only if it matches the peer's certificate.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -32,7 +33,8 @@ impl Agent {
                     }
                     return None;
                 };
-                // The certificate names the slot; a message for the volume that was here before isn't for this one.
+                // The certificate identifies only the instance. Also drop messages that are
+                // addressed to this instance's previous volume.
                 if voter_names::instance_of(&envelope.from) != from
                     || envelope.to != self.postgres.me
                 {
@@ -48,7 +50,8 @@ impl Agent {
                     message: envelope.message,
                 })
             }
-            // Of an instance behind a load balancer a refusal says nothing: its silence does, and what it says itself.
+            // Behind a load balancer, a refused connection proves nothing. Rely on timeouts and on
+            // the instance's own messages.
             PeerEvent::Down { name, .. } if !self.is_reached_itself(&name) => None,
             PeerEvent::Down { name, why } => {
                 let configuration = self.node.durable().configuration.as_ref()?;
@@ -98,7 +101,7 @@ impl Agent {
         match input {
             AgentInput::Store(store) => return self.take_store(store).await,
             AgentInput::Certificate(new) => {
-                // The receiver reads it with its next connection.
+                // The WAL receiver loads the certificate when it next connects.
                 if self.following.upstream.is_some()
                     && let Err(e) = new.install_client(&self.config.run)
                 {
@@ -112,10 +115,11 @@ impl Agent {
                 by_agent,
             } => {
                 self.postgres.forget_session();
-                // One that this agent stopped itself is reported by the operation that stopped it.
+                // If the agent stopped PostgreSQL, the operation that did so reports the exit.
                 if !by_agent {
                     if self.node.serving().is_some() {
-                        // What it left behind is ended by the cut that follows, while the others cut themselves off.
+                        // The detach that follows kills any remaining processes, while the standbys
+                        // detach in parallel.
                         return Some(Event::Lost { wiped: false });
                     }
                     self.operations.end(postmaster, &mut self.postgres).await;
@@ -159,7 +163,8 @@ impl Agent {
         None
     }
 
-    /// The store's object: addresses, timing, and what it asks for.
+    /// Applies an updated store: peer addresses, timing, the desired configuration and pending
+    /// requests.
     async fn take_store(&mut self, new: Arc<PrivacyDataStore>) -> Option<Event<String>> {
         let moved = self.directory.replace_store(&new);
         let others = store_view::others(Some(&new), &self.config);
@@ -179,7 +184,7 @@ impl Agent {
         self.act_on_requests()
     }
 
-    /// As the directory has it.
+    /// Passes the directory's current timing to the protocol and the peer connections.
     pub(super) fn set_timing(&mut self) {
         self.node.set_timing(self.directory.timing());
         let detection = Duration::from_secs(self.directory.detection_seconds().into());
@@ -188,12 +193,13 @@ impl Agent {
 
     fn wanted_configuration(&mut self, store: &PrivacyDataStore) -> WantedConfiguration<String> {
         self.clusters.wished_for = Some(self.node.durable().at());
-        // What a primary has proposed isn't so yet.
+        // Prefer the configuration in effect over one that the primary has only proposed.
         let present = self.node.serving();
         let present = present.or(self.node.durable().configuration.as_ref());
         let durability = self.directory.durability();
         let mut wanted = wanted_configuration(store, present, &self.postgres.me, durability);
-        // In the API server it would go with this cluster. But there it stays until somebody votes elsewhere.
+        // A witness in the API server would be lost together with this cluster, so it is used only
+        // until a remote instance votes.
         let mut voters = present.into_iter().flat_map(|c| &c.voters);
         let elsewhere =
             |v: &String| !voter_names::is_witness(v) && !self.is_here(voter_names::instance_of(v));
@@ -204,8 +210,12 @@ impl Agent {
         wanted
     }
 
-    /// With several clusters the wish rests on the configuration: whoever hasn't heard from one of them yet keeps its voters. A new
-    /// primary would otherwise take out those that came while it had nobody to listen to.
+    /// Recomputes the desired configuration of a multi-cluster store after the current
+    /// configuration has changed.
+    ///
+    /// The voters of a cluster that has not reported yet are taken from the current configuration.
+    /// Without this refresh, a new primary would remove voters that joined while it received no
+    /// reports.
     pub(super) async fn wish_anew(&mut self) {
         if let Some(store) = self.directory.store()
             && !store.spec.other_clusters().is_empty()

@@ -1,6 +1,7 @@
-//! The watchdog, as the agent has it: it ends PostgreSQL when the lease is over, also if the agent is frozen.
+//! Keeps a watchdog process running while PostgreSQL serves as the primary.
 //!
-//! Owns that there is one while PostgreSQL serves. Never: renews a lease.
+//! The watchdog kills PostgreSQL when the lease expires, even if the agent hangs. This module only
+//! passes on the expiry time; the protocol renews the lease.
 
 use std::path::PathBuf;
 
@@ -10,7 +11,7 @@ use crate::postgres::proc::Proc;
 use crate::postgres::reaper::Children;
 use crate::postgres::watchdog::{self, Watchdog};
 
-/// What is needed for a watchdog, and the one that runs.
+/// Starts the watchdog on demand and holds it while it runs.
 pub(super) struct LeaseGuard {
     children: Children,
     program: PathBuf,
@@ -26,7 +27,7 @@ impl LeaseGuard {
         }
     }
 
-    /// Lets `postmaster` serve until then.
+    /// Allows `postmaster` to run until `until`, in milliseconds on the boot-time clock.
     pub(super) fn extend(&mut self, postmaster: Proc, until: u64) {
         if self.watchdog.is_none() {
             match Watchdog::start(&self.children, &self.program) {
@@ -48,14 +49,14 @@ impl LeaseGuard {
         }
     }
 
-    /// There is no primary to guard any more, as a process.
+    /// Disarms the watchdog, once no primary process is left to guard.
     pub(super) fn release(&mut self) {
         if let Some(watchdog) = &mut self.watchdog {
             let _ = watchdog.release();
         }
     }
 
-    /// What the watchdog says next.
+    /// Waits for the watchdog's next event. Never completes if no watchdog is running.
     pub(super) async fn event(&mut self) -> watchdog::WatchdogEvent {
         match &mut self.watchdog {
             Some(watchdog) => watchdog.event().await,
@@ -63,7 +64,7 @@ impl LeaseGuard {
         }
     }
 
-    /// Writes down what it said.
+    /// Logs a watchdog event, and forgets a watchdog that has exited.
     pub(super) fn on_event(&mut self, event: watchdog::WatchdogEvent) {
         match event {
             watchdog::WatchdogEvent::Killed(0) => {

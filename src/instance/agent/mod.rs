@@ -1,17 +1,21 @@
-//! The agent: this instance's part in the failover protocol, on real PostgreSQL and a real network.
+//! The failover agent: runs this instance's side of the failover protocol against PostgreSQL and
+//! the network.
 //!
-//! It turns what happens into [`Event`]s, and carries out [`Effect`](domicile_failover::Effect)s in their order:
-//! - `inputs`, `polls`, `requests`, `wanted_configuration`: what happens, and what people ask for
-//! - `effects`, `operations`, `outcomes`, [`postgres`], `enforce`, `clean_stop`, `early_receiver`: what is done
-//! - `state_file`, `lease_guard`, [`witness`], `witness_link`: what the promises rest on
-//! - `following`, `directory`, `departure`, `sync_rule`, `failover_story`: what it remembers
-//! - `clusters`: what instances of other clusters say, and are told
-//! - `standstill`: what isn't done while a drill wants this instance to stand still
-//! - `publish`, `view`: what the rest of the instance sees
+//! The agent translates its inputs into [`Event`]s, and applies the resulting
+//! [`Effect`](domicile_failover::Effect)s in order:
+//! - Inputs: `inputs`, `polls`, `requests`, `desired_configuration`
+//! - Actions: `effects`, `operations`, `outcomes`, [`postgres`], `enforce_quorum`,
+//!   `clean_shutdown`, `early_receiver`
+//! - Durable votes and the lease: `state_file`, `lease_guard`, [`witness`], `witness_link`
+//! - In-memory state: `upstream`, `peer_directory`, `shutdown_state`, `applied_quorum`,
+//!   `failover_tracker`
+//! - Status exchange with remote Kubernetes clusters: `cluster_link`
+//! - Suspension during a failover drill: `freeze`
+//! - State shared with the rest of the instance: `publish`, `view`
 //!
-//! It runs beside the manager's loop, not in it: a manager that waits for a statement must not delay a vote.
-//! Never: decides (that is [`domicile_failover`]); starts PostgreSQL or copies a database cluster (that is the manager);
-//! does anything after an effect that failed to reach the disk.
+//! The agent has its own task, so that a slow SQL statement in the manager's loop cannot delay a
+//! vote. [`domicile_failover`] makes all decisions, and the manager starts and clones PostgreSQL.
+//! No further effect is applied until a state change has reached the disk.
 
 mod clean_stop;
 mod clusters;
@@ -77,26 +81,26 @@ pub use view::{AgentInput, AgentView, Failover, Origin};
 use witness::WitnessBrief;
 use witness_link::WitnessLink;
 
-/// Between two rounds of the loop while something is under way, and while nothing is.
+/// Loop interval while an election, a configuration change or an operation is pending.
 const BUSY: Duration = Duration::from_millis(5);
+/// Maximum loop interval at all other times.
 const CALM: Duration = Duration::from_millis(100);
 
-/// The other end of the agent.
+/// Handle to a running agent. Dropping it aborts the agent's task.
 #[derive(Debug)]
 pub struct Handle {
-    /// What it is told.
     pub input: mpsc::UnboundedSender<AgentInput>,
-    /// What it says.
     pub view: watch::Receiver<AgentView>,
-    /// PostgreSQL's process, shared.
+    /// The PostgreSQL process, shared between the agent and the manager.
     pub server: PostgresProcess,
-    /// Who is told before this instance hands over.
+    /// The connection poolers to notify before a switchover.
     pub poolers: Poolers,
     task: JoinHandle<()>,
 }
 
 impl Handle {
-    /// Ends the agent, and waits until its port is free for whoever comes next; not for a disk that doesn't answer.
+    /// Stops the agent and waits until it has released its peer port. The wait has a timeout,
+    /// because the agent may be blocked on disk I/O.
     pub async fn close(&mut self) {
         self.input = mpsc::unbounded_channel().0;
         let _ = tokio::time::timeout(END_LIMIT, &mut self.task).await;
@@ -109,12 +113,12 @@ impl Drop for Handle {
     }
 }
 
-/// The loop, and its parts.
+/// State of the agent's event loop.
 struct Agent {
     config: Config,
-    /// The protocol.
+    /// The failover protocol's state machine.
     node: Node<String>,
-    /// What the protocol has to remember, on disk.
+    /// The protocol's durable state.
     state_file: StateFile,
     peers: Peers,
     witness: WitnessLink,
@@ -131,24 +135,20 @@ struct Agent {
     lease_guard: LeaseGuard,
     story: FailoverStory,
     departure: Departure,
-    /// The last order to stand still that is over.
+    /// The last freeze request that ran to its end.
     stood_still: Option<StandStill>,
 }
 
-/// Has the voter of this folder begin as another one, whatever it has promised. Its copy counts for nothing until it is level with a primary,
-/// or a person accepts what it lacks.
-///
-/// # Errors
-/// As the disk's.
+/// Discards the promises stored in `dir`, so that the instance starts as a new voter. Its data does
+/// not count toward the quorum until it has caught up with a primary, or a user accepts the data
+/// loss.
 pub fn forget_votes(dir: &Path) -> anyhow::Result<()> {
     let before = StateFile::open(dir)?.1.unwrap_or_default();
     StateFile::begin_anew(dir, &before.on_another_disk())
 }
 
-/// Starts the agent.
-///
-/// # Errors
-/// If the voter's file can't be read or made, or the port is taken.
+/// Spawns the agent. Fails if the state file cannot be read or created, or if the peer port is in
+/// use.
 pub fn start(
     config: &Config,
     volume: &Volume,
@@ -287,7 +287,7 @@ impl Agent {
         self.peers.shutdown().await;
     }
 
-    /// Until the next round, if nothing happens before.
+    /// Returns how long the loop sleeps if no event arrives.
     fn pause(&self) -> Duration {
         if self.busy() {
             return BUSY;
@@ -296,13 +296,14 @@ impl Agent {
         left.map_or(CALM, |ms| CALM.min(Duration::from_millis(ms)))
     }
 
-    /// Something is under way: the next few milliseconds matter.
+    /// Returns whether a latency-sensitive transition is in progress.
     fn busy(&self) -> bool {
         let settled = match self.node.role() {
             Role::Primary(primary) => {
                 primary.change.is_none() && primary.renewal.is_none() && primary.handing.is_none()
             }
-            // Whoever belongs to no store yet waits for the manager, or for a primary's message.
+            // A voter without a configuration is only waiting for the manager or for a message from
+            // a primary.
             Role::Voter => {
                 self.node.durable().configuration.is_none()
                     || self.node.primary(boottime_ms()).is_some()
@@ -312,7 +313,7 @@ impl Agent {
         !settled || self.operations.waiting()
     }
 
-    /// Tells the protocol what happened, and does what it wants.
+    /// Passes an event to the state machine and applies the resulting effects.
     async fn step(&mut self, event: Event<String>) {
         let effects = self.node.step(boottime_ms(), event);
         let term = self.node.durable().at().0;

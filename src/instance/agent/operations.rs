@@ -1,7 +1,7 @@
-//! The operations on PostgreSQL: one at a time, beside the agent's loop.
+//! Runs operations on PostgreSQL one at a time, in a task separate from the agent's loop.
 //!
-//! Owns the queue, and what an operation that is given up leaves behind. Never: says what an outcome means (that is
-//! `outcomes`); lets an operation that was given up go on behind a cut.
+//! A canceled operation has always stopped before the following detach begins. The `outcomes`
+//! module interprets the results.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,31 +12,33 @@ use super::postgres::{LocalPostgres, Standbys};
 use crate::postgres::proc::Proc;
 use domicile_failover::Rule;
 
-/// How long a clean stop may take before it is an immediate one.
+/// Time after which a clean shutdown escalates to an immediate one.
 const CLEAN_STOP: Duration = Duration::from_secs(5);
-/// How long the end of a PostgreSQL that didn't serve is waited for, until all its processes are gone. One that isn't by
-/// then waits for a disk, and is killed before it does anything else.
+/// How long to wait for all processes of a PostgreSQL that was not serving to exit. A process that
+/// remains is blocked on disk I/O, and dies before it can do anything else.
 pub(super) const END_LIMIT: Duration = Duration::from_secs(1);
 
-/// Something that is done to PostgreSQL, or read from it.
+/// A change to PostgreSQL, or a query of its state.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Operation {
+    /// Stops the WAL receiver, or PostgreSQL itself if it is a primary, so that nothing is
+    /// acknowledged any more.
     Cut,
     Enforce(Rule<String>),
     Promote,
-    /// So that this heir gets everything, or every standby if there is none.
+    /// Shuts down so that the given successor, or every standby if there is none, receives all WAL.
     StopCleanly(Option<String>),
-    /// Waits until a standby without an upstream has replayed all that it has.
+    /// Waits until a standby without an upstream has replayed all its WAL.
     Settle,
-    /// Reads how far the stream of this upstream has come.
+    /// Queries the LSN that has been received from the given upstream.
     ReadReceived(String),
-    /// Reads how far the standbys are, within this time.
+    /// Queries the standbys' flush positions, with the given timeout.
     ReadStandbys(Duration),
-    /// Ends everything that is left of this postmaster.
+    /// Terminates all remaining processes of the given postmaster.
     End(Option<Proc>),
 }
 
-/// What came of an operation.
+/// The result of an [`Operation`].
 pub(super) enum OperationOutcome {
     Cut(Option<u64>),
     Enforced(Rule<String>, u64),
@@ -54,7 +56,7 @@ struct Running {
     task: JoinHandle<OperationOutcome>,
 }
 
-/// The operation that runs, and those that wait for it.
+/// The running operation and the operations that are queued behind it.
 #[derive(Default)]
 pub(super) struct Operations {
     queue: VecDeque<Operation>,
@@ -66,17 +68,16 @@ impl Operations {
         self.queue.push_back(operation);
     }
 
-    /// Whether one runs.
     pub(super) fn running(&self) -> bool {
         self.running.is_some()
     }
 
-    /// Whether one waits.
     pub(super) fn waiting(&self) -> bool {
         !self.queue.is_empty()
     }
 
-    /// PostgreSQL is being given another rule: until that is done, it may go by either.
+    /// Returns whether a quorum change is running or queued. Until it completes, either the old or
+    /// the new setting may be in effect.
     pub(super) fn changing_rule(&self) -> bool {
         self.any(|operation| matches!(operation, Operation::Enforce(_)))
     }
@@ -98,7 +99,7 @@ impl Operations {
         self.running = Some(Running { operation, task });
     }
 
-    /// Waits until the one that runs is done.
+    /// Waits for the running operation to finish. Never completes if none is running.
     pub(super) async fn finished(&mut self) -> OperationOutcome {
         let Some(running) = &mut self.running else {
             return std::future::pending().await;
@@ -111,7 +112,8 @@ impl Operations {
         outcome
     }
 
-    /// Whatever was under way is void; the cut finds out by itself what became of it.
+    /// Cancels all other operations and starts a detach, which determines for itself what state
+    /// they left PostgreSQL in.
     pub(super) async fn cut(&mut self, postgres: &mut LocalPostgres) {
         self.queue.retain(|operation| *operation == Operation::Cut);
         self.give_up_running(&Operation::Cut, postgres).await;
@@ -119,18 +121,20 @@ impl Operations {
         self.begin_next(postgres);
     }
 
-    /// PostgreSQL ended, or is to: none of it is left before anybody is told that it's gone. Its processes may
-    /// outlive their postmaster, and answer clients.
+    /// Cancels all other operations and terminates the processes of `postmaster`.
+    ///
+    /// Backends can outlive their postmaster and keep answering clients, so all of them must be
+    /// gone before the exit is reported.
     pub(super) async fn end(&mut self, postmaster: Option<Proc>, postgres: &mut LocalPostgres) {
         if self.any(|operation| *operation == Operation::Cut) {
-            // It makes sure of the same.
+            // A detach gives the same guarantee.
             return;
         }
         self.queue.clear();
         let end = Operation::End(postmaster);
         match self.running.as_ref().map(|running| &running.operation) {
             Some(running) if *running == end => return,
-            // Of an earlier one: it goes on to its own end.
+            // Let the termination of an earlier postmaster run to completion.
             Some(Operation::End(_)) => {}
             _ => self.give_up_running(&end, postgres).await,
         }
@@ -138,8 +142,8 @@ impl Operations {
         self.begin_next(postgres);
     }
 
-    /// Ends what is under way, unless it is `keep`. It is certainly over when this returns: an operation that is
-    /// only told to end could still promote PostgreSQL behind the back of the cut that follows.
+    /// Cancels the running operation unless it equals `keep`, and waits until its task has stopped.
+    /// A task that was merely aborted could still promote PostgreSQL during the following detach.
     async fn give_up_running(&mut self, keep: &Operation, postgres: &mut LocalPostgres) {
         if let Some(mut running) = self.running.take_if(|r| r.operation != *keep) {
             running.task.abort();
@@ -156,7 +160,7 @@ async fn run(postgres: &LocalPostgres, operation: Operation) -> OperationOutcome
         Operation::Enforce(rule) => match postgres.enforce(&rule).await {
             Ok(at) => OperationOutcome::Enforced(rule, at),
             Err(e) => {
-                // It is tried again at once.
+                // The agent retries immediately, so the backoff goes here.
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 OperationOutcome::Failed("enforce", e)
             }

@@ -1,6 +1,8 @@
-//! What an operation's outcome means to the protocol.
+//! Translates the results of PostgreSQL operations into protocol events, and handles failed
+//! operations.
 //!
-//! Owns what follows from a failure. Never: gives up a cut, an end, or the word of either.
+//! A detach or termination is never abandoned, and its completion is always reported to the
+//! protocol.
 
 use tracing::{debug, error, warn};
 
@@ -13,7 +15,8 @@ impl Agent {
         match outcome {
             OperationOutcome::Cut(end) => {
                 self.following.upstream = None;
-                // Nor is a standby that was to be promoted.
+                // Disarm the watchdog if PostgreSQL is gone, or is a standby whose promotion never
+                // began.
                 if self.postgres.server.process().is_none() || !self.postgres.server.leads() {
                     self.lease_guard.release();
                 }
@@ -56,7 +59,7 @@ impl Agent {
     async fn on_failure(&mut self, what: &'static str, error: &anyhow::Error) {
         let error = format!("{error:#}");
         if matches!(what, "settle" | "receive") {
-            // Read again soon.
+            // The next poll retries.
             debug!(
                 operation = what,
                 error, "failed to read this instance's WAL position; retrying"
@@ -68,9 +71,10 @@ impl Agent {
             "enforce" => warn!(error, "failed to set synchronous_standby_names"),
             _ => warn!(error, "failed to query the replication status"),
         }
-        // Whatever is the matter with this session, the next need not have it.
+        // The session may be the cause, so use a new one next time.
         self.postgres.forget_session();
-        // Asked again with the next attempt, change or poll; a primary that doesn't answer for long has ended.
+        // The next attempt, change or poll retries. A primary that stays unresponsive for too long
+        // is treated as dead.
         let serving = self.node.serving().is_some();
         if what == "promote" || (serving && self.polls.unanswered() >= self.patience()) {
             let term = self.node.durable().promised;
@@ -90,7 +94,8 @@ impl Agent {
         if what == "enforce" {
             self.sync_rule.note_refused();
             if let Some(rule) = self.node.rule() {
-                // Also a candidate's: it would wait for it until the election is given up.
+                // Retry for a candidate too, which would otherwise wait for the result until its
+                // election times out.
                 self.operations.push(Operation::Enforce(rule.clone()));
             }
         }

@@ -1,7 +1,7 @@
-//! How PostgreSQL is asked for its state: what, and how often.
+//! Schedules the queries that poll PostgreSQL's replication state.
 //!
-//! Owns when it was asked and answered last, and since when each standby streams. Never: asks while something else is
-//! done to it.
+//! Tracks when PostgreSQL last responded and how long each standby has been streaming. No poll
+//! starts while another operation is running or queued.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,10 +11,10 @@ use super::postgres::Standbys;
 use super::{Agent, BUSY};
 use domicile_failover::{Local, Role, Streaming};
 
-/// Between two polls while nothing is under way.
+/// Poll interval while no transition is in progress.
 const QUIET: Duration = Duration::from_secs(1);
 
-/// What is remembered from one poll to the next.
+/// State that is kept between polls.
 pub(super) struct Polls {
     asked_at: Option<Instant>,
     answered_at: Instant,
@@ -30,12 +30,12 @@ impl Polls {
         }
     }
 
-    /// PostgreSQL is another one: it is asked at once.
+    /// Makes the next poll due at once. Called after PostgreSQL has started.
     pub(super) fn restart(&mut self) {
         self.asked_at = None;
     }
 
-    /// There is a new primary, and whoever streams from it has just begun to.
+    /// Resets the standbys' streaming durations. Called after a promotion.
     pub(super) fn forget_standbys(&mut self) {
         self.streaming_since.clear();
     }
@@ -44,12 +44,12 @@ impl Polls {
         self.answered_at = Instant::now();
     }
 
-    /// How long ago PostgreSQL answered last.
     pub(super) fn unanswered(&self) -> Duration {
         self.answered_at.elapsed()
     }
 
-    /// What a primary sees of its standbys, as the protocol wants to know it.
+    /// Records which standbys are streaming, and returns the flush LSN and streaming duration of
+    /// each.
     pub(super) fn streaming(&mut self, seen: &Standbys) -> BTreeMap<String, Streaming> {
         let now = Instant::now();
         self.streaming_since
@@ -69,7 +69,7 @@ impl Polls {
 }
 
 impl Agent {
-    /// Has PostgreSQL asked for its state, often while something depends on it.
+    /// Queues the next poll if it is due.
     pub(super) fn poll_postgres(&mut self) {
         if self.operations.running() || self.operations.waiting() {
             return;
@@ -77,7 +77,8 @@ impl Agent {
         let Some((question, every)) = self.next_poll() else {
             return;
         };
-        // Whether there is a process is asked last: that is a look into /proc, and this is asked ten times a second.
+        // Check for the process last: that reads /proc, and this function runs ten times per
+        // second.
         if self.polls.asked_at.is_some_and(|at| at.elapsed() < every)
             || self.postgres.server.process().is_none()
         {
@@ -87,7 +88,8 @@ impl Agent {
         self.operations.push(question);
     }
 
-    /// What is to be asked, and how long after the question before.
+    /// Returns the query to poll with and its interval, which is shorter while the protocol is
+    /// waiting for the result.
     fn next_poll(&self) -> Option<(Operation, Duration)> {
         let rebuilding = self.node.durable().rebuilding;
         match self.node.local() {
@@ -116,7 +118,7 @@ impl Agent {
                     (false, true) => Duration::from_millis(200),
                     (false, false) => QUIET,
                 };
-                // One that doesn't answer must not keep this from noticing in time that it doesn't.
+                // Limit the query's duration, so that a hanging PostgreSQL is detected in time.
                 let left = self.patience().saturating_sub(self.polls.unanswered());
                 let limit = left.max(Duration::from_millis(500));
                 Some((Operation::ReadStandbys(limit), every))
@@ -125,7 +127,7 @@ impl Agent {
         }
     }
 
-    /// A primary whose PostgreSQL doesn't answer for so long has none.
+    /// Returns how long a primary's PostgreSQL may be unresponsive before it is treated as dead.
     pub(super) fn patience(&self) -> Duration {
         Duration::from_secs(u64::from(self.directory.detection_seconds()) * 2)
     }

@@ -1,9 +1,10 @@
-//! What the protocol does to PostgreSQL.
+//! The operations that the failover protocol performs on the local PostgreSQL: detach, follow,
+//! promote and status queries.
 //!
-//! Owns the operations and the session they use: cut, follow, promote, read. The rule is in `enforce`, the clean stop in
-//! `clean_stop`. Each has a bound, and each may be given up in the middle for a cut, which then makes certain by process,
-//! not by assumption.
-//! Never: decides; answers that something is cut while a process lives that could still acknowledge.
+//! Quorum changes are in `enforce_quorum`, and the switchover shutdown is in `clean_shutdown`. Each
+//! operation is bounded in time and can be canceled at any point in favor of a detach. A detach
+//! therefore inspects the actual processes, and never reports success while a process that could
+//! acknowledge a commit is alive.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -28,61 +29,62 @@ use crate::replication::relay::{Level, Relay};
 use domicile_failover::Lsn;
 use domicile_shared::tls::Certificate;
 
-/// Between two checks of something that takes a few milliseconds.
+/// Poll interval for state changes that take a few milliseconds.
 const PAUSE: Duration = Duration::from_millis(1);
-/// How long a receiver may take to be cut before PostgreSQL is stopped instead.
+/// How long the WAL receiver may take to stop before PostgreSQL is stopped instead.
 const CUT_LIMIT: Duration = Duration::from_millis(1500);
-/// How long a vote waits for the replay of what was received. Then it's given without the copy, and asked again.
+/// How long a vote waits for received WAL to be replayed. After that, the vote is sent without a
+/// WAL position, and the candidate requests it again.
 const SETTLE_LIMIT: Duration = Duration::from_millis(800);
 
-/// This instance's PostgreSQL, and all that an operation on it needs.
+/// The local PostgreSQL server and the resources that operations on it need.
 #[derive(Clone)]
 pub struct LocalPostgres {
-    /// PostgreSQL's process.
     pub server: PostgresProcess,
-    /// This voter, as PostgreSQL's synchronous rule names it.
+    /// This instance's voter ID, as it appears in `synchronous_standby_names`.
     pub me: String,
-    /// This instance.
+    /// This instance's name.
     pub instance: String,
-    /// Sockets and configuration.
+    /// Directory for sockets and configuration files.
     pub run: PathBuf,
     /// PGDATA.
     pub data: PathBuf,
-    /// PostgreSQL's port.
     pub port: u16,
-    /// How long one statement may take.
     pub limit: Duration,
-    /// The session, kept from one operation to the next.
+    /// The session, which is reused across operations.
     pub session: Arc<tokio::sync::Mutex<Option<Session>>>,
-    /// The replication slots of the other instances: a new primary has to have them.
+    /// The replication slots of the other instances, which must exist before a promotion.
     pub slots: Vec<String>,
-    /// The way to an upstream far away.
+    /// Relays the replication connection to a distant upstream.
     pub relay: Arc<Relay>,
-    /// Who is told before it hands over.
+    /// The connection poolers to notify before a switchover.
     pub poolers: Poolers,
 }
 
-/// What a primary sees of its standbys.
+/// The primary's view of its streaming standbys.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Standbys {
-    /// The end of its WAL.
+    /// The primary's flush LSN.
     pub position: Lsn,
-    /// By voter: what it has flushed.
+    /// The flush LSN of each standby, by voter ID.
     pub flushed: BTreeMap<String, Lsn>,
 }
 
 impl LocalPostgres {
-    /// The next operation has a new session: this one was given up in the middle of something, or PostgreSQL is gone.
+    /// Makes the next operation open a new session. Called when an operation was canceled or
+    /// PostgreSQL has exited.
     pub fn forget_session(&mut self) {
         self.session = Arc::default();
     }
 
-    /// Makes certain that nothing here acknowledges any more. The end of the copy, if it can be known now.
+    /// Ensures that this instance acknowledges nothing any more, and retries until that is true.
+    /// Returns the end of the local WAL, if it can be determined now.
     pub async fn cut(&self) -> Option<Lsn> {
         loop {
             match self.try_cut().await {
                 Ok(end) => return end,
-                // Nothing may be said before it's true; a process that can't be killed waits for a disk.
+                // The detach must not be reported before it has succeeded. A process that cannot be
+                // killed is blocked on disk I/O.
                 Err(e) => warn!(
                     error = format!("{e:#}"),
                     "failed to stop WAL streaming on this instance; retrying"
@@ -116,7 +118,8 @@ impl LocalPostgres {
         };
         let begun = Instant::now();
         let settled = tokio::time::timeout(SETTLE_LIMIT, self.settle()).await;
-        // A vote waits for it, and so does a failover: how long, and for which of the two, can't be told afterwards.
+        // Votes, and therefore failovers, wait for both phases. Log their durations, which cannot
+        // be reconstructed later.
         info!(
             cut_milliseconds = cut.as_millis(),
             replay_milliseconds = begun.elapsed().as_millis(),
@@ -126,7 +129,7 @@ impl LocalPostgres {
         Ok(settled.ok().and_then(Result::ok))
     }
 
-    /// Stops PostgreSQL at once, all of it.
+    /// Stops all PostgreSQL processes with an immediate shutdown.
     pub(super) async fn stop_now(&self) -> anyhow::Result<()> {
         self.stop_within(None, Duration::from_secs(10)).await
     }
@@ -135,7 +138,7 @@ impl LocalPostgres {
         let Some(mut family) = self.server.stops(only) else {
             return Ok(());
         };
-        // A session that is in use elsewhere was given up; PostgreSQL ends it.
+        // A locked session belongs to a canceled operation. The shutdown closes it.
         if let Ok(mut session) = self.session.try_lock() {
             *session = None;
         }
@@ -149,22 +152,23 @@ impl LocalPostgres {
         Ok(())
     }
 
-    /// Ends all of the PostgreSQL of this postmaster, not its successor's. Whatever is left after `limit` is told to
-    /// die, and does so before anything else.
+    /// Terminates the processes of `postmaster`, but not those of a postmaster that was started
+    /// later. Processes that remain after `timeout` have been sent a kill signal, and die before
+    /// they can do anything else.
     pub async fn end(&self, postmaster: Proc, limit: Duration) {
         if let Err(e) = self.stop_within(Some(postmaster), limit).await {
             warn!(error = format!("{e:#}"), "failed to stop PostgreSQL");
         }
     }
 
-    /// Makes certain that a standby that isn't to follow anybody doesn't: one whose upstream was set in the moment
-    /// between its predecessor's end and the word of it would stream, and never be idle.
+    /// Ensures that the standby has no upstream.
     ///
-    /// # Errors
-    /// As the file system's, or if PostgreSQL isn't there.
+    /// An upstream may have been configured after the previous postmaster exited, but before the
+    /// agent learned of the exit. The standby would then keep streaming and never finish its
+    /// replay.
     pub fn follow_nobody(&self) -> anyhow::Result<()> {
         if receiver::forsaken(&self.run)? {
-            // Whoever came this way before has ended with the PostgreSQL before this one.
+            // Any receiver that used the relay exited with the previous postmaster.
             self.relay.close();
             return Ok(());
         }
@@ -174,10 +178,7 @@ impl LocalPostgres {
         self.remove_upstream()
     }
 
-    /// Takes the upstream away. What came from it until then stays.
-    ///
-    /// # Errors
-    /// As the file system's, or if PostgreSQL isn't there.
+    /// Clears the upstream and reloads PostgreSQL. WAL that was already received is kept.
     pub fn remove_upstream(&self) -> anyhow::Result<()> {
         self.relay.close();
         receiver::forsake(&self.run)?;
@@ -186,11 +187,11 @@ impl LocalPostgres {
         Ok(())
     }
 
-    /// Has a receiver begun that is to have this upstream as soon as it serves, if that is far away. Until
-    /// [`LocalPostgres::follow`] nothing goes from one to the other. False: it isn't. `timeline`: the copy's, if it's known.
+    /// Starts a WAL receiver for a distant `upstream` that is about to be promoted. Returns `false`
+    /// if the upstream is not distant.
     ///
-    /// # Errors
-    /// As there.
+    /// The relay passes no data until [`LocalPostgres::follow`] is called. `timeline` is the last
+    /// timeline of the local WAL, if known.
     pub fn expect(
         &self,
         upstream: &Upstream,
@@ -211,7 +212,7 @@ impl LocalPostgres {
             timeout_seconds,
         );
         if let Err(e) = written {
-            // No receiver comes this way, and nobody may take it for one by which one does.
+            // No receiver will connect, so the relay must not keep waiting for one.
             self.relay.close();
             return Err(e.into());
         }
@@ -219,10 +220,8 @@ impl LocalPostgres {
         Ok(true)
     }
 
-    /// Waits until a standby without an upstream has replayed all that it has.
-    ///
-    /// # Errors
-    /// If PostgreSQL doesn't answer, or isn't a standby.
+    /// Waits until a standby without an upstream has replayed all its WAL, and returns the replay
+    /// LSN. Fails if PostgreSQL is not a standby.
     pub async fn settle(&self) -> anyhow::Result<Lsn> {
         let mut pause = PAUSE;
         loop {
@@ -249,10 +248,7 @@ impl LocalPostgres {
         }
     }
 
-    /// What a streaming standby has received.
-    ///
-    /// # Errors
-    /// If PostgreSQL doesn't answer.
+    /// Returns the LSN up to which the standby has received WAL.
     pub async fn read_received(&self) -> anyhow::Result<Lsn> {
         let mut held = self.session.lock().await;
         let session = self.connected(&mut held).await?;
@@ -261,11 +257,8 @@ impl LocalPostgres {
         wal::parse_lsn(&text).context("failed to parse the LSN that PostgreSQL returned")
     }
 
-    /// Streams from `upstream`: by a session of the relay's, if it is far away. `level`: where the copy ends, if that
-    /// is known.
-    ///
-    /// # Errors
-    /// If there is no PostgreSQL, or the file system refuses.
+    /// Configures the standby to stream from `upstream`, through the relay if the upstream is
+    /// distant. `wal_end` is the end of the local WAL, if known.
     pub fn follow(
         &self,
         certificate: &Certificate,
@@ -289,7 +282,7 @@ impl LocalPostgres {
                     instance,
                     timeout_seconds,
                 );
-                // Nobody comes by a way that PostgreSQL wasn't told of.
+                // Close the relay if PostgreSQL could not be pointed at it.
                 if !written.inspect_err(|_| self.relay.close())? {
                     info!(
                         upstream = upstream.name,
@@ -314,17 +307,18 @@ impl LocalPostgres {
         Ok(())
     }
 
-    /// Becomes the primary, under the rule enforced. Timeline and fork.
+    /// Promotes the standby under the quorum configuration that is already in effect. Returns the
+    /// new timeline and the LSN at which it forked.
     ///
-    /// # Errors
-    /// If PostgreSQL isn't promoted. It may be on its way; a cut makes certain.
+    /// After an error, the promotion may still be in progress. Only a detach rules that out.
     pub async fn promote(&self) -> anyhow::Result<(u32, Lsn)> {
         let mut held = self.session.lock().await;
         let session = self.connected(&mut held).await?;
-        // They are there, unless this standby is a very new one. One that asks for a slot that isn't, loses half a second.
+        // The slots already exist unless this standby is very new. A standby that requests a
+        // missing slot loses half a second.
         for slot in &self.slots {
             if let Err(e) = session.any(SLOT, &[slot.as_str()]).await {
-                // It may be half made by the manager, who sees to it as well.
+                // The manager also creates these slots, and may be doing so concurrently.
                 warn!(
                     slot,
                     error = format!("{e:#}"),
@@ -350,10 +344,7 @@ impl LocalPostgres {
         Ok((timeline, start))
     }
 
-    /// What a primary sees of its standbys.
-    ///
-    /// # Errors
-    /// If PostgreSQL doesn't answer.
+    /// Returns the flush LSNs of the primary and its streaming standbys.
     pub async fn read_standbys(&self) -> anyhow::Result<Standbys> {
         let mut held = self.session.lock().await;
         let session = self.connected(&mut held).await?;
@@ -380,7 +371,7 @@ impl LocalPostgres {
         }
         if held.is_none() {
             let process = self.server.process().context("PostgreSQL is not running")?;
-            // A connection that comes too early costs PostgreSQL a line in its log.
+            // Avoid connecting too early, which would add noise to PostgreSQL's log.
             let pid = u32::try_from(process.pid)?;
             if !crate::postgres::postmaster::accepts_connections(&self.data, pid) {
                 bail!("PostgreSQL is not accepting connections yet");
@@ -393,7 +384,8 @@ impl LocalPostgres {
 
 pub(super) const RECOVERING: &str = "SELECT pg_is_in_recovery()";
 
-/// Idle: the startup process has asked the log's own files and waits before it asks again.
+/// Replay is idle when the startup process has exhausted the local WAL files and is waiting to
+/// retry.
 const SETTLED: &str = "SELECT pg_is_in_recovery(), \
     coalesce((SELECT wait_event = 'RecoveryRetrieveRetryInterval' FROM pg_stat_activity \
         WHERE backend_type = 'startup'), false), \
@@ -405,7 +397,7 @@ const RECEIVED: &str = "SELECT greatest(coalesce(pg_last_wal_receive_lsn(), '0/0
 const STANDBYS: &str = "SELECT pg_current_wal_flush_lsn()::text, r.application_name, r.flush_lsn::text \
     FROM (SELECT 1) one LEFT JOIN pg_stat_replication r ON r.state = 'streaming'";
 
-/// Has a replication slot there that keeps the log from the last restartpoint on: who led before may have to go back to
-/// where the histories parted.
+/// Creates a replication slot if it is missing. The slot reserves WAL from the last restartpoint,
+/// because the former primary may have to rewind to where the histories diverged.
 pub const SLOT: &str = "SELECT CASE WHEN EXISTS (SELECT 1 FROM pg_replication_slots WHERE slot_name = $1::text::name) \
     THEN NULL ELSE (SELECT slot_name FROM pg_create_physical_replication_slot($1::text::name, true)) END";

@@ -1,6 +1,4 @@
-//! What the agent lets the rest of the instance see.
-//!
-//! Owns that a view is sent only if it differs from the last.
+//! Builds the [`AgentView`] and publishes it to the rest of the instance whenever it changes.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +11,7 @@ use domicile_failover::{Node, shared};
 use domicile_shared::clock::boottime_ms;
 
 impl AgentView {
-    /// What the protocol alone says, of the voter `me`.
+    /// Builds a view of voter `me` from the protocol's state alone.
     pub(super) fn of(node: &Node<String>, me: &str) -> Self {
         Self {
             me: me.to_owned(),
@@ -90,7 +88,8 @@ impl Agent {
         });
     }
 
-    /// The primary as one to copy, unless it is this instance.
+    /// Returns the primary as a source for cloning or rewinding, unless this instance is the
+    /// primary.
     fn source(&self, primary: &str) -> Option<Origin> {
         if primary == self.config.instance {
             return None;
@@ -105,7 +104,7 @@ impl Agent {
         })
     }
 
-    /// Why there is no primary, as far as this instance knows.
+    /// Describes why there is no primary, as far as this instance knows.
     fn why_stuck(&self) -> Option<String> {
         let stuck = self.story.stuck()?;
         let witness = self.node.durable().configuration.as_ref()?.witness.as_ref();

@@ -1,8 +1,8 @@
-//! What a person or the operator asks for by the store's object: a switchover, an end to waiting for lost commits, a
-//! fence.
+//! Acts on requests that a user or the operator makes through the store: switchover, accepting data
+//! loss, and fencing.
 //!
-//! Owns when each was last acted on: it may not have been possible then, and is tried again. Never: takes a wish that is
-//! for another term, or for another instance.
+//! A request that had no effect is retried after a delay. Requests for another term or another
+//! instance are ignored.
 
 use std::time::{Duration, Instant};
 
@@ -13,19 +13,19 @@ use crate::apiserver::store_view;
 use domicile_api::PrivacyDataStore;
 use domicile_failover::{Event, Local, Role};
 
-/// What came to nothing is tried again after this.
+/// Delay before a request that had no effect is retried.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// How long a requested switchover waits for its target's failover slots. A slot without a consumer may never synchronize.
 const SLOT_SYNC_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What was acted on.
+/// The requests that the agent has acted on.
 #[derive(Default)]
 pub(super) struct Requests {
-    /// The last switchover: to whom, in which term, and when.
+    /// Target, term and time of the last switchover attempt.
     switchover: Option<(String, u64, Instant)>,
-    /// When commits were last given up as lost.
+    /// When the agent last acted on a request to accept data loss.
     accept_loss: Option<Instant>,
-    /// This instance takes no part as a candidate.
+    /// Whether this instance is fenced, and therefore not a candidate.
     pub(super) fenced: bool,
     /// The target of the pending switchover request, and when this primary first saw it.
     requested: Option<(String, Instant)>,
@@ -34,7 +34,8 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    /// Records the present switchover request, and returns whether it still waits for slot synchronization.
+    /// Records the current switchover request, and returns whether it is still waiting for slot
+    /// synchronization.
     fn waits_for_slots(&mut self, target: Option<&str>, now: Instant) -> bool {
         self.requested
             .take_if(|(known, _)| Some(known.as_str()) != target);
@@ -51,7 +52,7 @@ impl Requests {
 }
 
 impl Agent {
-    /// Does what is asked for now. Called again and again.
+    /// Returns the event for a request that is due, if any. Called repeatedly.
     pub(super) fn act_on_requests(&mut self) -> Option<Event<String>> {
         let store = self.directory.store()?;
         if let Some(term) = store_view::accept_loss(&store, &self.config.instance)
@@ -76,7 +77,8 @@ impl Agent {
         self.switch_over(&store)
     }
 
-    /// A planned switchover that the store's annotation asks for, once per wish and term, and again after a while.
+    /// Returns the event for a switchover that the store requests, at most once per
+    /// `RETRY_INTERVAL` for the same target and term.
     fn switch_over(&mut self, store: &PrivacyDataStore) -> Option<Event<String>> {
         let requested = self.node.serving().and(store_view::promote(store));
         let waits = self

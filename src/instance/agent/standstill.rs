@@ -1,10 +1,13 @@
-//! This instance stands still for a failover drill, as if its machine did: PostgreSQL does nothing, and the agent is silent.
+//! Freezes the instance for a failover drill, as if its machine had hung: PostgreSQL is suspended
+//! and the agent is silent.
 //!
-//! Process 1 can't be stopped from inside its container, so the agent's loop plays its part: it neither votes nor answers, and the others
-//! see what they would see in earnest. The manager's loop goes on, leaves PostgreSQL alone and says why.
-//! Owns the time in which this is so. Its end comes by itself: with the order's, with the annotation, or with the manager; if the agent
-//! hangs, the watchdog ends PostgreSQL.
-//! Never: begins for an order that is over; comes back to a lease that is ([`decision`]).
+//! PID 1 cannot be stopped from inside its container, so the agent simulates this by neither voting
+//! nor responding. Its peers observe the same as in a real outage. The manager's loop keeps
+//! running, leaves PostgreSQL alone, and reports the reason.
+//!
+//! The freeze ends when the request expires, when the annotation is removed, or when the manager
+//! stops. If the agent hangs, the watchdog kills PostgreSQL. An expired request never starts a
+//! freeze, and PostgreSQL never resumes after its lease has expired (see [`decision`]).
 
 mod decision;
 
@@ -25,28 +28,29 @@ use domicile_api::stand_still::StandStill;
 use domicile_failover::Event;
 use domicile_shared::clock::boottime_ms;
 
-/// Between two looks at PostgreSQL's processes. So long one goes on that a person wakes by hand: it may answer a reader, but acknowledges
-/// nothing, since no standby follows it any more.
+/// Interval between checks of PostgreSQL's processes. A process that is resumed manually can run
+/// for this long. It may answer a read, but cannot acknowledge a commit, because no standby follows
+/// it any more.
 const LOOK: Duration = Duration::from_millis(20);
-/// So much later than this agent the watchdog ends a PostgreSQL that stands still, in milliseconds.
+/// How much later than the agent the watchdog kills a frozen PostgreSQL.
 const GRACE: u64 = 1_000;
-/// What is left of a lease to which PostgreSQL comes back, at least, in milliseconds.
+/// Minimum lease time that must remain for PostgreSQL to be resumed.
 const LEAST_LEASE: u64 = 200;
 
-/// An order that is followed.
+/// State of a freeze in progress.
 pub(super) struct Standstill {
     order: StandStill,
-    /// When it ends, by the boot-time clock in milliseconds: nobody sets that one back.
+    /// End of the freeze, in milliseconds on the boot-time clock, which cannot be set back.
     until: u64,
-    /// Until when PostgreSQL may serve. For a standby, until when it could if it were the primary: a lost zone ends both.
+    /// Expiry of the primary's lease. A standby uses the lease that it would have as the primary,
+    /// because a zone outage takes down both.
     lease: u64,
-    /// The annotation is gone, or the instance is to stop.
+    /// The annotation was removed, or the instance is shutting down.
     taken_back: bool,
-    /// The watchdog knows.
     guarded: bool,
     /// The agent has killed PostgreSQL.
     killed: bool,
-    /// What the manager said meanwhile.
+    /// Inputs from the manager that arrived during the freeze.
     unheard: Vec<AgentInput>,
 }
 
@@ -56,7 +60,7 @@ impl Standstill {
             AgentInput::Store(store) => {
                 self.taken_back |=
                     store_view::stand_still(store, instance).as_ref() != Some(&self.order);
-                // Only the latest counts.
+                // Only the latest store update matters.
                 self.unheard.retain(|i| !matches!(i, AgentInput::Store(_)));
             }
             AgentInput::Leave => self.taken_back = true,
@@ -67,7 +71,7 @@ impl Standstill {
 }
 
 impl Agent {
-    /// What this instance is to do now, if it is to stand still. Each order is followed once.
+    /// Returns the freeze that this instance must start now, if any. Each request is executed once.
     pub(super) fn ordered_standstill(&self) -> Option<Standstill> {
         let store = self.directory.store()?;
         let order = store_view::stand_still(&store, &self.config.instance)?;
@@ -88,7 +92,7 @@ impl Agent {
         })
     }
 
-    /// Stands still until that is over. Returns early if nobody is there any more who listens.
+    /// Freezes the instance until the freeze ends. Returns early if an input channel is closed.
     pub(super) async fn stand_still(
         &mut self,
         mut still: Standstill,
@@ -116,7 +120,7 @@ impl Agent {
                         Some(input) => still.hear(input, &self.config.instance),
                         None => return,
                     },
-                    // Whatever they say, nobody is there.
+                    // Discard peer events, as a hung machine would.
                     event = incoming.recv() => if event.is_none() {
                         return;
                     },
@@ -136,13 +140,14 @@ impl Agent {
         }
     }
 
-    /// Looks at PostgreSQL, and does what has to be done with it. Whether all is over.
+    /// Checks PostgreSQL's processes and suspends, resumes or kills them as needed. Returns whether
+    /// the freeze has ended.
     async fn keep_still(&mut self, still: &mut Standstill) -> bool {
         let now = boottime_ms();
         let Some(mut family) = self.postgres.server.family() else {
             return still.taken_back || now >= still.until;
         };
-        // What can't be seen may move.
+        // If the processes cannot be inspected, assume that they are running.
         let processes = halt::look(&mut family).unwrap_or(Motion::Moves);
         let step = next_step(StandstillSeen {
             processes,
@@ -169,7 +174,8 @@ impl Agent {
         false
     }
 
-    /// Has the watchdog end PostgreSQL if this agent doesn't: only once it is certain that it does nothing meanwhile.
+    /// Arms the watchdog to kill PostgreSQL in case the agent fails to, but only once all processes
+    /// are known to be suspended.
     fn guard_standing(&mut self, still: &mut Standstill, processes: Motion, family: &Family) {
         if processes == Motion::Stands && !still.guarded {
             let until = if still.order.sessions_hang {
@@ -182,9 +188,10 @@ impl Agent {
         }
     }
 
-    /// Lets PostgreSQL go on, under the lease that it had. Whether it does.
+    /// Resumes PostgreSQL under its previous lease. Returns whether that succeeded.
     fn go_on(&mut self, still: &Standstill, family: &mut Family) -> bool {
-        // The watchdog first: from now on it is all that would end a primary in time.
+        // Update the watchdog first: once a primary resumes, only the watchdog would stop it in
+        // time.
         if self.postgres.server.lease().is_some() {
             self.lease_guard.extend(family.postmaster(), still.lease);
         } else {

@@ -1,8 +1,8 @@
-//! The voter's durable state on the volume.
+//! Stores the voter's durable state on the volume.
 //!
-//! Owns two files of fixed size that are written in turns, in place: a full disk must not keep a voter from its
-//! promise, and a torn write must not cost the state before it.
-//! Never: returns before the disk has it; reads a torn file as a state.
+//! The state is written in place, alternating between two preallocated files. A full disk therefore
+//! cannot prevent a vote, and a torn write cannot destroy the previous state. A write returns only
+//! after an fsync, and a checksum detects torn files.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
@@ -16,13 +16,14 @@ use sha2::{Digest as _, Sha256};
 use domicile_failover::Durable;
 use domicile_shared::files;
 
-/// Size of each file. A state with nine voters takes a few kilobytes, with as many eras as a history keeps some ten
-/// more; what earlier versions wrote, which kept all eras, is read, too.
+/// Size of each file, in bytes. A state with nine voters takes a few kilobytes, and a full era
+/// history about ten more. The size also accommodates states from earlier versions, which kept all
+/// eras.
 const SIZE: usize = 256 << 10;
 const NAMES: [&str; 2] = ["failover-a.json", "failover-b.json"];
 const DIGEST: usize = 64;
 
-/// The voter's file.
+/// The pair of files that hold the voter's state.
 #[derive(Debug)]
 pub struct StateFile {
     dir: PathBuf,
@@ -36,10 +37,9 @@ struct Slot {
 }
 
 impl StateFile {
-    /// Opens it; with the state that was kept last, if there is one.
+    /// Opens the files in `dir`, and returns the most recent state, if any.
     ///
-    /// # Errors
-    /// As the file system's, or if there is a state that can't be read: to go on without it would be to forget a
+    /// Fails if a file is corrupt and neither holds a valid state, because continuing could break a
     /// promise.
     pub fn open(dir: &Path) -> anyhow::Result<(Self, Option<Durable<String>>)> {
         let mut newest: Option<Slot> = None;
@@ -73,10 +73,7 @@ impl StateFile {
         Ok((file, newest.map(|n| n.state)))
     }
 
-    /// Puts this state in the place of whatever was kept.
-    ///
-    /// # Errors
-    /// As the disk's.
+    /// Deletes both files and recreates them with `state`.
     pub(super) fn begin_anew(dir: &Path, state: &Durable<String>) -> anyhow::Result<()> {
         for name in NAMES {
             match std::fs::remove_file(dir.join(name)) {
@@ -87,10 +84,7 @@ impl StateFile {
         Self::open(dir)?.0.write(state)
     }
 
-    /// Writes the state. Once this returns, a power failure doesn't take it away.
-    ///
-    /// # Errors
-    /// As the disk's. The state before is then still there.
+    /// Writes the state durably. If the write fails, the previous state remains intact.
     pub fn write(&mut self, state: &Durable<String>) -> anyhow::Result<()> {
         let seq = self.seq + 1;
         let body = serde_json::to_vec(&Slot {
@@ -104,7 +98,7 @@ impl StateFile {
         bytes.push(b'\n');
         bytes.extend_from_slice(&body);
         bytes.push(b'\n');
-        // In place: the file has its blocks already.
+        // Overwrite in place, so that no new blocks are needed.
         let name = NAMES[usize::from(seq.is_multiple_of(2))];
         let mut file = OpenOptions::new()
             .write(true)
@@ -126,7 +120,7 @@ fn hex(body: &[u8]) -> String {
         .collect()
 }
 
-/// Makes the file in its full size, so that later writes need no room.
+/// Extends the file to its full size, so that later writes need no free space.
 fn allot(path: &Path) -> anyhow::Result<()> {
     let size = std::fs::metadata(path).map_or(0, |m| m.len());
     if size >= SIZE as u64 {
@@ -225,7 +219,7 @@ mod tests {
         let (mut file, _) = StateFile::open(dir.path()).unwrap();
         file.write(&state(1)).unwrap();
         file.write(&state(2)).unwrap();
-        // The second is in the other file.
+        // Each file now holds one of the two states.
         for name in NAMES {
             let path = dir.path().join(name);
             let whole = std::fs::read(&path).unwrap();

@@ -1,21 +1,22 @@
-//! The synchronous rule that PostgreSQL goes by, as the rest of the instance is told.
+//! Tracks which quorum configuration PostgreSQL currently enforces, for the agent's view.
 
 use std::time::Instant;
 
 use crate::replication::synchronous_rule;
 use domicile_failover::Rule;
 
-/// What PostgreSQL enforces.
+/// The quorum configuration that was last applied.
 pub(super) struct SyncRule {
-    /// As `synchronous_standby_names`.
+    /// The value of `synchronous_standby_names`.
     text: String,
     since: Instant,
-    /// PostgreSQL didn't take the one after it.
+    /// PostgreSQL failed to apply the next configuration.
     refused: bool,
 }
 
 impl SyncRule {
-    /// A standby's: whoever is promoted by accident acknowledges nothing.
+    /// Returns a standby's initial setting, which no standby satisfies, so that an accidentally
+    /// promoted instance acknowledges nothing.
     pub(super) fn new() -> Self {
         Self {
             text: synchronous_rule::NOBODY.to_owned(),
@@ -40,7 +41,8 @@ impl SyncRule {
         &self.text
     }
 
-    /// Since when it is in force. While PostgreSQL is `changing` to another it may go by either, unless it refuses that.
+    /// Returns when the setting took effect. Returns `None` while `changing`, because either
+    /// setting may then be in effect, unless PostgreSQL has rejected the change.
     pub(super) fn since(&self, changing: bool) -> Option<Instant> {
         (self.refused || !changing).then_some(self.since)
     }

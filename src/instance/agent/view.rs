@@ -1,7 +1,7 @@
-//! What the agent tells the rest of the instance, and what it's told.
+//! The types through which the manager and the agent communicate.
 //!
-//! Owns the two alphabets between agent and manager. Never: carries a decision the other way: the manager starts and
-//! copies what [`AgentView::wanted`] says.
+//! The manager reports facts and makes no failover decisions. It starts or clones PostgreSQL as
+//! [`AgentView::desired_mode`] requires.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,111 +16,111 @@ use domicile_api::PrivacyDataStore;
 use domicile_failover::{Configuration, History, Wanted};
 use domicile_shared::tls::Certificate;
 
-/// What the agent is told.
+/// A message from the manager to the agent.
 #[derive(Clone)]
 pub enum AgentInput {
-    /// The store's object, as it is now.
+    /// The store was updated.
     Store(Arc<PrivacyDataStore>),
-    /// The certificate, as it is now.
+    /// The TLS certificate was loaded or renewed.
     Certificate(Certificate),
     /// PostgreSQL was started.
     Started,
-    /// PostgreSQL ended.
+    /// PostgreSQL exited.
     Ended {
-        /// This one: another may have been started since.
+        /// The postmaster that exited. Another may have been started since.
         postmaster: Option<Proc>,
-        /// This agent had stopped it.
+        /// Whether the agent stopped it.
         by_agent: bool,
     },
-    /// There is no database cluster on the volume, though the store has one.
+    /// The volume has no data directory, although the store has been initialized.
     Wiped,
-    /// The database cluster was just made, and the store knows it: this is the first voter.
+    /// The data directory was just initialized and the store's status records it. This instance is
+    /// the first voter.
     Founded,
-    /// A copy of a primary with this history is whole.
+    /// A clone or rewind from a primary with this history has completed.
     Copied(History),
-    /// This standby can't go on with its copy.
+    /// This standby cannot continue to replicate with its current data directory.
     Stranded,
     /// Slot synchronization needs the WAL receiver to use its replication slot, which it does not.
     UseSlot,
-    /// This instance, the target of a requested switchover, has all of the primary's failover slots.
+    /// The named instance, the target of a requested switchover, has all of the primary's failover
+    /// slots.
     SlotsReadyOn(String),
-    /// The instance is told to stop: hand over.
+    /// The instance is shutting down. A primary must switch over first.
     Leave,
 }
 
-/// What the agent says.
+/// The agent's state, as published to the rest of the instance.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AgentView {
-    /// This voter.
+    /// This instance's voter ID.
     pub me: String,
-    /// As what PostgreSQL is to run.
+    /// The mode in which PostgreSQL must run.
     pub wanted: Wanted<String>,
-    /// It serves, under this configuration.
+    /// Whether this instance is the serving primary.
     pub serving: bool,
-    /// The configuration that it goes by.
+    /// The latest configuration that this instance has accepted.
     pub configuration: Option<Configuration<String>>,
-    /// What the primary that is heard goes by, as it says itself.
+    /// The configuration that the current primary reports in its heartbeats.
     pub told: Option<Configuration<String>>,
-    /// The eras of its log.
+    /// The eras of the local WAL.
     pub history: History,
-    /// The serving primary's instance, if one is known.
+    /// The instance name of the serving primary, if known.
     pub primary: Option<String>,
-    /// From where a copy can be made.
+    /// The primary to clone or rewind from.
     pub source: Option<Origin>,
-    /// Whose stream it was told to follow.
+    /// The upstream that PostgreSQL is configured to stream from.
     pub following: Option<Upstream>,
-    /// What PostgreSQL enforces, as `synchronous_standby_names`.
+    /// The value of `synchronous_standby_names` that PostgreSQL enforces.
     pub rule: String,
-    /// Since when; none while another is being put in its place.
+    /// When that value took effect. `None` while it is being changed.
     pub ruled: Option<Instant>,
-    /// Its copy doesn't count as data.
+    /// The data directory is being replaced, and does not count toward the quorum.
     pub rebuilding: bool,
-    /// There is, or was, a copy on this volume.
+    /// Whether this volume holds, or once held, the store's data.
     pub held: bool,
-    /// Where the other instances are, as they say themselves.
+    /// The most recently learned address of each instance.
     pub addresses: BTreeMap<String, IpAddr>,
-    /// Instances far away with whom a session is ready.
+    /// The distant instances to which the relay has a connection ready.
     pub sessions: Vec<String>,
-    /// Fenced by hand.
+    /// Whether the fence annotation names this instance.
     pub fenced: bool,
-    /// It stands still for a drill, in words: PostgreSQL is to be left alone.
+    /// Set while a drill has frozen this instance. The manager must then leave PostgreSQL alone.
     pub stands_still: Option<String>,
     /// Why there is no primary, as far as this instance knows.
     pub stuck: Option<String>,
-    /// Why the witness in a bucket doesn't vote, as the primary knows it.
+    /// Why the bucket witness cannot vote.
     pub no_witness: Option<String>,
-    /// The last failover that this instance won.
+    /// The last failover that made this instance the primary.
     pub failover: Option<Failover>,
-    /// This instance has handed over, or has nothing to hand over.
+    /// Whether this instance has completed its switchover, or needs none before it shuts down.
     pub left: bool,
 }
 
-/// The primary, as one to copy.
+/// The primary, as the source of a clone or rewind.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Origin {
-    /// Where it is.
     pub upstream: Upstream,
-    /// The eras of its log.
+    /// The eras of the primary's WAL.
     pub history: History,
-    /// PostgreSQL's number of the last timeline that it shares with this instance's copy, if there is one.
+    /// The last timeline that the primary has in common with the local data directory, if any.
     pub shared: Option<u32>,
 }
 
-/// A failover, by its milestones.
+/// The milestones of one failover.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Failover {
     /// The new term.
     pub term: u64,
-    /// The primary before.
     pub previous: Option<String>,
-    /// Why.
+    /// One of the API's failover reasons.
     pub reason: &'static str,
-    /// The old primary counted as dead.
+    /// When the old primary was declared dead.
     pub detected: Option<Timestamp>,
-    /// Enough voters were cut off from it.
+    /// When enough voters had detached from the old primary.
     pub fenced: Option<Timestamp>,
-    /// A majority accepted.
+    /// When a majority accepted the new primary.
     pub elected: Option<Timestamp>,
-    /// PostgreSQL accepts writes.
+    /// When PostgreSQL began to accept writes.
     pub promoted: Option<Timestamp>,
 }

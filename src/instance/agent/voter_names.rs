@@ -1,32 +1,34 @@
-//! How the instance and its volume are named in votes.
+//! Formats and parses voter IDs.
 //!
-//! Owns the form `NAME/VOLUME`: the name is the slot that stays, the volume is who voted.
-//! The witness is `witness/UID`.
-//! Never: lets a re-made volume, or a re-made object, pass for the one before it.
+//! An instance's voter ID is `NAME/VOLUME`: the name is stable, and the volume ID identifies the
+//! storage that holds the votes. The witness's ID is `witness/UID`. A recreated volume or witness
+//! object therefore never passes for its predecessor.
 
 pub use domicile_api::names::IN_BUCKET;
 
 const WITNESS: &str = "witness";
 
-/// The voter that is this volume in this slot.
+/// Returns the voter ID of an instance with the given volume ID.
 #[must_use]
 pub fn voter(instance: &str, volume: &str) -> String {
     format!("{instance}/{volume}")
 }
 
-/// The voter that is this object.
+/// Returns the voter ID of the witness object with the given UID.
 #[must_use]
 pub fn witness(uid: &str) -> String {
     format!("{WITNESS}/{uid}")
 }
 
-/// Whether a voter is a witness. No instance has its name: theirs end in a number.
+/// Returns whether a voter is the witness. Instance names end in a number, so they cannot collide
+/// with the witness's name.
 #[must_use]
 pub fn is_witness(voter: &str) -> bool {
     instance_of(voter) == WITNESS
 }
 
-/// Whether a witness is in a bucket, and so the same for several clusters.
+/// Returns whether a witness is stored in a bucket, and therefore shared between Kubernetes
+/// clusters.
 #[must_use]
 pub fn is_in_bucket(witness: &str) -> bool {
     witness
@@ -34,7 +36,7 @@ pub fn is_in_bucket(witness: &str) -> bool {
         .is_some_and(|(_, uid)| uid.starts_with(IN_BUCKET))
 }
 
-/// The slot of a voter.
+/// Returns the instance name of a voter ID.
 #[must_use]
 pub fn instance_of(voter: &str) -> &str {
     voter.split_once('/').map_or(voter, |(name, _)| name)

@@ -1,6 +1,4 @@
-//! What the store's object asks the voters for.
-//!
-//! Pure. Never: takes an old report's word for this instance's own volume.
+//! Derives the desired set of voters from the store. The functions here are pure.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +7,10 @@ use crate::clusters::word::number;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_failover::{Configuration, Durability, WantedConfiguration};
 
-/// Who is to vote and may be primary: those whom the operator lists, by the volumes that they report. `me` is this voter,
-/// `present` the configuration that it goes by. The witness isn't among them.
+/// Returns the desired voters and primary candidates: the instances that the operator lists, with
+/// the volume IDs that they report. The result excludes the witness.
+///
+/// `me` is this instance's voter ID, and `current` is its current configuration.
 pub(super) fn wanted_configuration(
     store: &PrivacyDataStore,
     present: Option<&Configuration<String>>,
@@ -23,10 +23,10 @@ pub(super) fn wanted_configuration(
     };
     for entry in store.status.iter().flat_map(|s| &s.instances) {
         let ids = match &entry.id {
-            // The present one is certainly this instance's volume, whatever an old report says.
+            // This instance knows its own volume ID. The one in the status may be stale.
             _ if entry.name == voter_names::instance_of(me) => vec![me.to_owned()],
             Some(id) => vec![voter_names::voter(&entry.name, id)],
-            // Not reported: as it is.
+            // No volume ID was reported, so keep the current voter.
             None => present
                 .into_iter()
                 .flat_map(|c| &c.voters)
@@ -43,7 +43,7 @@ pub(super) fn wanted_configuration(
         for id in ids {
             let may = match entry.may_be_primary {
                 Some(may) => may,
-                // Not said: as it is.
+                // Unset, so keep the current eligibility.
                 None => present.is_some_and(|c| c.may_be_primary.contains(&id)),
             };
             if may {
@@ -62,7 +62,8 @@ pub(super) fn wanted_configuration(
     wanted
 }
 
-/// The voters of clusters of which nothing was ever heard, and whether each may be primary: as it is.
+/// Returns the current voters of the clusters that have never reported, each with its current
+/// eligibility as a primary.
 fn unheard(
     store: &PrivacyDataStore,
     present: Option<&Configuration<String>>,
@@ -92,7 +93,8 @@ mod tests {
     use domicile_failover::Rule;
     use serde_json::json;
 
-    /// The half-known wish: whoever was primary a moment ago is silent, and a majority would be at hand without it.
+    /// With incomplete reports, the voters of silent clusters must be kept. The former primary may
+    /// be among them, and removing it would allow a majority without it.
     #[test]
     fn who_was_never_heard_of_stays_and_who_is_dismissed_goes() {
         let all = ["s-1/a", "s-101/b", "s-201/c"].map(str::to_owned);
@@ -122,7 +124,7 @@ mod tests {
             (alone.voters, alone.may_be_primary),
             (BTreeSet::from(all.clone()), BTreeSet::from(all.clone()))
         );
-        // A cluster that is heard, and has another disk by now.
+        // One cluster reports, and its instance now has a different volume.
         let heard = wanted(json!([{ "name": "s-101", "id": "b" }, { "name": "s-1", "id": "z" }]));
         let left = ["s-1/z", "s-101/b", "s-201/c"].map(str::to_owned);
         assert_eq!(heard.voters, BTreeSet::from(left));

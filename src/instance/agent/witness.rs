@@ -1,10 +1,14 @@
-//! The witness, asked: a voter that is an object in the API server, and acts through whoever asks it.
+//! Client for the witness: a passive voter whose state is an object in the API server or in a
+//! bucket.
 //!
-//! Owns the requests to it, one round at a time, in a task of its own: read the object, let the protocol say what it
-//! answers, write it back on the condition that nobody else has, and only then hand the answers on. And this
-//! instance's own watch over how long the primary has been silent there.
-//! Never: waits longer than a bound for the API server, which then is a voter that doesn't answer; answers for an
-//! object of another uid; takes content that it can't read for a voter that has promised nothing.
+//! The instance that needs the witness's vote computes it on the witness's behalf. A background
+//! task runs one round at a time: it reads the object, lets the protocol compute the responses,
+//! writes the object back with compare-and-swap, and only then delivers the responses. The task
+//! also measures how long the primary has not written a heartbeat to the object.
+//!
+//! Every call has a timeout, after which the witness counts as a voter that did not respond. A
+//! message for an object with another UID gets no response. Unparsable content is an error, and is
+//! never treated as an empty state.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -23,42 +27,42 @@ use domicile_api::names::WITNESS_KEY;
 use domicile_failover::{Message, Millis, Register, Term, Watch};
 use domicile_shared::clock::boottime_ms;
 
-/// One call to the API server.
+/// Timeout for one read or write of the witness object.
 const CALL: Duration = Duration::from_secs(1);
-/// How often a round begins again because somebody else wrote in between.
+/// Maximum number of attempts per round when writes conflict.
 const TRIES: u32 = 4;
-/// After a round that failed: an API server in trouble isn't helped by haste.
+/// Delay after a failed round, to avoid adding load to a struggling API server.
 const AFTER_FAILURE: Duration = Duration::from_millis(50);
 
-/// What the task says.
+/// An event from the witness task.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Said {
-    /// The voter that the object is now; none if there is no object.
+    /// The object was read. Holds its voter ID, or `None` if it does not exist.
     Seen(Option<String>),
-    /// An answer, written down if it had to be.
+    /// A response from the witness. Any state change that it implies has been persisted.
     Answer {
-        /// The witness.
+        /// The witness's voter ID.
         from: String,
-        /// What it says.
         message: Message<String>,
     },
-    /// Why it can't be asked; none once it can.
+    /// Why the witness is unavailable, or `None` once it is available again.
     Trouble(Option<String>),
 }
 
-/// What this instance knows, for whoever acts as the witness.
+/// The local knowledge that is needed to compute the witness's responses.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WitnessBrief {
-    /// Silence after which a primary counts as dead.
+    /// Time without a heartbeat after which the primary is considered dead.
     pub detection: Millis,
-    /// The primary of this term is known to be down.
+    /// The term whose primary is known to be down.
     pub dead: Option<Term>,
 }
 
-/// What is to be asked in the next round. Of heartbeats, and of everything else, only the newest: each is asked
-/// again as long as it matters, and an older one never does.
+/// Work for the next round. Per recipient, only the newest heartbeat and the newest other message
+/// are kept: the protocol resends a message as long as it matters, and a newer one supersedes it.
 #[derive(Default)]
 struct Pending {
+    /// Keyed by recipient and by whether the message is a heartbeat.
     messages: BTreeMap<(String, bool), Message<String>>,
     read: bool,
 }
@@ -68,7 +72,8 @@ impl Pending {
         self.messages.is_empty() && !self.read
     }
 
-    /// A question that changes nothing is asked no more often than the pace; it would be the same answer.
+    /// Returns whether no pending message can change the witness's state. Such rounds are
+    /// rate-limited, because the response would be the same.
     fn patient(&self) -> bool {
         self.messages
             .values()
@@ -88,7 +93,7 @@ impl Shared {
     }
 }
 
-/// The way to the witness.
+/// Handle to the witness task. Dropping it aborts the task.
 pub struct Witness {
     shared: Arc<Shared>,
     said: mpsc::UnboundedReceiver<Said>,
@@ -102,7 +107,7 @@ impl Drop for Witness {
 }
 
 impl Witness {
-    /// Begins; `me` is who asks.
+    /// Spawns the witness task. `me` is this instance's voter ID.
     #[must_use]
     pub fn start(me: String, shelf: Arc<dyn Shelf>) -> Self {
         let shared = Arc::<Shared>::default();
@@ -124,30 +129,29 @@ impl Witness {
         }
     }
 
-    /// Sends it a message; answered by [`Said::Answer`], or not.
+    /// Queues a message for the witness. A response, if any, arrives as [`WitnessEvent::Response`].
     pub fn ask(&self, to: String, message: Message<String>) {
         let beat = match message {
             Message::Heartbeat { .. } => true,
             Message::PreVote { .. } | Message::RequestVote { .. } | Message::Accept { .. } => false,
-            // It has no mind to tell anything to.
+            // The witness is passive, and has no use for other messages.
             _ => return,
         };
         self.shared.lock().0.messages.insert((to, beat), message);
         self.shared.wake.notify_one();
     }
 
-    /// Has its object read: [`Said::Seen`], and a beginning for the watch.
+    /// Requests a read of the object, which produces [`WitnessEvent::Observed`] and starts
+    /// measuring the primary's silence.
     pub fn request_read(&self) {
         self.shared.lock().0.read = true;
         self.shared.wake.notify_one();
     }
 
-    /// What this instance knows now.
     pub fn brief(&self, facts: WitnessBrief) {
         self.shared.lock().1 = facts;
     }
 
-    /// What it says next.
     pub async fn said(&mut self) -> Said {
         match self.said.recv().await {
             Some(said) => said,
@@ -163,12 +167,13 @@ struct Rounds {
     say: mpsc::UnboundedSender<Said>,
     watch: Watch,
     seen: Option<Option<String>>,
-    /// How far a voter had come when it was last asked.
+    /// The witness's voter ID and progress after the last round, used to detect a rollback.
     reached: Option<(String, Progress)>,
     trouble: Option<String>,
 }
 
-/// The highest term promised, and the latest configuration accepted. Neither ever falls.
+/// The highest promised term, and the (term, version) of the latest accepted configuration. Neither
+/// ever decreases.
 type Progress = (Term, (Term, u64));
 
 fn progress(register: &Register<String>) -> Progress {
@@ -198,7 +203,7 @@ impl Rounds {
         }
     }
 
-    /// Until there is something to ask, and it's time to.
+    /// Waits until work is pending and the rate limit allows a round.
     async fn due(&self, last: Option<Instant>) {
         loop {
             let woken = self.shared.wake.notified();
@@ -207,7 +212,8 @@ impl Rounds {
                 let (pending, facts) = &*state;
                 let configured = Duration::from_millis(facts.detection / 24);
                 (!pending.is_empty()).then(|| {
-                    // Who knows the primary dead needs no second read, and asks at once.
+                    // If the primary is known to be dead, no second read is needed, so skip the
+                    // rate limit.
                     let only_reads = pending.messages.is_empty();
                     let patient = only_reads || (pending.patient() && facts.dead.is_none());
                     last.filter(|_| patient)
@@ -234,14 +240,15 @@ impl Rounds {
 
     fn saw(&mut self, voter: Option<String>) {
         if self.seen.as_ref() != Some(&voter) {
-            // Another object is another voter: what was seen of the one before says nothing.
+            // A different object is a different voter, so earlier observations no longer apply.
             self.watch = Watch::default();
         }
         self.seen = Some(voter.clone());
         let _ = self.say.send(Said::Seen(voter));
     }
 
-    /// Reads, answers, writes; what was written in between by somebody else is read first.
+    /// Reads the object, computes the responses, and writes the object back. Starts over after a
+    /// write conflict.
     async fn round(&mut self, pending: &Pending) -> anyhow::Result<()> {
         for _ in 0..TRIES {
             let asked = boottime_ms();
@@ -313,8 +320,8 @@ async fn within<T>(
         .with_context(|| format!("failed to {what} the witness object in {place}"))
 }
 
-/// What the object holds. One that is empty, or holds what another object held (brought back from a copy), is a
-/// voter that has promised nothing yet.
+/// Parses the witness's state. An empty object, or one that was restored with another object's
+/// state, is a voter that has promised nothing yet.
 fn register(voter: &str, text: Option<&str>) -> anyhow::Result<Register<String>> {
     let new = || Register::new(voter.to_owned());
     let Some(text) = text.filter(|t| !t.is_empty()) else {

@@ -1,6 +1,6 @@
-//! The agent's link to the witness: which object it is now, whether the store needs one, when to have it read.
+//! Tracks the witness's current voter ID, whether the store needs a witness, and when to read it.
 //!
-//! Owns what the last reads said. Never: speaks to the API server itself (that is [`super::witness`]).
+//! All I/O is done by [`super::witness`].
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,26 +12,28 @@ use super::witness::{Said, Witness, WitnessBrief};
 use crate::apiserver::store_view::Shelf;
 use domicile_failover::{Configuration, Message, WantedConfiguration};
 
-/// Between two reads by a primary while the object isn't there, and while it is. Somebody may delete it, and the next
-/// one is another voter.
+/// Interval at which the primary reads the witness while the object does not exist.
 const READ_MISSING: Duration = Duration::from_secs(1);
+/// Read interval while the object exists. It can be deleted at any time, and its replacement is a
+/// different voter.
 const READ_PRESENT: Duration = Duration::from_secs(15);
-/// Trouble that is over sooner is nobody's business.
+/// Errors that last less than this are not reported.
 const PASSING: Duration = Duration::from_secs(10);
 
-/// The witness, as the agent has it.
+/// The agent's view of the witness.
 pub(super) struct WitnessLink {
     witness: Witness,
     shelf: Arc<dyn Shelf>,
-    /// The voter that the object is, once it was read; within that, none if there is no object.
+    /// The witness's voter ID. `None` before the first read, and `Some(None)` if the object does
+    /// not exist.
     voter: Option<Option<String>>,
     read_at: Option<Instant>,
     trouble: Option<String>,
-    /// Since when, or since its beginning.
+    /// When the current error began. Initially the time at which the agent started.
     troubled: Instant,
-    /// The store's instances are even in number.
+    /// Whether the store has an even number of voting instances.
     needed: bool,
-    /// It is to be in a bucket.
+    /// Whether the spec places the witness in a bucket.
     in_bucket: bool,
 }
 
@@ -49,7 +51,6 @@ impl WitnessLink {
         }
     }
 
-    /// What this instance knows now, for whoever acts as the witness.
     pub(super) fn brief(&self, brief: WitnessBrief) {
         self.witness.brief(brief);
     }
@@ -58,13 +59,12 @@ impl WitnessLink {
         self.witness.ask(to, message);
     }
 
-    /// What it says next.
     pub(super) async fn said(&mut self) -> Said {
         self.witness.said().await
     }
 
-    /// Has the object read while that is of use: by a primary that is to have a witness, and by a standby that begins
-    /// to doubt its primary. In quiet times nobody reads it.
+    /// Requests a read if this instance is a primary that needs a witness and the read interval has
+    /// passed, or a standby that suspects its primary. A healthy standby never reads the witness.
     pub(super) fn read_when_due(&mut self, serving: bool, doubting: bool) {
         let every = match self.voter {
             Some(Some(_)) => READ_PRESENT,
@@ -79,7 +79,7 @@ impl WitnessLink {
         }
     }
 
-    /// The object was read. True: it is another voter than before.
+    /// Records the result of a read, and returns whether the voter ID changed.
     pub(super) fn note_voter(&mut self, voter: Option<String>) -> bool {
         self.read_at = Some(Instant::now());
         if self.voter.as_ref() == Some(&voter) {
@@ -93,7 +93,7 @@ impl WitnessLink {
         true
     }
 
-    /// Why it can't be asked; none once it can.
+    /// Records why the witness is unavailable. `None` means that it is available.
     pub(super) fn note_trouble(&mut self, trouble: Option<String>) {
         if self.trouble.is_none() {
             self.troubled = Instant::now();
@@ -101,7 +101,7 @@ impl WitnessLink {
         self.trouble = trouble;
     }
 
-    /// Why a standby couldn't ask it if it had to take over now.
+    /// Returns why a standby could not access the witness if a failover began now.
     pub(super) fn standbys_trouble(&self) -> Option<String> {
         self.shelf.trouble()
     }
@@ -110,7 +110,8 @@ impl WitnessLink {
         self.trouble.as_deref()
     }
 
-    /// Why one that is to be in a bucket doesn't vote, or can't: its user learns it before a cluster is lost.
+    /// Returns why a required bucket witness cannot vote, so that the user learns of it before a
+    /// cluster is lost.
     pub(super) fn bucket_trouble(&self) -> Option<&str> {
         if !self.needed || !self.in_bucket || self.troubled.elapsed() < PASSING {
             return None;
@@ -120,8 +121,9 @@ impl WitnessLink {
         self.trouble().or(unknown)
     }
 
-    /// Lets it vote if the others are even in number. Of those, half are no majority: one vote more lets one half go on
-    /// without the other. `in_bucket`: only one that is there.
+    /// Adds the witness to `desired` if the number of voters is even. Half of the voters are not a
+    /// majority, and the extra vote lets one half continue without the other. The witness is added
+    /// only if its location matches `in_bucket`.
     pub(super) fn join(
         &mut self,
         wanted: &mut WantedConfiguration<String>,
@@ -132,7 +134,8 @@ impl WitnessLink {
         self.in_bucket = in_bucket;
         let witness = match &self.voter {
             Some(voter) => voter.clone(),
-            // Not read yet, or the API server is away: as it is.
+            // The object has not been read yet, or the API server is unreachable, so keep the
+            // current witness.
             None => present.and_then(|c| c.witness.clone()),
         };
         let witness = witness.filter(|w| self.needed && is_in_bucket(w) == in_bucket);

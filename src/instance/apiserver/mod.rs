@@ -1,9 +1,10 @@
-//! The API server: the store's object comes in, this instance's report goes out.
+//! The instance's connection to the Kubernetes API server: watches the store, writes the instance's
+//! status, and accesses the witness ConfigMap.
 //!
-//! Owns the client, the watch of the own store, and the way to the witness's object (what it holds is
-//! `agent::witness`'s). The report, and when the two EndpointSlices are written, is `writer`'s; how, is `slices`'. Every call
-//! has a deadline; every failure is tried again after a growing pause.
-//! Never: is on the way of anything PostgreSQL does, but of a vote that only the witness can give.
+//! `writer` decides when to write the status and the two EndpointSlices, and `endpoint_slices`
+//! updates the slices. The content of the witness belongs to `agent::witness`. Every call has a
+//! timeout, and failures are retried with exponential backoff. PostgreSQL never waits for the API
+//! server, except when an election needs the witness's vote.
 
 mod slices;
 pub mod store_view;
@@ -31,16 +32,15 @@ use self::writer::Writer;
 use super::config::Config;
 use domicile_api::{PrivacyDataStore, names};
 
-/// One call.
 const CALL: Duration = Duration::from_secs(10);
-/// A watch is begun anew this often; a dead connection is noticed a little later.
+/// The watch is restarted at this interval. A dead connection is detected slightly later.
 const WATCH_SECONDS: u32 = 45;
-/// The longest pause after failures.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// How often an EndpointSlice is read again although nothing changed: somebody may have emptied it.
+/// Interval at which an unchanged EndpointSlice is read again, in case another client has emptied
+/// it.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 
-/// Connects in the background. The tasks end when the set is dropped.
+/// Connects to the API server in the background. Dropping the returned set aborts the tasks.
 #[must_use]
 pub fn connect(config: &Config) -> (store_view::Api, JoinSet<()>) {
     let (store_tx, store_rx) = watch::channel(None);
@@ -68,7 +68,7 @@ pub fn connect(config: &Config) -> (store_view::Api, JoinSet<()>) {
     (api, tasks)
 }
 
-/// The witness's object in the API server. Its deadline is the asker's.
+/// The witness ConfigMap. The caller applies the timeout.
 struct Witness {
     client: watch::Receiver<Option<Client>>,
     namespace: String,
@@ -144,13 +144,14 @@ async fn client() -> anyhow::Result<Client> {
     } else {
         kube::Config::incluster()?
     };
-    // Pauses are ours: the client's own would hold a newer report back behind an older one.
+    // This module does its own retries. The client's retries would delay a newer status behind an
+    // older one.
     config.default_retry = false;
     config.connect_timeout = Some(Duration::from_secs(5));
     Ok(Client::try_from(config)?)
 }
 
-/// Watches the own store for ever.
+/// Watches this instance's store forever, and publishes each update.
 async fn observe(stores: Api<PrivacyDataStore>, name: &str, to: watch::Sender<StoreView>) {
     let selector = format!("metadata.name={name}");
     let config = watcher::Config::default()
@@ -176,12 +177,13 @@ async fn observe(stores: Api<PrivacyDataStore>, name: &str, to: watch::Sender<St
                     info!("the PrivacyDataStore was deleted; continuing with its last known state");
                 }
                 Ok(Some(watcher::Event::InitDone)) => pause.reset(),
-                // Only begins to ask: no sign yet that anybody answers.
+                // The list request is only starting, so this does not show that the server
+                // responds.
                 Ok(Some(watcher::Event::Init)) => {}
                 Ok(None) => break,
                 Err(e) => {
                     warn!(error = %reason(&e), "failed to watch the PrivacyDataStore");
-                    // The watcher goes on where it was.
+                    // The watcher resumes where it left off.
                     pause.wait().await;
                 }
             }
@@ -190,7 +192,7 @@ async fn observe(stores: Api<PrivacyDataStore>, name: &str, to: watch::Sender<St
     }
 }
 
-/// An error without the object that it may carry.
+/// Formats an error and truncates it, because it may embed a whole object.
 fn reason(error: &impl std::fmt::Display) -> String {
     error.to_string().chars().take(300).collect()
 }
@@ -205,7 +207,7 @@ impl Pause {
 
     fn next(&mut self) -> Duration {
         self.0 = (self.0 * 2).clamp(Duration::from_millis(250), PAUSE_MAX);
-        // Many instances that lost the same API server must not come back in step.
+        // Add jitter, so that instances that lost the same API server do not all reconnect at once.
         self.0.mul_f64(rand::rng().random_range(0.5..1.0))
     }
 

@@ -1,7 +1,6 @@
-//! The EndpointSlices behind the store's Services.
+//! Updates the EndpointSlices behind the store's Services.
 //!
-//! Owns how one is read, compared and replaced. Never: writes over one of a later term, or one that has changed since it
-//! was read.
+//! An update never overwrites a slice from a later term, or one that has changed since it was read.
 
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
 
@@ -15,7 +14,8 @@ use super::{CALL, LOOK_EVERY};
 use crate::apiserver::store_view::Endpoints;
 use domicile_api::labels;
 
-/// Writes an EndpointSlice's content if it differs. Returns whether it was written.
+/// Updates an EndpointSlice if its content differs from `desired`. Returns whether it was written.
+/// `last_synced` caches the result for `RESYNC_INTERVAL`.
 pub(super) async fn publish(
     slices: &Api<EndpointSlice>,
     name: &str,
@@ -28,7 +28,8 @@ pub(super) async fn publish(
     {
         return Ok(false);
     }
-    // Twice: somebody (the operator, setting labels) may have written in between.
+    // Try twice, because a concurrent write, such as the operator setting labels, can cause a
+    // conflict.
     for _ in 0..2 {
         let slice = tokio::time::timeout(CALL, slices.get_opt(name))
             .await
@@ -63,7 +64,8 @@ pub(super) async fn publish(
     ))
 }
 
-/// The slice with the wanted content, unless it has it already or speaks of a later term.
+/// Returns the slice with the desired endpoints, or `None` if it already has them or belongs to a
+/// later term.
 pub(super) fn amended(mut slice: EndpointSlice, wanted: &Endpoints) -> Option<EndpointSlice> {
     let term = slice
         .annotations()
@@ -75,7 +77,7 @@ pub(super) fn amended(mut slice: EndpointSlice, wanted: &Endpoints) -> Option<En
     let endpoints: Vec<Endpoint> = wanted
         .addresses
         .iter()
-        // A slice has one kind of address.
+        // A slice holds only one address family.
         .filter(|a| (slice.address_type == "IPv6") == a.is_ipv6())
         .map(|a| Endpoint {
             addresses: vec![a.to_string()],

@@ -1,8 +1,8 @@
-//! The store's object as an instance sees it, and what an instance wants written.
+//! The interface between an instance and the API server, and accessors for the `PrivacyDataStore`.
 //!
-//! Owns the seam to the API server: a view that comes in, a wish that goes out. The API server itself is
-//! `apiserver`; tests feed the view directly.
-//! Never: forgets a view because the API server is away, or goes back to an older term.
+//! The parent module connects the channels to a real API server; tests feed them directly. The last
+//! known store is kept while the API server is unreachable, and is never replaced by one with an
+//! older term.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -22,70 +22,69 @@ use domicile_api::privacy_data_store::{
 use domicile_api::stand_still::StandStill;
 use domicile_api::{PrivacyDataStore, labels};
 
-/// The two ways between an instance and the API server. Each holds the newest value only: an API server that
-/// is away costs no memory, and finds the present state when it's back.
+/// The channels between an instance and the API server. Each holds only the latest value, so an
+/// outage uses no additional memory, and the current state is written when it ends.
 #[derive(Debug)]
 pub struct Api {
-    /// The store's object, once it was seen.
+    /// The latest store, or `None` until it has been received.
     pub store: watch::Receiver<Option<Arc<PrivacyDataStore>>>,
-    /// What is to be written.
+    /// The status and endpoints to write.
     pub wish: watch::Sender<Option<StatusPatch>>,
-    /// The witness's object.
     pub witness: Arc<dyn Shelf>,
 }
 
-/// Where the witness's object is kept.
+/// Storage for the witness object, with compare-and-swap.
 pub trait Shelf: Send + Sync + std::fmt::Debug {
-    /// Reads it, as it is now and not as a cache has it; none if there is none.
+    /// Reads the object, bypassing any cache. Returns `None` if it does not exist.
     fn read(&self) -> BoxFuture<'_, anyhow::Result<Option<ConfigMap>>>;
 
-    /// Writes it, on the condition that it is still the one read: same uid, same resourceVersion. False if not.
+    /// Replaces the object if its UID and `resourceVersion` are unchanged. Returns `false`
+    /// otherwise.
     fn replace(&self, object: ConfigMap) -> BoxFuture<'_, anyhow::Result<bool>>;
 
-    /// Why it can't be read now, as far as that is known without a try.
+    /// Returns why the object cannot be read, if that is known without trying.
     fn trouble(&self) -> Option<String> {
         None
     }
 
-    /// Where that is, in words.
+    /// Describes the storage, for error messages.
     fn place(&self) -> &'static str {
         "the API server"
     }
 }
 
-/// What an instance wants the API server to hold.
+/// The state that an instance wants to write to the API server.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StatusPatch {
-    /// The object it is meant for; never another of the same name.
+    /// The store's UID. It prevents a write to another store with the same name.
     pub uid: Option<String>,
-    /// Its entry in the store's status, its own fields only.
+    /// The instance's entry in the store's status, with only the fields that the instance owns.
     pub entry: InstanceStatus,
-    /// Whether the entry may be made if it isn't there. Not while the instance is stopping: it may just have
-    /// been taken out of the store.
+    /// Whether a missing entry may be created. This is `false` during shutdown, because the
+    /// instance may just have been removed from the store.
     pub create: bool,
-    /// What the instances have agreed on (from the primary only).
+    /// The configuration that the instances have agreed on (primary only).
     pub configuration: Option<AgreedConfiguration>,
-    /// The failover that made it primary (from the primary only).
+    /// The failover that promoted this instance (primary only).
     pub failover: Option<LastFailover>,
-    /// The instances in other clusters, if this one speaks of them.
+    /// The instances in other Kubernetes clusters, if this instance reports them.
     pub elsewhere: Option<Vec<InstanceElsewhere>>,
-    /// Who accepts writes (from the primary only).
+    /// The endpoints of the read-write Service (primary only).
     pub read_write: Option<Endpoints>,
-    /// Who answers reads (from the primary only).
+    /// The endpoints of the read-only Service (primary only).
     pub read_only: Option<Endpoints>,
 }
 
 /// The content of an EndpointSlice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoints {
-    /// Addresses.
     pub addresses: BTreeSet<IpAddr>,
-    /// The term in which this is so.
+    /// The term in which these addresses are valid.
     pub term: i64,
 }
 
-/// The newer of two views. A view of the same object with a lower term is an old one (an API server brought
-/// back from a backup, a stale cache): believing it could make two primaries.
+/// Returns `new`, unless it is the same object as `old` with a lower term. Such a version is stale
+/// (from a restored API server or an outdated cache), and acting on it could create two primaries.
 #[must_use]
 pub fn newer(
     old: Option<&Arc<PrivacyDataStore>>,
@@ -98,7 +97,7 @@ pub fn newer(
     }
 }
 
-/// Whether two views differ in anything that an instance reads.
+/// Returns whether two versions of the store agree in every field that an instance reads.
 #[must_use]
 pub fn same(a: &PrivacyDataStore, b: &PrivacyDataStore) -> bool {
     let rest = |s: &PrivacyDataStore| {
@@ -121,7 +120,7 @@ pub fn same(a: &PrivacyDataStore, b: &PrivacyDataStore) -> bool {
         && asked(a) == asked(b)
 }
 
-/// Without what an instance doesn't need, before it's kept.
+/// Removes the metadata that an instance does not need, before the store is cached.
 #[must_use]
 pub fn pruned(mut store: PrivacyDataStore) -> PrivacyDataStore {
     store.metadata.managed_fields = None;
@@ -138,7 +137,7 @@ pub fn pruned(mut store: PrivacyDataStore) -> PrivacyDataStore {
     store
 }
 
-/// The entry of an instance.
+/// Returns an instance's entry in the store's status.
 #[must_use]
 pub fn entry<'a>(store: &'a PrivacyDataStore, instance: &str) -> Option<&'a InstanceStatus> {
     store
@@ -149,8 +148,8 @@ pub fn entry<'a>(store: &'a PrivacyDataStore, instance: &str) -> Option<&'a Inst
         .find(|i| i.name == instance)
 }
 
-/// How long after the old primary counted as gone, in seconds, clients were led to `instance`: in the failover of `term`, and as
-/// the store's status has it.
+/// Returns the seconds from detecting the old primary's failure to routing clients to `instance`,
+/// if the status records that for the failover of `term`.
 #[must_use]
 pub fn routed(store: &PrivacyDataStore, instance: &str, term: i64) -> Option<f64> {
     let last = store.status.as_ref()?.last_failover.as_ref()?;
@@ -161,19 +160,20 @@ pub fn routed(store: &PrivacyDataStore, instance: &str, term: i64) -> Option<f64
     ours.then(|| to.0.duration_since(from.0).as_secs_f64())
 }
 
-/// The present primary.
+/// Returns the name of the current primary.
 #[must_use]
 pub fn primary(store: &PrivacyDataStore) -> Option<&str> {
     store.status.as_ref()?.primary.as_deref()
 }
 
-/// The term.
+/// Returns the term from the status, or 0 if it is unset.
 #[must_use]
 pub fn term(store: &PrivacyDataStore) -> i64 {
     store.status.as_ref().and_then(|s| s.term).unwrap_or(0)
 }
 
-/// The store's system identifier: its own, or, until the operator has written that, its primary's.
+/// Returns the store's system identifier. Falls back to the primary's until the operator has
+/// recorded it.
 #[must_use]
 pub fn system_identifier(store: &PrivacyDataStore) -> Option<&str> {
     let status = store.status.as_ref()?;
@@ -184,13 +184,13 @@ pub fn system_identifier(store: &PrivacyDataStore) -> Option<&str> {
     })
 }
 
-/// How many instances the placement asks for.
+/// Returns the number of instances that the spec requests.
 #[must_use]
 pub fn desired(store: &PrivacyDataStore) -> usize {
     usize::try_from(store.spec.instances()).unwrap_or(0)
 }
 
-/// The names listed in the status.
+/// Returns the names of the instances in the status.
 #[must_use]
 pub fn listed(store: &PrivacyDataStore) -> BTreeSet<String> {
     store
@@ -201,14 +201,13 @@ pub fn listed(store: &PrivacyDataStore) -> BTreeSet<String> {
         .collect()
 }
 
-/// Whether all instances say that they serve.
 #[must_use]
 pub fn complete(store: &PrivacyDataStore) -> bool {
     let all = store.status.as_ref().map(|s| &s.instances);
     all.is_some_and(|all| all.iter().all(|i| i.ready == Some(true)))
 }
 
-/// The other instances of the store of this one ([`synchronous_rule::others`]); none while it isn't known.
+/// Returns the names of the store's other instances, or an empty set while the store is unknown.
 #[must_use]
 pub fn others(store: Option<&PrivacyDataStore>, config: &Config) -> BTreeSet<String> {
     store.map_or_else(BTreeSet::new, |s| {
@@ -216,7 +215,6 @@ pub fn others(store: Option<&PrivacyDataStore>, config: &Config) -> BTreeSet<Str
     })
 }
 
-/// The value of an annotation.
 fn annotation<'a>(store: &'a PrivacyDataStore, name: &str) -> Option<&'a str> {
     store
         .metadata
@@ -226,19 +224,19 @@ fn annotation<'a>(store: &'a PrivacyDataStore, name: &str) -> Option<&'a str> {
         .map(String::as_str)
 }
 
-/// Whom a person asks to become primary.
+/// Returns the instance that the promote annotation names.
 #[must_use]
 pub fn promote(store: &PrivacyDataStore) -> Option<String> {
     annotation(store, labels::PROMOTE).map(|v| v.trim().to_owned())
 }
 
-/// Whether a person has fenced the instance.
+/// Returns whether the fence annotation names the instance.
 #[must_use]
 pub fn fenced(store: &PrivacyDataStore, instance: &str) -> bool {
     annotation(store, labels::FENCE).is_some_and(|v| v.split(',').any(|n| n.trim() == instance))
 }
 
-/// The order to stand still that names the instance, whether it is over or not.
+/// Returns the freeze request that names the instance, even if it has expired.
 #[must_use]
 pub fn stand_still(store: &PrivacyDataStore, instance: &str) -> Option<StandStill> {
     let order = StandStill::read(annotation(store, labels::STAND_STILL)?)?;
@@ -249,7 +247,7 @@ pub fn stand_still(store: &PrivacyDataStore, instance: &str) -> Option<StandStil
         .then_some(order)
 }
 
-/// The term after which a person lets this instance go on alone, whatever is lost.
+/// Returns the term for which a user has allowed this instance to be promoted despite data loss.
 #[must_use]
 pub fn accept_loss(store: &PrivacyDataStore, instance: &str) -> Option<u64> {
     let (name, term) = annotation(store, labels::ACCEPT_DATA_LOSS)?.split_once('@')?;
@@ -257,13 +255,13 @@ pub fn accept_loss(store: &PrivacyDataStore, instance: &str) -> Option<u64> {
     term.trim().parse().ok()
 }
 
-/// Whether the operator takes the instance out of the store.
+/// Returns whether the operator is removing the instance from the store.
 #[must_use]
 pub fn leaving(store: &PrivacyDataStore, instance: &str) -> bool {
     entry(store, instance).is_some_and(|e| e.leaving == Some(true))
 }
 
-/// What the plan needs of the store.
+/// Extracts the parts of the store that the manager's planner needs.
 #[must_use]
 pub fn summarize(store: &PrivacyDataStore, freshness: Freshness, missing: Missing) -> StoreSeen {
     let status = store.status.clone().unwrap_or_default();

@@ -1,3 +1,6 @@
+//! Tests of the status writer, the EndpointSlice updates and the witness ConfigMap, against a fake
+//! API server.
+
 use super::slices::amended;
 use super::store_view::Endpoints;
 use super::writer::{PATIENCE, own_fields};
@@ -43,7 +46,7 @@ fn a_slice_is_written_on_change_and_never_over_a_later_term() {
     assert!(amended(slice(Some(2), &["10.0.0.1"]), &one).is_none());
     assert!(amended(slice(Some(2), &["10.0.0.2"]), &one).is_some());
     assert!(amended(slice(Some(3), &["10.0.0.2"]), &one).is_none());
-    // The other family has a slice of its own.
+    // The other address family has its own slice.
     let mixed = endpoints(2, &["10.0.0.1", "fd00::1"]);
     let written = amended(slice(None, &[]), &mixed).unwrap();
     assert_eq!(written.endpoints.unwrap().len(), 1);
@@ -73,12 +76,12 @@ fn pauses_grow_to_a_bound() {
     assert!(pause.next() >= PAUSE_MAX / 2);
 }
 
-/// An API server that knows one slice and takes one status, and remembers what it was asked.
+/// A fake API server that holds one object, accepts status patches, and records all requests.
 #[derive(Default)]
 struct Fake {
     asked: Vec<(Method, String, Value)>,
     slice: Value,
-    /// Somebody else writes the slice before the next write.
+    /// Simulates a concurrent update before the next write.
     meddle: bool,
     down: bool,
 }
@@ -227,7 +230,7 @@ async fn the_witness_is_written_only_as_it_was_read() {
     let text = ("register".to_owned(), "{}".to_owned());
     object.data = Some(std::collections::BTreeMap::from([text]));
     assert!(witness.replace(object.clone()).await.unwrap());
-    // As it was read, it isn't there any more.
+    // The `resourceVersion` is now stale.
     assert!(!witness.replace(object).await.unwrap());
     let fake = fake.lock().unwrap();
     assert_eq!(fake.slice["data"]["register"], "{}");
@@ -263,14 +266,15 @@ async fn a_wish_is_written_once_and_then_it_is_quiet() {
                "status": {"instances": [{"name": "s-1", "ready": true}]}})
     );
     assert_eq!(writes(&fake), 2, "the status and the slice");
-    // Also before the watch has brought it back, and after, with the operator's fields beside ours.
+    // No second write, either before the watch delivers the update or after it does, with the
+    // operator's fields added.
     assert!(!writer.fulfil(&wish(), None).await.unwrap());
     let back = view(&json!([{"name": "s-1", "ready": true, "region": "r"}]));
     assert!(!writer.fulfil(&wish(), Some(&back)).await.unwrap());
     writer.written = None;
     assert!(!writer.fulfil(&wish(), Some(&back)).await.unwrap());
     assert_eq!(writes(&fake), 2);
-    // Somebody else changed it.
+    // Another client changed the entry.
     let changed = view(&json!([{"name": "s-1", "ready": false}]));
     assert!(writer.fulfil(&wish(), Some(&changed)).await.unwrap());
     assert_eq!(writes(&fake), 3);
@@ -292,7 +296,7 @@ async fn of_a_failover_only_the_way_to_the_new_primary_is_written_at_once() {
     };
     assert!(!writer.fulfil(&alone(false), Some(&seen)).await.unwrap());
     tokio::time::advance(PATIENCE / 2).await;
-    // Over before anybody heard of it.
+    // The change is reverted before it is written.
     assert!(!writer.fulfil(&alone(true), Some(&seen)).await.unwrap());
     tokio::time::advance(PATIENCE / 2).await;
     assert!(!writer.fulfil(&alone(false), Some(&seen)).await.unwrap());
@@ -307,7 +311,7 @@ async fn of_a_failover_only_the_way_to_the_new_primary_is_written_at_once() {
     tokio::time::advance(PATIENCE).await;
     assert!(writer.fulfil(&elected, Some(&seen)).await.unwrap());
     assert_eq!(writes(&fake), 2, "and the status");
-    // One that is about to end can't say it later.
+    // A final status cannot be deferred, because the instance is about to exit.
     let goodbye = StatusPatch {
         create: false,
         ..alone(false)
@@ -363,7 +367,7 @@ async fn what_could_not_be_written_is_written_when_the_api_server_is_back() {
         (5..60).contains(&attempts),
         "{attempts} attempts in two minutes"
     );
-    // The newest is written, not the queue of all that were wished.
+    // Only the latest status is written. Earlier ones are not queued.
     let newest = StatusPatch {
         entry: InstanceStatus {
             message: Some("newest".into()),

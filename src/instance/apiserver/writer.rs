@@ -1,7 +1,8 @@
-//! What this instance writes: its report, and the way to the primary.
+//! Writes the instance's status and the store's EndpointSlices to the API server.
 //!
-//! Owns when something is written, under the instance's own field manager: at once, after a moment, or not at all.
-//! Never: writes when nothing changed; writes an object of another uid, or an EndpointSlice of a later term.
+//! The status is applied under the instance's own field manager, either immediately or after a
+//! short debounce. The writer skips unchanged values, and never writes to a store with another UID
+//! or to an EndpointSlice from a later term.
 
 use std::time::Duration;
 
@@ -25,15 +26,16 @@ use domicile_api::privacy_data_store::{
 };
 use domicile_api::{GROUP, PrivacyDataStore, VERSION, names};
 
-/// The least time between two writes.
 const WRITE_EVERY: Duration = Duration::from_secs(1);
-/// How long what can wait does. Every instance says several things of a failover, each of which costs the API server as much
-/// as a commit costs PostgreSQL many times over, and with a zone many stores fail over at once: most of it is over by then.
+/// Delay for status changes that are not urgent. During a failover, each instance goes through
+/// several states, and each write costs the API server far more than a commit costs PostgreSQL. A
+/// zone outage fails over many stores at once. Most intermediate states are gone after this delay.
 pub(super) const PATIENCE: Duration = Duration::from_millis(1500);
-/// For how long the watch may lag behind a write of ours before it counts as somebody else's change.
+/// How long the watch may lag behind this instance's write before a difference is attributed to
+/// another client.
 const SETTLE: Duration = Duration::from_secs(10);
 
-/// The pause between two writes; over at once when another is to be routed to.
+/// Waits for `MIN_WRITE_INTERVAL`, or until the read-write endpoints change.
 async fn rest(wish: &mut watch::Receiver<Option<StatusPatch>>, routed: Option<&Endpoints>) {
     let moved = wish.wait_for(|w| {
         w.as_ref()
@@ -42,17 +44,18 @@ async fn rest(wish: &mut watch::Receiver<Option<StatusPatch>>, routed: Option<&E
     let _ = tokio::time::timeout(WRITE_EVERY, moved).await;
 }
 
-/// Writes what the instance wants written.
+/// Reconciles the API server with the latest [`StatusPatch`].
 pub(super) struct Writer {
     stores: Api<PrivacyDataStore>,
     slices: Api<EndpointSlice>,
     config: Config,
     pub(super) written: Option<(StatusReport, Instant)>,
-    /// Since when there is something to say that can wait.
+    /// When a status change that is not urgent was first deferred.
     held: Option<Instant>,
     read_write: Option<(Endpoints, Instant)>,
     read_only: Option<(Endpoints, Instant)>,
-    /// When the Service was first seen to lead here, in which term.
+    /// The term of the last failover, and when the read-write Service was first pointed at this
+    /// instance in that term.
     routed: Option<(i64, jiff::Timestamp)>,
 }
 
@@ -66,7 +69,6 @@ pub(super) struct StatusReport {
 }
 
 impl Writer {
-    /// One that has written nothing yet.
     pub(super) fn new(client: Client, config: Config) -> Self {
         Self {
             stores: Api::namespaced(client.clone(), &config.namespace),
@@ -80,7 +82,7 @@ impl Writer {
         }
     }
 
-    /// Writes for ever.
+    /// Writes changes until one of the channels is closed.
     pub(super) async fn run(
         mut self,
         mut wish: watch::Receiver<Option<StatusPatch>>,
@@ -120,19 +122,19 @@ impl Writer {
         }
     }
 
-    /// Writes what differs. Returns whether anything was written.
+    /// Writes everything that differs from `desired`. Returns whether anything was written.
     pub(super) async fn fulfil(
         &mut self,
         wish: &StatusPatch,
         view: Option<&PrivacyDataStore>,
     ) -> anyhow::Result<bool> {
         let mut wrote = false;
-        // The way to the primary first: clients wait for it.
+        // Write the read-write endpoints first, because clients are waiting for them.
         if let Some(endpoints) = &wish.read_write {
             let name = names::rw(&self.config.store);
             let written = publish(&self.slices, &name, endpoints, &mut self.read_write).await?;
-            // Once for each failover: the endpoints are written again when the primary takes a new term, or somebody has
-            // emptied them.
+            // Record the time only once per failover. The endpoints are also rewritten when the
+            // primary raises its term, or after another client has emptied them.
             if written
                 && let Some(failover) = &wish.failover
                 && endpoints.term >= failover.term
@@ -158,7 +160,7 @@ impl Writer {
         Ok(wrote)
     }
 
-    /// Whether a report that differs isn't written yet.
+    /// Returns whether to defer writing a changed report, and starts the debounce timer if so.
     fn holds(
         &mut self,
         report: &StatusReport,
@@ -170,18 +172,19 @@ impl Writer {
         let (Some(status), Some(seen)) = (status, seen) else {
             return false;
         };
-        // In a term each change of the configuration waits for the one before it to be known. Another term is a failover.
+        // Within a term, each configuration change waits until the previous one is published, so it
+        // is urgent. A new term means a failover.
         let changed = report.configuration.as_ref().is_some_and(|new| {
             let old = status.configuration.as_ref();
             old.is_none_or(|old| old.term == new.term && old != new)
         });
-        // A goodbye can't be said later.
+        // The final status of an instance that is shutting down cannot be deferred.
         let can_wait =
             wish.create && !changed && own_entry::can_wait(&own_fields(seen), &report.entry);
         can_wait && self.held.get_or_insert_with(Instant::now).elapsed() < PATIENCE
     }
 
-    /// Until the next look, if nothing changes before.
+    /// Returns the time until the next sync, if nothing changes before then.
     pub(super) fn until_due(&self) -> Duration {
         let usual = LOOK_EVERY / 4;
         self.held
@@ -217,11 +220,12 @@ impl Writer {
         if let Some((written, at)) = &self.written
             && written == report
         {
-            // Our own write may not have come back yet.
+            // The watch may not have delivered this instance's own write yet.
             if at.elapsed() < SETTLE {
                 return false;
             }
-            // What is agreed on is another's to write by now, if it differs.
+            // Compare only the instance's own entry. If the shared fields differ, another instance
+            // has taken them over.
             return present.map(own_fields).as_ref() != Some(&report.entry);
         }
         let status = view.and_then(|v| v.status.as_ref());
@@ -270,7 +274,7 @@ impl Writer {
     }
 }
 
-/// An entry's fields that the instance says of itself.
+/// Returns the entry without the fields that the operator owns.
 pub(super) fn own_fields(entry: &InstanceStatus) -> InstanceStatus {
     InstanceStatus {
         region: None,

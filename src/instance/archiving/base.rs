@@ -1,7 +1,8 @@
-//! Base backups: `pg_basebackup` of this instance, compressed and sealed in one go, in pieces into the bucket.
+//! Takes a base backup: streams `pg_basebackup` through compression and encryption, and uploads the
+//! result in chunks.
 //!
-//! Owns the way of the bytes, and when a backup counts. Never: holds more than a few pieces in memory; calls a backup finished before the
-//! bucket has the log that it needs.
+//! Only a few chunks are in memory at a time. A backup is marked as complete only after the bucket
+//! has all the WAL that it needs.
 
 use std::io::{Read as _, Write};
 use std::os::fd::OwnedFd;
@@ -29,28 +30,32 @@ use domicile_backup::{pack, retention};
 use domicile_shared::files;
 use domicile_shared::sealing::sealing;
 
-/// Pieces that are sent at once.
+/// Number of chunks that are uploaded concurrently.
 const AT_ONCE: usize = 2;
-/// How far whoever reads and compresses stands back for PostgreSQL's other processes: a tenth of their share when processors are short.
+/// Nice value for reading and compressing. Under CPU contention, the backup gets a tenth of the
+/// share of a PostgreSQL process.
 const NICENESS: i32 = postmaster::NICENESS + 10;
-/// Between `pg_basebackup` and this: the most that anybody may have.
+/// Size of the pipe from `pg_basebackup`. This is the maximum for an unprivileged process.
 const PIPE: i32 = 1 << 20;
-/// `backup_label` comes first, and says where the log has to begin.
+/// Number of bytes to keep from the start of the tar stream. It begins with `backup_label`, which
+/// holds the start LSN.
 const LABEL: usize = 4096;
-/// For the log that a backup needs.
+/// How long to wait for the WAL that a backup needs to be archived.
 const PATIENCE: Duration = Duration::from_secs(3600);
-/// The first pause between two looks for it; it doubles.
+/// First interval between checks for that WAL. It doubles after each check.
 const LOOK: Duration = Duration::from_millis(50);
 const LOOK_MAX: Duration = Duration::from_secs(1);
 
-/// For whoever starts PostgreSQL on an unpacked backup without Domicile, which doesn't read this file.
+/// Start of the backup's `postgresql.conf`. Domicile ignores that file; it applies when a user
+/// starts PostgreSQL on an unpacked backup manually.
 const BY_HAND: &str = "# This backup contains data subjects who were erased later. TCP connections are disabled until you change this.\n\
     listen_addresses = ''\n";
-/// What PostgreSQL wants at least as much of as where the log was written.
+/// Selects the settings that must be at least as high during recovery as on the server that wrote
+/// the WAL.
 const FLOORS: &str = "SELECT name || ' = ' || setting || E'\\n' FROM pg_settings WHERE name IN ('max_connections', \
     'max_worker_processes', 'max_wal_senders', 'max_prepared_transactions', 'max_locks_per_transaction') ORDER BY 1";
 
-/// Makes one. In words why not.
+/// Takes the base backup `id`. Returns an error message on failure.
 pub async fn make(args: Args, mounted: Mounted, id: String) -> Result<(), String> {
     Box::pin(make_all(&args, &mounted, &id))
         .await
@@ -103,7 +108,7 @@ async fn make_all(args: &Args, mounted: &Mounted, id: &str) -> anyhow::Result<()
     Ok(())
 }
 
-/// What was sent.
+/// The result of uploading the backup stream.
 struct Sent {
     start: u64,
     pieces: u64,
@@ -118,11 +123,12 @@ async fn send(args: &Args, bucket: &Bucket, id: &str, recipient: &str) -> anyhow
         .args(["--checkpoint=fast", "--no-password", "--username=postgres"])
         .arg(format!("--host={}", args.run_dir.display()))
         .arg(format!("--port={}", args.port))
-        // By this name nobody takes it for a stranger's copy.
+        // This application name keeps the connection from being treated as an unauthorized
+        // replication client.
         .env("PGAPPNAME", names::BASE_BACKUP)
         .stderr(Stdio::piped());
     let mut child = command.spawn()?;
-    // PostgreSQL sends no faster than this reads, so it holds back as well.
+    // PostgreSQL sends no faster than this process reads, so the lower priority throttles it too.
     stand_back(child.id());
     let out = child
         .stdout
@@ -141,7 +147,7 @@ async fn send(args: &Args, bucket: &Bucket, id: &str, recipient: &str) -> anyhow
     let (pieces, to_send) = mpsc::channel(1);
     let recipient = recipient.to_owned();
     let (done, packed) = oneshot::channel();
-    // Of its own, since a thread that stood back can't come forward again.
+    // Use a dedicated thread, because a thread cannot raise its priority again.
     std::thread::Builder::new()
         .name("base-backup".to_owned())
         .spawn(move || {
@@ -183,7 +189,8 @@ async fn send(args: &Args, bucket: &Bucket, id: &str, recipient: &str) -> anyhow
     })
 }
 
-/// The last line of `pg_basebackup`'s stderr that states an error, or else its last line. Details and hints follow their error.
+/// Returns the last line of `pg_basebackup`'s stderr that states an error, or else its last line.
+/// Details and hints follow their error.
 fn error_line(stderr: &str) -> &str {
     const PREFIXES: [&str; 4] = ["pg_basebackup: error:", "ERROR:", "FATAL:", "PANIC:"];
     let last = |fits: fn(&str) -> bool| stderr.lines().rfind(|line| fits(line));
@@ -192,22 +199,23 @@ fn error_line(stderr: &str) -> &str {
         .unwrap_or_default()
 }
 
-/// Lets others have the processor first: a process, or this thread.
+/// Lowers the CPU priority of `process`, or of the current thread if it is `None`.
 fn stand_back(process: Option<u32>) {
     let id = process.and_then(|id| Pid::from_raw(id.try_into().ok()?));
     if process.is_none() || id.is_some() {
-        // Without it a backup works as well.
+        // Best effort: the backup also works at normal priority.
         let _ = setpriority_process(id, NICENESS);
     }
 }
 
-/// Reads to the end. How many bytes there were, and the first of them.
+/// Compresses and encrypts the stream into chunks. Returns its uncompressed length and its first
+/// `LABEL_PREFIX_BYTES` bytes.
 fn pack_stream(
     out: OwnedFd,
     recipient: &str,
     pieces: mpsc::Sender<Bytes>,
 ) -> anyhow::Result<(u64, Vec<u8>)> {
-    // Fewer turns between the two. It works with less.
+    // Best effort: a larger pipe means fewer context switches.
     let _ = fcntl(&out, FcntlArg::F_SETPIPE_SZ(PIPE));
     let mut out = std::fs::File::from(out);
     let sealed = sealing(recipient, Pieces::new(pieces)).map_err(anyhow::Error::msg)?;
@@ -228,10 +236,9 @@ fn pack_stream(
     Ok((all, first))
 }
 
-/// Cuts what is written into pieces.
+/// A writer that splits its input into fixed-size chunks and sends them to a channel.
 struct Pieces {
     piece: Vec<u8>,
-    /// How many bytes each has.
     size: usize,
     to: mpsc::Sender<Bytes>,
 }
@@ -248,7 +255,7 @@ impl Pieces {
 
     fn hand_on(&mut self) -> std::io::Result<()> {
         let piece = std::mem::replace(&mut self.piece, Vec::with_capacity(self.size));
-        // Whoever sends them has failed, and says why.
+        // A closed channel means that the upload failed. The uploader reports the cause.
         self.to
             .blocking_send(piece.into())
             .map_err(|_| std::io::Error::other("failed to upload a chunk of the base backup"))
@@ -278,21 +285,23 @@ impl Write for Pieces {
     }
 }
 
-/// Where `backup_label`, which a tar begins with, has the log begin.
+/// Extracts the start LSN from `backup_label` at the beginning of a tar stream.
 fn start(tar: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(tar);
     let (_, rest) = text.split_once("START WAL LOCATION: ")?;
     rest.split_whitespace().next().map(str::to_owned)
 }
 
-/// Waits until the bucket has the log that the backup needs. A standby may have more than a later primary keeps: then it never comes,
-/// and the backup doesn't count.
+/// Waits until the bucket has the WAL from `start` to `end`.
+///
+/// A standby can have WAL that a later primary discards. That WAL is never archived, so the wait
+/// times out and the backup is not marked as complete.
 async fn until_archived(bucket: &Bucket, start: u64, end: u64, bytes: u64) -> anyhow::Result<()> {
     let (mut log, mut last) = (Extent::new(bytes), String::new());
     let archived = async {
         let mut pause = LOOK;
         loop {
-            // Only what is new: a line may have many thousands.
+            // List only new objects, because a lineage can have many thousands.
             let after = last.clone();
             let mut pages = bucket.pages("wal/", &after);
             while let Some(page) = pages.next().await? {
@@ -305,7 +314,8 @@ async fn until_archived(bucket: &Bucket, start: u64, end: u64, bytes: u64) -> an
             match log.gap(start) {
                 None if there => return anyhow::Ok(()),
                 None => {}
-                // Several files are sent at once, and the later may come first.
+                // Segments are uploaded concurrently and can arrive out of order, so list from the
+                // start again.
                 Some(_) => (log, last) = (Extent::new(bytes), String::new()),
             }
             tokio::time::sleep(pause).await;

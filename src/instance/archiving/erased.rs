@@ -1,8 +1,13 @@
-//! Who was erased since the last backup, for whoever restores one.
+//! Uploads the erasure journal (`domicile.erased`) to the backup bucket, so that a restore can
+//! replay later erasures.
 //!
-//! Workers write a sealed row into `domicile.erased` with each erasure; a primary takes the rows on to the bucket, and notes in each where
-//! it is. Owns the numbers of these objects, which leave none out, the word how many there are, and that there are ledgers of workflows.
-//! Never: can read whom a row is about; calls a row kept before that word has it.
+//! Workers insert an encrypted row with each erasure. The primary uploads the rows and records the
+//! object number in each. Objects are numbered without gaps, and `written.json` holds the highest
+//! number. A row is marked as archived only after `written.json` covers it. The rows cannot be
+//! decrypted here.
+//!
+//! This module also writes the marker that tells a restore that the store contains workflow
+//! ledgers.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -20,11 +25,11 @@ use domicile_backup::bucket::Bucket;
 use domicile_backup::erased::{WRITTEN, WrittenUpTo};
 use domicile_backup::layout;
 
-/// Rows of an object. Each may be a batch of hundreds of people.
+/// Must match the `LIMIT` in `PENDING_ROWS_SQL`. Each row can cover hundreds of data subjects.
 const MOST: usize = 200;
-/// More than the word has how far the list is.
+/// Size limit for reading `written.json`.
 const SMALL: usize = 1 << 10;
-/// Between two looks whether the table is there yet, and whether rows may go.
+/// Interval for checking whether the table exists, and for deleting expired rows.
 const SELDOM: Duration = Duration::from_secs(5);
 
 const THERE: &str = "SELECT to_regclass('domicile.erased') IS NOT NULL, EXISTS (SELECT FROM pg_database WHERE datname LIKE 'rights-%')";
@@ -33,24 +38,24 @@ const KEPT: &str = "UPDATE domicile.erased SET object = $1::text::bigint WHERE i
 const LAST: &str = "SELECT coalesce(max(object), 0)::bigint FROM domicile.erased";
 const OLD: &str = "DELETE FROM domicile.erased WHERE object < (SELECT max(object) FROM domicile.erased) AND erased_at < $1::text::date - 1 RETURNING 1";
 
-/// Takes rows to the bucket.
+/// Uploads new journal rows from the primary.
 pub struct Exporter {
     term: u64,
-    /// The number of the last object, of whichever term.
+    /// The number of the last object, from any term.
     last: u64,
-    /// How far the list of this line is; none: it has no objects.
+    /// The end of this lineage's journal, or `None` if it has no objects.
     written: Option<WrittenUpTo>,
-    /// Whether the bucket was told so since this began: what is never written anew may be deleted there for its age.
+    /// Whether this uploader has written `written.json`. It is rewritten after each start, because
+    /// a lifecycle rule could otherwise expire it.
     written_said: bool,
     session: Option<(String, Session)>,
     looked: Option<Instant>,
     there: bool,
-    /// Whether the bucket knows that there are ledgers of workflows.
     ledgers_said: bool,
 }
 
 impl Exporter {
-    /// Finds out which number comes next.
+    /// Creates an uploader that continues after the highest object number in the bucket.
     pub async fn begin(sender: &LogSender, term: u64) -> anyhow::Result<Self> {
         let mut written: Option<WrittenUpTo> = None;
         let mut pages = sender.bucket().pages("erased/", "");
@@ -80,7 +85,8 @@ impl Exporter {
         })
     }
 
-    /// Takes what is new. `oldest`: rows of earlier days may go.
+    /// Uploads the rows that are not archived yet. Archived rows from before `oldest_day` may be
+    /// deleted.
     pub async fn turn(
         &mut self,
         bucket: &Bucket,

@@ -1,7 +1,8 @@
-//! Up to where the log is certain to stay.
+//! Determines the LSN up to which the WAL survives any failover.
 //!
-//! What enough standbys have flushed by the synchronous rule is in the history of every later primary, so that the log in the bucket
-//! never forks, whatever a primary that was cut off believes. Owns how that position is read.
+//! WAL that a synchronous quorum has flushed is part of every later primary's history. Archiving
+//! only up to that LSN keeps the archive from forking, even if a partitioned primary continues to
+//! write.
 
 use super::position;
 use crate::postgres::session::Session;
@@ -10,7 +11,8 @@ const FLUSHED: &str = "SELECT pg_current_wal_flush_lsn()::text, current_setting(
     ARRAY(SELECT flush_lsn::text FROM pg_stat_replication \
           WHERE sync_state IN ('quorum', 'sync') AND flush_lsn IS NOT NULL ORDER BY flush_lsn DESC)";
 
-/// Reads it on the primary; none: not enough standbys are there to say.
+/// Queries the durable LSN on the primary. Returns `None` if too few synchronous standbys are
+/// connected.
 pub async fn read(session: &Session) -> anyhow::Result<Option<u64>> {
     let row = session.row(FLUSHED).await?;
     let own = position(row.try_get(0)?)?;
@@ -21,7 +23,8 @@ pub async fn read(session: &Session) -> anyhow::Result<Option<u64>> {
     Ok(certain(own, &rule, &flushed))
 }
 
-/// `flushed`: what those have whom the rule counts, the furthest first.
+/// Returns the LSN that the primary and a quorum have flushed. `flushed` holds the LSNs of the
+/// synchronous standbys in descending order.
 fn certain(own: u64, rule: &str, flushed: &[u64]) -> Option<u64> {
     if rule.is_empty() {
         return Some(own);

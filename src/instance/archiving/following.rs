@@ -1,6 +1,7 @@
-//! A standby's part: it keeps the log that the bucket hasn't yet.
+//! Retains WAL on a standby until the primary has archived it.
 //!
-//! Owns how it learns how far the bucket is: it looks itself, since nobody else need be there when it matters.
+//! The standby lists the bucket itself to track the archive's progress, because no other instance
+//! may be available when the WAL is needed.
 
 use std::time::{Duration, Instant};
 
@@ -10,26 +11,24 @@ use domicile_backup::bucket::Bucket;
 use domicile_backup::extent::Extent;
 use domicile_backup::place::Mounted;
 
-/// Between two looks.
 const EVERY: Duration = Duration::from_secs(15);
 
-/// How far the bucket is, as a standby knows it.
+/// Tracks the end of the WAL archive, and advances the standby's archive slot to it.
 #[derive(Default)]
 pub struct BucketFollower {
     looked: Option<Instant>,
-    /// The line, and the last object that was seen in it.
+    /// The lineage's directory, and the last object that was listed in it.
     seen: Option<(String, String)>,
     end: u64,
 }
 
 impl BucketFollower {
-    /// Looks, if it is time to.
     pub async fn turn(&mut self, session: &Session, mounted: &Mounted) -> anyhow::Result<()> {
         if self.looked.is_some_and(|at| at.elapsed() < EVERY) {
             return Ok(());
         }
         self.looked = Some(Instant::now());
-        // Before the bucket is asked, which may be away.
+        // Create the slot first, because the bucket may be unreachable.
         slot::have(session).await?;
         let bytes = "SELECT bytes_per_wal_segment::bigint FROM pg_control_init()";
         let bytes = u64::try_from(session.row(bytes).await?.try_get::<_, i64>(0)?)?;
@@ -53,7 +52,8 @@ impl BucketFollower {
         let end = if after.is_empty() {
             log.goes_on_at()
         } else if log.gap(self.end).is_some() {
-            // What lies between may have come since, and isn't behind the last name.
+            // The missing segments may have arrived since, but sort before the cursor. List from
+            // the start next time.
             self.seen = None;
             return Ok(());
         } else {

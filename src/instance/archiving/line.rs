@@ -1,7 +1,9 @@
-//! Which line of a bucket a log goes on.
+//! Selects the backup lineage (one unforked WAL history in the bucket) that the local WAL
+//! continues.
 //!
-//! Owns the question whether what the bucket has is a part of this database cluster's own history. If it isn't (a person accepted
-//! the loss of data, say, or a store took up an old volume), another line begins, and the old one stays as it is.
+//! If the archived WAL is not a prefix of the local history, a new lineage is started and the old
+//! one is left untouched. That happens, for example, after a user has accepted data loss, or when a
+//! store adopts an old volume.
 
 use std::path::Path;
 
@@ -20,19 +22,19 @@ use domicile_backup::layout::{self, BY_HAND, LINE, Line, README};
 use domicile_backup::place::Mounted;
 use domicile_failover::History;
 
-/// What a line's small objects have at most.
+/// Size limit for reading `line.json`.
 const SMALL: usize = 64 << 10;
 
-/// What PostgreSQL says of its own log.
+/// The identity and timeline history of the local WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Own {
-    /// What a line has in common.
+    /// The properties that all WAL of a lineage shares.
     pub line: Line,
-    /// The timeline that it writes.
+    /// The current timeline.
     pub timeline: u32,
-    /// Those before it, and where each was left.
+    /// The earlier timelines, each with the LSN at which it ended.
     pub left: Left,
-    /// In which terms which were written, as far as that is known.
+    /// The terms in which the timelines were written, as far as they are known.
     pub eras: History,
 }
 
@@ -41,7 +43,7 @@ const OWN: &str = "SELECT s.system_identifier::text, i.bytes_per_wal_segment::bi
     FROM pg_control_system() s, pg_control_init() i";
 
 impl Own {
-    /// Asks a primary.
+    /// Reads the history from a running primary.
     pub async fn read(session: &Session, data: &Path, orders: &Orders) -> anyhow::Result<Self> {
         let row = session.row(OWN).await?;
         let file: String = row.try_get(3)?;
@@ -69,7 +71,8 @@ impl Own {
         })
     }
 
-    /// Whether a log that ends there, on that timeline and written in that term, is the beginning of this one.
+    /// Returns whether WAL that ends at `end` on `timeline`, and was written in `term`, is a prefix
+    /// of the local WAL.
     #[must_use]
     pub fn goes_on(&self, timeline: u32, end: u64, term: u64) -> bool {
         if !self.may_have_written(timeline, term) {
@@ -82,8 +85,11 @@ impl Own {
         left.is_some_and(|(_, at)| end <= *at)
     }
 
-    /// Two timelines of one number are of different histories if somebody was promoted who had never heard of the other, after a person
-    /// accepted the loss of data. The terms differ then. A primary may raise its own, until the next one's.
+    /// Returns whether `timeline` of the local history can have been written in `term`.
+    ///
+    /// After accepted data loss, an instance that never saw a timeline can be promoted and reuse
+    /// its ID. The terms tell the two apart. A primary can raise its own term, so any term before
+    /// the next primary's matches.
     fn may_have_written(&self, timeline: u32, term: u64) -> bool {
         let Some(at) = self.eras.iter().position(|era| era.timeline == timeline) else {
             return true;
@@ -92,21 +98,21 @@ impl Own {
         terms.next().is_none_or(|from| from <= term) && terms.next().is_none_or(|next| term < next)
     }
 
-    /// The timeline whose file has all of the log's file that ends there.
+    /// Returns the timeline that has the complete WAL segment ending at `end`.
     #[must_use]
     pub fn timeline_of(&self, end: u64) -> u32 {
         let before = self.left.iter().find(|(_, at)| *at >= end);
         before.map_or(self.timeline, |(timeline, _)| *timeline)
     }
 
-    /// Where its own timeline began.
+    /// Returns the LSN at which the current timeline began.
     #[must_use]
     pub fn fork(&self) -> u64 {
         self.left.last().map_or(0, |(_, at)| *at)
     }
 }
 
-/// The newest line of this store; none: it has none yet.
+/// Returns the directory of the store's latest lineage, if it has one.
 pub async fn newest(bucket: &Bucket, store_uid: &str) -> anyhow::Result<Option<String>> {
     let folders = bucket.folders("").await?;
     let ours = folders.into_iter().filter_map(|folder| {
@@ -116,7 +122,8 @@ pub async fn newest(bucket: &Bucket, store_uid: &str) -> anyhow::Result<Option<S
     Ok(ours.max().map(|(_, folder)| folder))
 }
 
-/// The line that this log goes on, and up to where it is there; a new one if there is none that it goes on.
+/// Returns the lineage that the local WAL continues, and the LSN at which archiving resumes.
+/// Creates a new lineage if the latest one does not match.
 pub async fn find_or_begin(
     mounted: &Mounted,
     own: &Own,
@@ -128,12 +135,12 @@ pub async fn find_or_begin(
         let line = open()?.within(&folder);
         let known = line.get(LINE, SMALL).await?;
         let known: Option<Line> = known.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        // A rule of the bucket may have deleted it for its age: then the log itself has to say whose it is.
+        // A lifecycle rule may have expired `line.json`. The WAL history alone then decides.
         let same = known.as_ref().is_none_or(|known| {
             known.system_identifier == own.line.system_identifier
                 && known.segment_bytes == own.line.segment_bytes
         });
-        // Earlier releases didn't say whose the database is.
+        // Earlier releases did not record the database owner.
         let described = Line {
             owner: own.line.owner.clone(),
             ..known.unwrap_or_else(|| own.line.clone())
@@ -174,8 +181,10 @@ pub async fn find_or_begin(
     Ok((line, None))
 }
 
-/// Writes what says how to read a line. Again each time that this begins, which is daily, as each day has a key: rules of the bucket may
-/// delete what is old.
+/// Writes the lineage's metadata and the instructions for a manual restore.
+///
+/// Lifecycle rules can expire old objects, so they are rewritten whenever archiving starts. That
+/// happens daily, because each day has its own key.
 async fn describe(store: &Bucket, line: &Bucket, what: &Line) -> anyhow::Result<()> {
     store.put(README, &include_bytes!("readme.txt")[..]).await?;
     let by_hand = &include_bytes!("restore-by-hand.sh")[..];
@@ -184,7 +193,7 @@ async fn describe(store: &Bucket, line: &Bucket, what: &Line) -> anyhow::Result<
     Ok(())
 }
 
-/// How far the log of a line reaches.
+/// Lists the lineage's WAL objects and returns the range that they cover.
 async fn extent(line: &Bucket, segment_bytes: u64) -> anyhow::Result<Extent> {
     let (mut log, mut pages) = (Extent::new(segment_bytes), line.pages("wal/", ""));
     while let Some(page) = pages.next().await? {
@@ -195,7 +204,7 @@ async fn extent(line: &Bucket, segment_bytes: u64) -> anyhow::Result<Extent> {
     Ok(log)
 }
 
-/// Where a standby is.
+/// Returns the received LSN on a standby, or the flush LSN on a primary.
 pub async fn received(session: &Session) -> anyhow::Result<u64> {
     let sql = "SELECT CASE WHEN pg_is_in_recovery() THEN greatest(coalesce(pg_last_wal_receive_lsn(), '0/0'), \
         coalesce(pg_last_wal_replay_lsn(), '0/0')) ELSE pg_current_wal_flush_lsn() END::text";
@@ -229,9 +238,9 @@ mod tests {
         };
         for (timeline, end, term, goes_on) in [
             (4, 9999, 1009, true),
-            // It raised its own.
+            // The primary raised its own term.
             (4, 9999, 1010, true),
-            // Somebody else's of the same number, whose loss was accepted.
+            // Another primary's timeline with the same ID, whose loss was accepted.
             (4, 9999, 8, false),
             (2, 320, 8, true),
             (2, 320, 3, false),

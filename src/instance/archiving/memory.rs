@@ -1,25 +1,24 @@
-//! What the process that archives may take of the memory that it shares with PostgreSQL.
+//! Limits the memory of the archiver, which shares a container with PostgreSQL.
 //!
-//! Kubernetes from 1.28 on has the kernel end all processes of a container together when memory runs out (`memory.oom.group`, cgroup v2).
-//! So a peak here would end PostgreSQL as well. Owns the bounds. Never: has the kernel choose this process first where that is PostgreSQL's
-//! end, too.
+//! Since Kubernetes 1.28, an OOM kill on cgroup v2 takes down all processes of a container
+//! (`memory.oom.group`), so a spike in the archiver would also kill PostgreSQL. The archiver makes
+//! itself the preferred OOM victim only where it would be killed alone.
 
 use std::path::Path;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
-/// Where a container sees its own limits.
 const GROUP: &str = "/sys/fs/cgroup";
-/// A piece of a base backup, at most. Five are in memory at a time.
+/// Maximum size of a base backup chunk. Five chunks are in memory at a time.
 const PIECE: u64 = 16 << 20;
-/// And at least: each is an object.
+/// Minimum chunk size, because each chunk becomes an object.
 const PIECE_MIN: u64 = 2 << 20;
-/// More than this process ever needs beside what it begins with. Beyond it, an allocation fails, which ends it alone, and it is started
-/// again.
+/// How much the process may allocate beyond its initial size, which is more than it ever needs.
+/// Past this limit an allocation fails, only the archiver exits, and the manager restarts it.
 const MOST: u64 = 256 << 20;
 
-/// Bounds this process.
+/// Sets the OOM score and the data size limit of this process.
 pub fn bound() {
     offer(Path::new(GROUP), Path::new("/proc/self/oom_score_adj"));
     let Some(reserved) = reserved() else {
@@ -36,7 +35,8 @@ pub fn bound() {
     }
 }
 
-/// What the kernel counts as this process's data by now. Mostly stacks, which are hardly used: there is a thread for each processor.
+/// Returns the process's current `VmData`. It consists mostly of barely used stacks, one thread per
+/// CPU.
 fn reserved() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let mut lines = status.lines();
@@ -45,7 +45,7 @@ fn reserved() -> Option<u64> {
     Some(kilobytes << 10)
 }
 
-/// Has the kernel end this process first when memory runs out, if it doesn't end all of the container with it.
+/// Makes the OOM killer choose this process first, unless that would kill the whole container.
 fn offer(group: &Path, score: &Path) {
     let together = std::fs::read_to_string(group.join("memory.oom.group"));
     if !together.is_ok_and(|said| said.trim() == "1") {
@@ -53,18 +53,18 @@ fn offer(group: &Path, score: &Path) {
     }
 }
 
-/// How many bytes a piece of a base backup has here.
+/// Returns the size of a base backup chunk for this container, in bytes.
 pub fn piece() -> usize {
     piece_within(limit(Path::new(GROUP)))
 }
 
-/// A sixty-fourth of the container's memory.
+/// Returns 1/64 of the memory limit, clamped to the allowed chunk sizes.
 fn piece_within(limit: Option<u64>) -> usize {
     let piece = limit.map_or(PIECE, |limit| limit / 64);
     usize::try_from(piece.clamp(PIECE_MIN, PIECE)).unwrap_or(usize::MAX)
 }
 
-/// What this container may use; none: as much as there is.
+/// Returns the container's memory limit in bytes, or `None` if it has none.
 fn limit(group: &Path) -> Option<u64> {
     let files = ["memory.max", "memory/memory.limit_in_bytes"];
     let mut said = files

@@ -1,13 +1,15 @@
-//! `domicile archive`: sends PostgreSQL's log, and base backups, to a bucket. A process beside PostgreSQL.
+//! `domicile archive`: a process next to PostgreSQL that uploads WAL and base backups to a bucket.
 //!
-//! - `orders`: what the instance's manager tells it, and it the manager
-//! - `line`: which of the bucket's lines this log goes on, or that it begins another
-//! - `flushed`: up to where the log is certain to stay; `sending` sends it, from a primary
-//! - `following`: a standby keeps the log that the bucket hasn't, since it may have to send it one day
-//! - `base`: a base backup; `erased`: who was erased since
-//! - `memory`: how little of PostgreSQL's memory it may take
+//! - `control`: the files through which the instance manager and the archiver communicate
+//! - `lineage`: selects the backup lineage that this WAL continues, or starts a new one
+//! - `durable_lsn`: the LSN up to which WAL survives any failover
+//! - `wal_uploader`: uploads WAL from the primary
+//! - `standby`: retains unarchived WAL on a standby, which may have to upload it after a promotion
+//! - `base_backup`, `erasure_journal`: upload base backups and the erasure journal
+//! - `memory`: limits the archiver's share of the container's memory
 //!
-//! Never: holds PostgreSQL up, whatever the bucket does; sends a commit that another primary could do without; has a private key.
+//! The archiver never blocks PostgreSQL, regardless of the bucket's state. It never uploads a
+//! commit that a later primary might lack, and it holds no private key.
 
 mod base;
 mod erased;
@@ -54,20 +56,17 @@ pub struct Args {
     pub backup: PathBuf,
 }
 
-/// Between two looks while all goes well.
+/// Loop interval while there are no errors.
 const PAUSE: Duration = Duration::from_millis(200);
-/// The first pause after a failure; it doubles.
+/// Delay after the first failure. It doubles with each further failure.
 const BACKOFF: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// The first pause after a base backup that failed; it doubles.
+/// Delay after the first failed base backup. It doubles with each further failure.
 const BASE_AGAIN: Duration = Duration::from_secs(60);
-/// One statement.
 const STATEMENT: Duration = Duration::from_secs(30);
 
-/// Runs until there are to be no backups any more.
-///
-/// # Errors
-/// None at present: what fails is told to the manager, and tried again.
+/// Runs the archiver until backups are disabled. Errors are reported to the manager and retried,
+/// not returned.
 pub async fn run(args: Args) -> anyhow::Result<()> {
     memory::bound();
     let mut archiver = Archiver {
@@ -112,7 +111,8 @@ struct Archiver {
     failures: u32,
 }
 
-/// What an instance does for the log, and under which circumstances it began to.
+/// The archiver's current work, and the conditions under which it began. The work restarts when any
+/// of them changes.
 struct Role {
     mounted: Mounted,
     leads: bool,
@@ -125,7 +125,7 @@ enum Work {
     Follows(BucketFollower),
 }
 
-/// A base backup that is being made, or was.
+/// A running or finished base backup.
 struct Base {
     id: String,
     task: Option<AbortOnDropHandle<Result<(), String>>>,
@@ -147,7 +147,8 @@ impl Archiver {
             role.leads == orders.leads && role.term == orders.term && role.mounted == *mounted
         };
         if !self.role.as_ref().is_some_and(same) {
-            // What an earlier life knew of the bucket isn't trusted: another may have written there since.
+            // Discard what the previous worker knew about the bucket, because another instance may
+            // have written to it since.
             self.role = None;
             let work = if orders.leads {
                 let data = &self.args.data;
@@ -186,7 +187,7 @@ impl Archiver {
         Ok(())
     }
 
-    /// Begins the base backup that is asked for, or notes how it went.
+    /// Starts the requested base backup, or collects its result.
     fn make_base(&mut self, mounted: &Mounted, orders: &Orders) {
         let Some(id) = &orders.backup else {
             self.base = None;
@@ -220,7 +221,8 @@ impl Archiver {
                 }
                 Err(why) => {
                     warn!(backup = base.id, error = %why, "base backup failed");
-                    // Each attempt sends everything once more, and some can't succeed: a damaged page fails them all.
+                    // Each attempt uploads everything again, and some failures are permanent, such
+                    // as a corrupt page.
                     let pause = BASE_AGAIN.saturating_mul(1 << base.failures.min(8));
                     base.failures = base.failures.saturating_add(1);
                     base.again = Some(Instant::now() + pause);
@@ -251,7 +253,7 @@ impl Archiver {
         }
         self.failures = self.failures.saturating_add(1);
         self.state.trouble = Some(why.to_owned());
-        // It may have been half done: the next attempt looks anew.
+        // The failed step may be half done, so the next attempt starts from scratch.
         self.role = None;
         self.session = None;
         self.report();
@@ -265,7 +267,7 @@ impl Archiver {
     }
 }
 
-/// A position as PostgreSQL wrote it.
+/// Parses an LSN in PostgreSQL's text format.
 fn position(text: &str) -> anyhow::Result<u64> {
     crate::postgres::wal::parse_lsn(text)
         .ok_or_else(|| anyhow::anyhow!("PostgreSQL did not report a valid LSN"))

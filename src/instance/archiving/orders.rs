@@ -1,6 +1,7 @@
-//! What the instance's manager tells the process that archives, and it the manager: two small files in memory.
+//! The two files through which the instance manager and the archiver communicate.
 //!
-//! Owns both. Never: holds one of them up for the other.
+//! Both are in the in-memory run directory and are replaced atomically, so neither process ever
+//! waits for the other.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,59 +10,53 @@ use domicile_failover::History;
 use domicile_shared::files;
 use serde::{Deserialize, Serialize};
 
-/// What the manager tells.
+/// The manager's instructions to the archiver (`orders.json`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Orders {
     /// Whether this instance is the primary.
     pub leads: bool,
     /// The store's term.
     pub term: u64,
-    /// Who wrote which part of this copy's log: PostgreSQL's numbers of timelines alone don't tell.
+    /// The term that wrote each part of the local WAL. Timeline IDs alone are ambiguous.
     #[serde(default)]
     pub eras: History,
     /// The application's database.
     pub database: String,
-    /// The role that owns it.
+    /// The role that owns the application's database.
     #[serde(default)]
     pub owner: Option<String>,
-    /// The base backup that this instance is to make.
+    /// The ID of the base backup that this instance must take.
     pub backup: Option<String>,
 }
 
-/// How archiving is.
+/// The archiver's status (`state.json`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ArchivingState {
-    /// Up to where the bucket has the log (primary).
+    /// The LSN up to which WAL is archived (primary only).
     pub archived: Option<u64>,
-    /// Bytes of the log that could be there and aren't (primary).
+    /// Bytes of durable WAL that are not archived yet (primary only).
     pub behind: u64,
-    /// Bytes of the log that were sent.
+    /// Bytes of WAL that have been uploaded.
     pub sent: u64,
-    /// Why nothing goes on, if nothing does.
+    /// Why archiving is failing.
     pub trouble: Option<String>,
-    /// The base backup that was asked for.
+    /// The status of the requested base backup.
     pub base: Option<BaseState>,
 }
 
-/// How a base backup is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BaseState {
-    /// It is being made.
     Running {
-        /// Its name.
         id: String,
     },
-    /// It is in the bucket.
+    /// The backup is complete in the bucket.
     Done {
-        /// Its name.
         id: String,
     },
-    /// It is tried again.
+    /// The last attempt failed, and the archiver will retry.
     Failed {
-        /// Its name.
         id: String,
-        /// Why.
         why: String,
     },
 }
@@ -83,29 +78,21 @@ fn read<T: for<'de> Deserialize<'de>>(run: &Path, name: &str) -> Option<T> {
     serde_json::from_slice(&bytes).ok()
 }
 
-/// Tells the process what to do.
-///
-/// # Errors
-/// As the file system's.
 pub fn write_orders(run: &Path, orders: &Orders) -> io::Result<()> {
     write(run, "orders.json", orders)
 }
 
-/// What it is told; none: nothing yet.
+/// Returns the manager's directive, or `None` if there is no valid one yet.
 #[must_use]
 pub fn read_orders(run: &Path) -> Option<Orders> {
     read(run, "orders.json")
 }
 
-/// Tells the manager how it is.
-///
-/// # Errors
-/// As the file system's.
 pub fn write_state(run: &Path, state: &ArchivingState) -> io::Result<()> {
     write(run, "state.json", state)
 }
 
-/// How it is; none: it hasn't said so yet.
+/// Returns the archiver's status, or `None` if there is no valid one yet.
 #[must_use]
 pub fn read_state(run: &Path) -> Option<ArchivingState> {
     read(run, "state.json")

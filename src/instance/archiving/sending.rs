@@ -1,7 +1,8 @@
-//! Sending the log from a primary.
+//! Uploads WAL from the primary to the bucket.
 //!
-//! Owns what goes next: whole files as soon as all of them is certain to stay, several at a time; and the begun one every few seconds,
-//! filled up with zeroes, if it has grown. Never: switches to another file for it, which would send zeroes to every standby.
+//! Complete segments are uploaded concurrently as soon as they are durable. The current segment is
+//! uploaded every `tailSeconds` if it has grown, padded with zeros. The uploader never forces a WAL
+//! switch, which would stream the padding to every standby.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -23,21 +24,21 @@ use domicile_backup::log::Log;
 use domicile_backup::place::Mounted;
 use domicile_backup::{pack, retention};
 
-/// Files that are sent at once.
+/// Number of segments that are uploaded concurrently.
 const AT_ONCE: usize = 4;
-/// As many are looked at in one turn: between turns there are other things to do.
+/// Limits the length of one tick, so that the archiver's other work is not starved.
 const IN_A_TURN: usize = 16;
 
-/// Sends the log.
+/// Uploads the primary's WAL to one lineage.
 pub struct LogSender {
     bucket: Bucket,
     mounted: Mounted,
     term: u64,
     own: Own,
     folder: PathBuf,
-    /// All before it is in the bucket, in whole files.
+    /// All WAL before this LSN is archived in complete segments.
     next: u64,
-    /// Up to where a begun file is.
+    /// The end of the archived WAL, including the partial segment.
     begun: u64,
     begun_at: Option<Instant>,
     told_history: bool,
@@ -45,7 +46,7 @@ pub struct LogSender {
 }
 
 impl LogSender {
-    /// Finds out where the bucket is.
+    /// Selects the lineage and determines where archiving resumes.
     pub async fn begin(
         session: &Session,
         mounted: &Mounted,
@@ -55,7 +56,7 @@ impl LogSender {
         let term = orders.term;
         let mut own = Own::read(session, data, orders).await?;
         own.eras.clone_from(&orders.eras);
-        // First: what is there now is kept until it is sent.
+        // Create the slot first, so that the existing WAL is retained until it is uploaded.
         slot::have(session).await?;
         let (bucket, end) = line::find_or_begin(mounted, &own, term).await?;
         let bytes = own.line.segment_bytes;
@@ -87,12 +88,12 @@ impl LogSender {
         })
     }
 
-    /// The line's folder.
+    /// Returns the bucket, scoped to the lineage's directory.
     pub fn bucket(&self) -> &Bucket {
         &self.bucket
     }
 
-    /// Sends what there is to send.
+    /// Uploads the durable WAL that is not archived yet, and updates `status`.
     pub async fn turn(
         &mut self,
         session: &Session,
@@ -104,7 +105,8 @@ impl LogSender {
         let bytes = self.own.line.segment_bytes;
         let tail = Duration::from_secs(self.mounted.place.tail_seconds);
         let before = (self.next, self.begun);
-        // Its history first: whoever restores has to know where the timelines parted.
+        // Upload the timeline history first, because a restore needs to know where the timelines
+        // forked.
         if !self.told_history && certain > self.own.fork() {
             let file = format!("{:08X}.history", self.own.timeline);
             let history = std::fs::read(self.folder.join(&file))
@@ -125,7 +127,8 @@ impl LogSender {
         while let Some(sent) = sending.next().await {
             match sent {
                 Ok(at) => upto = at + bytes,
-                // Nothing more: the next sender finds a file that is missing only among the last few ([`Log::goes_on_at`]).
+                // Stop here: when the next uploader resumes, it detects a missing segment only
+                // among the last few ([`Log::goes_on_at`]).
                 Err(why) => {
                     failed = Some(why);
                     break;
@@ -144,7 +147,7 @@ impl LogSender {
             self.begun_at = Some(Instant::now());
         }
         if before != (self.next, self.begun) {
-            // It may have been lost meanwhile, by a load that filled the volume.
+            // The slot may have been invalidated by a write load that filled the volume.
             slot::have(session).await?;
             slot::advance(session, self.begun).await?;
         }
@@ -154,7 +157,7 @@ impl LogSender {
         failed.map_or(Ok(()), Err)
     }
 
-    /// Sends a whole file. Where it begins.
+    /// Uploads the complete segment that starts at `start_lsn`, and returns that LSN.
     async fn send_file(&self, at: u64) -> anyhow::Result<u64> {
         let bytes = self.own.line.segment_bytes;
         let timeline = self.own.timeline_of(at + bytes);
@@ -164,7 +167,7 @@ impl LogSender {
         Ok(at)
     }
 
-    /// Sends the file that is being written, up to there.
+    /// Uploads the current segment up to `end_lsn`, padded with zeros.
     async fn send_begun(&self, upto: u64) -> anyhow::Result<()> {
         let bytes = self.own.line.segment_bytes;
         let file = segment_name(self.own.timeline, self.next / bytes, bytes);
@@ -173,7 +176,7 @@ impl LogSender {
         self.keep(file, Some(upto - self.next), content).await
     }
 
-    /// The beginning of a file of the log.
+    /// Reads the first `length` bytes of a segment, and verifies that they belong at `start_lsn`.
     async fn read(&self, file: String, at: u64, length: u64) -> anyhow::Result<Vec<u8>> {
         let path = self.folder.join(&file);
         let read = move || {
@@ -185,7 +188,7 @@ impl LogSender {
         };
         let content = tokio::task::spawn_blocking(read).await?;
         let content = content.with_context(|| format!("failed to read WAL segment {file}"))?;
-        // A file that PostgreSQL has taken for later use has another's content.
+        // A segment that PostgreSQL has recycled holds the content of another position.
         let whole = content.len() as u64 == length && belongs_there(&content, at);
         anyhow::ensure!(
             whole,
@@ -210,8 +213,8 @@ impl LogSender {
     }
 }
 
-/// Whether the content of a file of the log is what is written from there on: each page says where it is, but for those that PostgreSQL
-/// leaves empty when it begins another file early.
+/// Returns whether `content` is the WAL that starts at `lsn`. Every page header holds its own
+/// address, except in the pages that a WAL switch leaves empty.
 fn belongs_there(content: &[u8], at: u64) -> bool {
     const PAGE: usize = 8192;
     let mut pages = content.chunks(PAGE).zip((at..).step_by(PAGE));
@@ -225,7 +228,7 @@ fn belongs_there(content: &[u8], at: u64) -> bool {
         })
 }
 
-/// Where the oldest file of the log begins.
+/// Returns the start LSN of the oldest segment in `dir`.
 fn oldest(folder: &Path, bytes: u64) -> Option<u64> {
     let files = std::fs::read_dir(folder).ok()?.flatten();
     let numbers = files.filter_map(|file| {

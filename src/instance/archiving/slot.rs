@@ -1,12 +1,12 @@
-//! The replication slot that keeps the log which the bucket hasn't yet.
+//! Manages the replication slot that retains WAL until it is archived.
 //!
-//! Every instance has one, since any may have to send the rest one day. Nobody streams by it. How much it may hold back is the same for
-//! all slots (`max_slot_wal_keep_size`), so that no bucket fills a volume by being away. Owns its life.
+//! Every instance has this slot, because any of them may have to upload the remaining WAL after a
+//! promotion. No client streams from it. Like all slots, it is limited by `max_slot_wal_keep_size`,
+//! so an unreachable bucket cannot fill the volume.
 
 use crate::postgres::session::Session;
 use crate::postgres::wal::show_lsn;
 
-/// Its name.
 pub const SLOT: &str = domicile_api::names::ARCHIVE_SLOT;
 
 const MAKE: &str = "SELECT CASE WHEN EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1::text::name) \
@@ -16,14 +16,15 @@ const DROP_LOST: &str = "SELECT pg_drop_replication_slot(slot_name) FROM pg_repl
 const ADVANCE: &str = "SELECT pg_replication_slot_advance(slot_name, $2::text::pg_lsn) FROM pg_replication_slots \
     WHERE slot_name = $1::text::name AND restart_lsn < $2::text::pg_lsn";
 
-/// Has it there, and holding the log from a recent checkpoint on.
+/// Creates the slot if it is missing or invalidated. A new slot retains WAL from the latest
+/// checkpoint.
 pub async fn have(session: &Session) -> anyhow::Result<()> {
     session.any(DROP_LOST, &[SLOT]).await?;
     session.any(MAKE, &[SLOT]).await?;
     Ok(())
 }
 
-/// The bucket has the log up to here.
+/// Advances the slot to `archived_lsn`, which releases the WAL before it.
 pub async fn advance(session: &Session, upto: u64) -> anyhow::Result<()> {
     session.any(ADVANCE, &[SLOT, &show_lsn(upto)]).await?;
     Ok(())

@@ -1,7 +1,8 @@
-//! The witness in a bucket: an object that holds votes and no data, for stores whose clusters are even in number.
+//! Stores the witness in a bucket, for stores that span an even number of Kubernetes clusters.
 //!
-//! Owns its name there, and that a bucket is used only if it keeps to conditions: some take two writes for which only one had the right.
-//! While no files name a bucket, the witness is in the API server. Never: keeps anything there but what voters have promised.
+//! The object holds only votes, and no data. A bucket is used only after a test has shown that it
+//! enforces conditional writes, because some object stores accept two conflicting writes. If no
+//! bucket is configured, the witness in the API server is used.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,26 +22,26 @@ use crate::apiserver::store_view::Shelf;
 use domicile_backup::bucket::Bucket;
 use domicile_backup::place::Mounted;
 
-/// Its name, in the store's folder.
+/// The name of the witness object in the store's directory.
 const OBJECT: &str = "witness.json";
-/// Between two looks at the files, and two tries.
+/// Interval for rereading the mounted configuration and retrying the bucket test.
 const FILES: Duration = Duration::from_secs(5);
 
-/// The bucket that the files name, if its conditions were tried; or why it can't be used.
+/// The mounted configuration, and either the tested bucket or the reason why it is unusable.
 #[derive(Clone)]
 struct Way {
     mounted: Option<Mounted>,
     bucket: Result<Arc<Bucket>, String>,
 }
 
-/// None: no files name a bucket.
+/// `None` if no bucket is configured.
 type Known = Arc<Mutex<Option<Way>>>;
 
 fn lock(known: &Known) -> MutexGuard<'_, Option<Way>> {
     known.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The witness, wherever it is.
+/// Witness storage that uses the bucket if one is configured, and the API server otherwise.
 pub struct BucketWitness {
     api: Arc<dyn Shelf>,
     known: Known,
@@ -62,19 +63,20 @@ impl Drop for BucketWitness {
 }
 
 impl BucketWitness {
-    /// Follows the files in `folder`. A bucket is tried before it is needed, since that takes longer than a vote may.
+    /// Starts watching the configuration in `config_dir`. The bucket is tested in advance, because
+    /// the test takes longer than a vote may.
     #[must_use]
     pub fn start(folder: PathBuf, instance: &str, api: Arc<dyn Shelf>) -> Self {
         let waits = || Err("the witness bucket is still being checked".to_owned());
         let known = look(&folder, waits);
         let known = Arc::new(Mutex::new(known));
-        // One for each instance, or they would disturb each other.
+        // Each instance has its own test object, so that concurrent tests do not interfere.
         let trial = format!("trial-{instance}.json");
         let task = tokio::spawn(follow(folder, trial, known.clone()));
         Self { api, known, task }
     }
 
-    /// None: it is in the API server.
+    /// Returns the bucket, or `None` if the witness is in the API server.
     fn bucket(&self) -> anyhow::Result<Option<Arc<Bucket>>> {
         let way = lock(&self.known).clone();
         way.map(|way| way.bucket)
@@ -83,7 +85,7 @@ impl BucketWitness {
     }
 }
 
-/// What the files say. `untried`: what is said of the bucket that they name.
+/// Reads the mounted configuration. `untested` supplies the initial state of the configured bucket.
 fn look(folder: &Path, untried: impl FnOnce() -> Result<Arc<Bucket>, String>) -> Option<Way> {
     match Mounted::read(folder) {
         Ok(None) => None,
@@ -98,7 +100,7 @@ fn look(folder: &Path, untried: impl FnOnce() -> Result<Arc<Bucket>, String>) ->
     }
 }
 
-/// Keeps `known` as the files say, for ever.
+/// Keeps `state` in sync with the mounted configuration, forever.
 async fn follow(folder: PathBuf, trial: String, known: Known) {
     let mut again = interval(FILES);
     loop {
@@ -135,7 +137,8 @@ async fn open(mounted: &Mounted, trial: &str) -> anyhow::Result<Arc<Bucket>> {
     Ok(Arc::new(bucket))
 }
 
-/// Of two writes on the same condition only one may succeed. The object stays: to delete it would take another right.
+/// Verifies that only one of two writes with the same precondition succeeds. The test object is
+/// left in place, because deleting it would require another permission.
 async fn try_conditions(bucket: &Bucket, trial: &str) -> anyhow::Result<()> {
     bucket.exchange(trial, None, "0").await?;
     let tag = bucket.tagged(trial).await?.map(|(_, tag)| tag);
@@ -161,7 +164,8 @@ async fn read(bucket: &Bucket) -> anyhow::Result<ConfigMap> {
             found.metadata.resource_version = Some(tag);
             return Ok(found);
         }
-        // The first that asks makes it. A deleted one comes back as another voter.
+        // The first reader creates the object. After a deletion, it returns with a new UID, as a
+        // different voter.
         let mut made = ConfigMap::default();
         made.metadata.uid = Some(format!("{IN_BUCKET}{}", Uuid::new_v4()));
         let text = serde_json::to_vec(&made)?;

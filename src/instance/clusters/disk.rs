@@ -1,8 +1,10 @@
-//! Whether a volume is on the disk that it was on.
+//! Detects that a volume is backed by a different disk than before, for example after a restore
+//! from a snapshot.
 //!
-//! People bring a whole cluster back from last night's snapshots. An instance that then voted as who it was would know nothing of what it has
-//! promised and acknowledged since, and could elect a primary without that. On another disk it is another voter, whose copy counts for
-//! nothing until it is level with a primary. Owns that comparison, once for each pod. Never: judges a disk of which nothing is said.
+//! A restored instance has lost the promises and commits that it made after the snapshot. If it
+//! voted under its old identity, it could elect a primary that lacks them. On a different disk it
+//! therefore becomes a new voter, whose data does not count until it has caught up with a primary.
+//! The check runs once per pod, and is skipped if the operator passes no disk ID.
 
 use tracing::{info, warn};
 
@@ -10,28 +12,27 @@ use crate::agent::forget_votes;
 use crate::postgres::volume::Volume;
 use domicile_api::names::env;
 
-/// The fact on the volume with its disk's mark.
+/// The file on the volume that records the disk ID.
 const FACT: &str = "disk.json";
-/// The fact with the claim for which the disk was made, if a pod was there before it.
+/// The file that records the PVC for which the disk was provisioned, if the pod was created before
+/// the disk.
 const CLAIM: &str = "claim.json";
 
-/// Begins anew as a voter if the operator says that this is another disk.
-///
-/// # Errors
-/// If the volume can't be read or written.
+/// Resets the voter's identity and votes if `disk`, which the operator provides, differs from the
+/// recorded disk ID.
 pub fn compare(volume: &Volume, disk: Option<&str>) -> anyhow::Result<()> {
     let Some(disk) = disk else {
         return Ok(());
     };
     let before: Option<String> = volume.recall(FACT)?;
     if let Some(claim) = disk.strip_prefix(env::NEW_DISK) {
-        // The same pod, begun again: the disk was new when it began first.
+        // The same pod has restarted. Its first start already handled the new disk.
         if volume.recall::<String>(CLAIM)?.as_deref() == Some(claim) {
             return Ok(());
         }
         if before.is_some() {
             begin_anew(volume)?;
-            // Until the store's object has the mark.
+            // Placeholder until the store's status has the disk ID.
             volume.remember(FACT, &disk)?;
         }
         return volume.remember(CLAIM, &claim);
@@ -52,10 +53,8 @@ fn begin_anew(volume: &Volume) -> anyhow::Result<()> {
     forget_votes(&volume.root().join("state"))
 }
 
-/// Notes the disk's mark, as the store's object has it: a volume has none before its first pod is there.
-///
-/// # Errors
-/// If the volume can't be written.
+/// Records the disk ID from the store's status. A volume has no disk ID before its first pod
+/// exists.
 pub fn keep(volume: &Volume, disk: &str) -> anyhow::Result<()> {
     if volume.recall::<String>(FACT)?.as_deref() != Some(disk) {
         info!(
@@ -88,14 +87,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let volume = Volume::open(dir.path()).unwrap();
         let first = volume.identity().unwrap();
-        // A new one; its mark comes later, and the next pod is told that.
+        // A new disk. Its ID becomes known later, and is passed to the next pod.
         for disk in ["claim:1", "claim:1"] {
             compare(&volume, Some(disk)).unwrap();
             keep(&volume, "a").unwrap();
         }
         compare(&volume, Some("a")).unwrap();
         assert_eq!(volume.identity().unwrap(), first);
-        // Brought back from a snapshot of that.
+        // A disk that was restored from a snapshot of the first one.
         compare(&volume, Some("claim:2")).unwrap();
         let second = volume.identity().unwrap();
         assert_ne!(second, first);

@@ -1,6 +1,7 @@
-//! What is known of a store's other clusters, and the store as all of them together have it.
+//! Holds the reports of a store's remote clusters, and merges them with the local store object.
 //!
-//! Pure. Never: takes silence for a change; lets a cluster speak for another one's instances.
+//! This module does no I/O. A cluster that stops reporting keeps its instances, and a cluster can
+//! report only on its own instances.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,34 +14,38 @@ use super::word::{ClusterWord, listed, number};
 use domicile_api::privacy_data_store::{Cluster, InstanceStatus};
 use domicile_api::{PrivacyDataStore, names};
 
-/// Whoever has said nothing for so long doesn't speak for a cluster in which others do.
+/// An instance that has not reported for this long no longer represents its cluster, if other
+/// instances there still report.
 pub(super) const SILENCE: Duration = Duration::from_secs(45);
 
-/// What keeps a new store from its beginning.
+/// The clusters that block the bootstrap of a new store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Missing {
-    /// Clusters that haven't been heard since this process began.
+    /// Clusters that have not reported since this process started.
     pub unheard: Vec<String>,
-    /// Clusters whose object doesn't name the store's database, as far as they were heard.
+    /// Clusters that have not reported the store's system identifier.
     pub unnamed: Vec<String>,
 }
 
-/// The words of other clusters' instances.
+/// The latest reports of remote instances. Cached on the volume.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Neighbours {
-    /// The last list that had this cluster.
+    /// The last `spec.clusters` that included the local cluster.
     #[serde(default)]
     pub(super) list: Vec<Cluster>,
-    /// By who said it last.
+    /// The latest report of each instance, by instance name.
     said: BTreeMap<String, ClusterWord>,
-    /// When, if it was since this process began.
+    /// When each report arrived, for reports that this process received.
     #[serde(skip)]
     heard: BTreeMap<String, Instant>,
 }
 
 impl Neighbours {
-    /// The store as `instance` has it: its own cluster at the front. A list without that is for those who stay: whoever is to go, goes
-    /// by the last one that had it, or a primary would take its neighbours out instead of leaving.
+    /// Returns the store with the cluster of `instance` first in `spec.clusters`.
+    ///
+    /// If the local cluster has been removed from the list, the last list that included it is used
+    /// instead. Otherwise, a primary in the removed cluster would evict the other clusters instead
+    /// of leaving.
     pub fn look(
         &mut self,
         instance: &str,
@@ -61,7 +66,8 @@ impl Neighbours {
         own
     }
 
-    /// An instance of another cluster says this. True: that is news.
+    /// Records a remote instance's report. Returns whether it has changed, or is the first from
+    /// that instance in this process.
     pub fn hear(&mut self, from: &str, word: ClusterWord, now: Instant) -> bool {
         let first = self.heard.insert(from.to_owned(), now).is_none();
         let old = self.said.insert(from.to_owned(), word);
@@ -73,7 +79,8 @@ impl Neighbours {
         at.map_or(Duration::MAX, |at| now.duration_since(*at))
     }
 
-    /// Who speaks for each cluster: of those that were heard of late, the one with the lowest number. If none was, whoever spoke last.
+    /// Selects the instance that represents each cluster: the lowest-numbered one with a recent
+    /// report, or else the one that reported last.
     fn speakers(&self, store: &str, now: Instant) -> BTreeMap<u32, &str> {
         let mut all: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
         for name in self.said.keys() {
@@ -82,7 +89,7 @@ impl Neighbours {
             }
         }
         let rank = |name: &&str| {
-            // Among those who speak, the number alone counts.
+            // Among instances with a recent report, only the number matters.
             let silence = Some(self.silence(name, now)).filter(|silence| *silence > SILENCE);
             (silence, names::slot(store, name))
         };
@@ -91,8 +98,11 @@ impl Neighbours {
             .collect()
     }
 
-    /// The other clusters that count, by number and name: those that this one's list has, or that of another one which was heard.
-    /// A manifest that comes late takes nobody out, and nobody stays by its own word alone.
+    /// Returns the remote member clusters by number: those in the local list, and those that a
+    /// listed cluster reports.
+    ///
+    /// A manifest that is updated late therefore removes no cluster, and no cluster remains a
+    /// member only because it lists itself.
     fn clusters(&self, own: &PrivacyDataStore, now: Instant) -> BTreeMap<u32, String> {
         let mut all = listed(own);
         let Some(name) = own.metadata.name.as_deref() else {
@@ -101,7 +111,7 @@ impl Neighbours {
         for (cluster, speaker) in self.speakers(name, now) {
             let lists = self.said.get(speaker).map(|word| &word.clusters);
             let others = lists.into_iter().flatten();
-            // Whom nobody else lists isn't asked, either.
+            // Ignore the lists of clusters that are not in the local list.
             if listed(own).contains_key(&cluster) {
                 for (number, name) in others.filter(|(number, _)| **number != cluster) {
                     all.entry(*number).or_insert_with(|| name.clone());
@@ -114,7 +124,8 @@ impl Neighbours {
         all
     }
 
-    /// The store as all of its clusters have it, its own by `own`, and where instances of others are by `addresses`.
+    /// Returns `local` extended with the clusters and instances from the reports. `addresses` holds
+    /// the resolved addresses of remote instances.
     #[must_use]
     pub fn join(
         &self,
@@ -142,7 +153,8 @@ impl Neighbours {
         let status = all.status.get_or_insert_default();
         let speakers = self.speakers(store, now);
         let address = |name: &str| addresses.get(name).map(ToString::to_string);
-        // Somebody has to speak first: those of whom nothing is known yet but their names.
+        // Add the instances of clusters that have not reported yet by name only, so that one side
+        // can make first contact.
         for cluster in own.spec.other_clusters() {
             if !speakers.contains_key(&number(cluster)) {
                 let names = cluster.instances(store);
@@ -161,14 +173,14 @@ impl Neighbours {
             let of_cluster =
                 |entry: &&InstanceStatus| names::cluster_of(store, &entry.name) == Some(cluster);
             let entries = word.instances.iter().filter(of_cluster);
-            // Who serves is only known of a cluster that speaks.
+            // Readiness is known only while a cluster is reporting.
             let speaks = self.silence(speaker, now) <= SILENCE;
             status.instances.extend(entries.map(|entry| InstanceStatus {
                 address: address(&entry.name),
                 ready: entry.ready.filter(|_| speaks),
                 ..entry.clone()
             }));
-            // Of one term, the primary's own cluster knows best.
+            // Within a term, the primary's own cluster is authoritative.
             let at_home = |primary: Option<&String>, cluster| {
                 primary.and_then(|primary| names::cluster_of(store, primary)) == Some(cluster)
             };
@@ -187,7 +199,7 @@ impl Neighbours {
         all
     }
 
-    /// After how many seconds of silence a primary counts as dead in the other clusters, by their manifests.
+    /// Returns `failover.detectionSeconds` of each remote member cluster that has reported it.
     #[must_use]
     pub fn detections(&self, own: &PrivacyDataStore, now: Instant) -> Vec<u32> {
         let store = own.metadata.name.as_deref().unwrap_or_default();
@@ -198,7 +210,7 @@ impl Neighbours {
         all.collect()
     }
 
-    /// What a new store still waits for.
+    /// Returns the clusters that a new store is still waiting for.
     #[must_use]
     pub fn missing(&self, own: &PrivacyDataStore, now: Instant) -> Missing {
         let mut missing = Missing::default();
@@ -222,7 +234,8 @@ impl Neighbours {
         missing
     }
 
-    /// Whom to look for, by the names under which they are reached: the instances of other clusters, as listed here or as they say.
+    /// Returns the host name of each remote instance that the spec or a report lists, by instance
+    /// name.
     #[must_use]
     pub fn wanted(&self, own: &PrivacyDataStore) -> BTreeMap<String, String> {
         let store = own.metadata.name.as_deref().unwrap_or_default();
@@ -281,7 +294,7 @@ mod tests {
             listed_now(&all.join(&own, &BTreeMap::new(), now)),
             ["s-1", "s-101"]
         );
-        // It has heard of this one's, and says nothing of them.
+        // The remote cluster also lists a local instance. That entry must be ignored.
         let east = json!({ "primary": "s-101", "term": 4, "systemIdentifier": "7", "instances": [
             { "name": "s-101", "id": "a", "address": "10.0.0.1" }, { "name": "s-1", "id": "z" }] });
         assert!(all.hear("s-101", word(&[1, 0, 2], &east), now));
@@ -296,7 +309,8 @@ mod tests {
             (Some("s-101"), Some(4))
         );
         assert_eq!(status.system_identifier.as_deref(), Some("7"));
-        // Both know the first primary by their manifests, and the founder's cluster may have chosen another.
+        // Both clusters derive the first primary from their manifests, but the bootstrap cluster
+        // may have chosen another.
         let west = store(
             &[1, 0],
             &json!({ "primary": "s-1", "term": 1, "instances": [] }),
@@ -321,12 +335,12 @@ mod tests {
             now,
         );
         all.hear("s-201", word(&[2, 0, 1], &two), now);
-        // Its list hasn't got the third yet, or not any more.
+        // The local list does not include the third cluster yet, or no longer does.
         let own = store(&[0, 1], &json!({ "instances": [{ "name": "s-1" }] }));
         let hours_later = now + Duration::from_secs(7200);
         let joined = all.join(&own, &BTreeMap::new(), hours_later);
         assert_eq!(listed_now(&joined), ["s-1", "s-101", "s-201"]);
-        // Now nobody else lists it.
+        // Now no other cluster lists it.
         all.hear(
             "s-101",
             word(&[1, 0], &json!({ "instances": [{ "name": "s-101" }] })),
@@ -356,7 +370,7 @@ mod tests {
             now,
         );
         assert_eq!(all.missing(&own(Some("7")), now), Missing::default());
-        // What a volume remembers was heard by another process.
+        // Cached reports were received by an earlier process, so they do not count.
         let kept = serde_json::to_vec(&all).unwrap();
         let kept: Neighbours = serde_json::from_slice(&kept).unwrap();
         assert_eq!(kept.missing(&own(Some("7")), now).unheard, ["c1", "c2"]);
@@ -394,7 +408,7 @@ mod tests {
         let later = now + SILENCE + Duration::from_secs(1);
         all.hear("s-102", says("new"), later);
         assert_eq!(id(&all, later).as_deref(), Some("new"));
-        // Nobody speaks any more: the last word stands.
+        // All reports are stale, so the most recent one applies.
         assert_eq!(id(&all, later + SILENCE * 9).as_deref(), Some("new"));
     }
 }

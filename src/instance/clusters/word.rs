@@ -1,6 +1,7 @@
-//! What instances of one cluster tell those of another about their store.
+//! The report that instances send to the store's instances in other Kubernetes clusters.
 //!
-//! Owns its form, which fits a frame. Never: says where an instance is. Its address means something in its own cluster alone.
+//! A report always fits in one frame. It contains no addresses, because a pod's address is
+//! meaningful only within its own cluster.
 
 use std::collections::BTreeMap;
 
@@ -9,33 +10,33 @@ use serde::{Deserialize, Serialize};
 use domicile_api::privacy_data_store::{InstanceStatus, PrivacyDataStoreStatus};
 use domicile_api::{PrivacyDataStore, names};
 
-/// One cluster's part of a store, as its API server has it.
+/// One cluster's part of a store, according to that cluster's API server.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterWord {
-    /// The clusters on its list: their names by their numbers.
+    /// The names of the clusters in the sender's `spec.clusters`, by cluster number.
     pub clusters: BTreeMap<u32, String>,
-    /// The latest term it knows of.
+    /// The latest term that the sender's cluster knows.
     pub term: i64,
     /// The primary of that term.
     pub primary: Option<String>,
-    /// The database that its object names, for good.
+    /// The system identifier in the sender's status. It never changes once set.
     pub system_identifier: Option<String>,
-    /// Its own instances.
+    /// The instances in the sender's cluster.
     pub instances: Vec<InstanceStatus>,
-    /// After how many seconds of silence a primary counts as dead there.
+    /// The sender's `failover.detectionSeconds`.
     #[serde(default)]
     pub detection_seconds: Option<i32>,
 }
 
-/// So that neither kind of message passes for the other.
+/// Wrapper that distinguishes a report from a failover protocol message on the wire.
 #[derive(Serialize, Deserialize)]
 struct Frame<T> {
     cluster: T,
 }
 
 impl ClusterWord {
-    /// What the instances of `store`'s cluster have to say. None: it is in no other.
+    /// Builds the local cluster's report. Returns `None` for a single-cluster store.
     #[must_use]
     pub fn of(store: &PrivacyDataStore) -> Option<Self> {
         let name = store.metadata.name.as_deref()?;
@@ -56,15 +57,12 @@ impl ClusterWord {
         })
     }
 
-    /// As a frame's body.
-    ///
-    /// # Errors
-    /// None that is known of.
+    /// Encodes the report as a frame body.
     pub fn encode(&self) -> serde_json::Result<Vec<u8>> {
         serde_json::to_vec(&Frame { cluster: self })
     }
 
-    /// From a frame's body, if it is such a word.
+    /// Decodes a frame body. Returns `None` if it is not a report.
     #[must_use]
     pub fn decode(body: &[u8]) -> Option<Self> {
         let frame: Frame<Self> = serde_json::from_slice(body).ok()?;
@@ -72,13 +70,13 @@ impl ClusterWord {
     }
 }
 
-/// A cluster's number.
+/// Returns a cluster's number, which is the hundreds digit of its instance numbers.
 #[must_use]
 pub fn number(cluster: &domicile_api::privacy_data_store::Cluster) -> u32 {
     cluster.first() / 100
 }
 
-/// The clusters on a store's list.
+/// Returns the names in `spec.clusters`, by cluster number.
 #[must_use]
 pub fn listed(store: &PrivacyDataStore) -> BTreeMap<u32, String> {
     let all = store.spec.clusters.iter();
@@ -86,9 +84,9 @@ pub fn listed(store: &PrivacyDataStore) -> BTreeMap<u32, String> {
         .collect()
 }
 
-/// What others need of an entry.
+/// Returns the fields of an instance's status that other clusters need.
 fn told(entry: &InstanceStatus, status: &PrivacyDataStoreStatus) -> InstanceStatus {
-    // Once the primary's volume has grown, copies elsewhere have to fit, too.
+    // After the primary's volume has grown, the volumes in other clusters must grow too.
     let volume = entry.volume_wanted.as_ref().or(status.volume_size.as_ref());
     let is_primary = status.primary.as_ref() == Some(&entry.name);
     InstanceStatus {
@@ -106,7 +104,7 @@ fn told(entry: &InstanceStatus, status: &PrivacyDataStoreStatus) -> InstanceStat
         may_be_primary: entry.may_be_primary,
         leaving: entry.leaving,
         volume_wanted: volume.filter(|_| is_primary).cloned(),
-        // What couldn't be made is said where the primary is.
+        // Errors in declared objects are reported only in the primary's cluster.
         declared: entry
             .declared
             .clone()
@@ -125,7 +123,7 @@ mod tests {
     use crate::peers::LIMIT;
     use domicile_api::privacy_data_store::InstanceRole;
 
-    /// A cluster that comes later makes its volumes by it.
+    /// A cluster that joins later sizes its volumes by this value.
     #[test]
     fn the_primary_tells_how_large_its_volume_has_become() {
         let cluster = |name: &str, first: i32| serde_json::json!({ "name": name, "firstInstance": first, "placement": [], "address": "{instance}.example.com" });

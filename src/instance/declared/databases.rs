@@ -1,8 +1,9 @@
-//! The databases of `spec.databases`.
+//! Creates the databases in `spec.databases`.
 //!
-//! Owns that each is there, that nobody but its owner and the owner's members may enter one that is made here, and which were declared
-//! once. Those have a mark, a setting of the database, so that a later primary and a restored backup know them, too.
-//! Never: drops one, or changes who may enter one that was there before.
+//! Only the owner and its members can connect to a database that is created here. Declared
+//! databases are marked with a database-level setting, so that a later primary or a restored backup
+//! recognizes them. Databases are never dropped, and the privileges of a database that already
+//! existed are not changed.
 
 use std::collections::BTreeSet;
 
@@ -14,35 +15,29 @@ use super::Wanted;
 use crate::postgres::session::without_words;
 use domicile_api::names::DECLARED_MARK;
 
-/// What came of it.
+/// The result of reconciling the databases.
 pub(super) struct Databases {
-    /// What couldn't be made, and why.
     pub(super) troubles: Vec<String>,
-    /// Those of the spec that can be entered.
+    /// The declared databases that accept connections.
     pub(super) there: BTreeSet<String>,
-    /// Those that were declared once, and aren't any more.
+    /// The databases that are no longer declared.
     pub(super) left: Vec<String>,
 }
 
-/// A database as it is.
 struct Seen {
     name: String,
     owner: String,
-    /// Whether anybody at all may enter.
     open: bool,
-    /// Whether it was declared.
+    /// Whether the database has the marker of a declared database.
     marked: bool,
 }
 
-/// Every database.
 const STATE: &str = "SELECT d.datname::text, pg_get_userbyid(d.datdba)::text, d.datallowconn, EXISTS (SELECT FROM pg_db_role_setting s \
       WHERE s.setdatabase = d.oid AND s.setrole = 0 AND $1 = ANY (s.setconfig)) \
     FROM pg_database d ORDER BY 1";
 
-/// Makes what is missing.
-///
-/// # Errors
-/// If PostgreSQL can't even be asked what is there.
+/// Creates the missing databases and updates the existing ones. Fails only if the databases cannot
+/// be listed; other errors are in the report.
 pub(super) async fn make(client: &Client, wanted: &Wanted) -> anyhow::Result<Databases> {
     let mark = format!("{DECLARED_MARK}=on");
     let rows = client.query(STATE, &[&mark]).await;
@@ -79,13 +74,12 @@ pub(super) async fn make(client: &Client, wanted: &Wanted) -> anyhow::Result<Dat
     Ok(all)
 }
 
-/// One that is there.
 async fn keep(client: &Client, found: &Seen, owner: Option<&String>) -> anyhow::Result<()> {
     let name = &found.name;
     match (found.marked, found.open) {
         (true, _) => {}
         (false, true) => take_over(client, name).await?,
-        // Its making was interrupted.
+        // Its creation was interrupted.
         (false, false) => open(client, name).await?,
     }
     if let Some(owner) = owner.filter(|owner| **owner != found.owner) {
@@ -100,11 +94,12 @@ async fn keep(client: &Client, found: &Seen, owner: Option<&String>) -> anyhow::
     Ok(())
 }
 
-/// Nobody can enter before it is closed to all but its owner.
+/// Creates a database, which accepts no connections until access has been restricted to its owner.
 async fn create(client: &Client, name: &str, owner: &str) -> anyhow::Result<()> {
     info!(database = name, "creating a declared database");
     let (quoted, owner) = (escape_identifier(name), escape_identifier(owner));
-    // Of a template that nobody ever connects to: whoever does would keep it from being copied.
+    // Use `template0`, which accepts no connections. A session on the template would block the
+    // copy.
     let sql = format!(
         "CREATE DATABASE {quoted} OWNER {owner} TEMPLATE template0 ALLOW_CONNECTIONS false"
     );
@@ -121,7 +116,7 @@ async fn open(client: &Client, name: &str) -> anyhow::Result<()> {
     execute(client, &sql).await
 }
 
-/// One that somebody made by SQL: who may enter it stays as it is.
+/// Marks a database that a user created with SQL as declared, without changing its privileges.
 async fn take_over(client: &Client, name: &str) -> anyhow::Result<()> {
     let quoted = escape_identifier(name);
     let sql = format!("ALTER DATABASE {quoted} SET {DECLARED_MARK} = 'on'");

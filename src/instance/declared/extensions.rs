@@ -1,8 +1,7 @@
-//! The extensions of a database.
+//! Creates the declared extensions of a database, and reports those that the image lacks.
 //!
-//! Owns that they are there, and what is said of one that the image lacks. They are made as the administrator, in the schema `public`
-//! unless they have one of their own, and with those that they need.
-//! Never: drops or updates one.
+//! Extensions are created by the superuser, together with their dependencies, in the schema
+//! `public` unless they specify their own. They are never dropped or updated.
 
 use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::Client;
@@ -12,14 +11,12 @@ use super::connect;
 use crate::postgres::session::without_words;
 use crate::workflows::PostgresSocket;
 
-/// Those of `$1` that the database lacks.
+/// Selects the extensions in `$1` that are not installed in the database.
 const MISSING: &str = "SELECT w.name FROM unnest($1::text[]) WITH ORDINALITY AS w(name, place) \
     WHERE NOT EXISTS (SELECT FROM pg_extension e WHERE e.extname = w.name::name) ORDER BY w.place";
 
-/// Makes those that are missing. What can't be made, and why.
-///
-/// # Errors
-/// If PostgreSQL can't even be asked which are there.
+/// Creates the missing extensions, and returns a message for each one that failed. Returns an error
+/// only if the extensions cannot be listed.
 pub(super) async fn make(
     socket: &PostgresSocket,
     database: &str,
@@ -39,7 +36,8 @@ pub(super) async fn make(
             continue;
         }
         info!(database, extension = %name, "creating a declared extension");
-        // The schema holds for those alone that have none of their own, as PostgreSQL takes it together with CASCADE.
+        // With `CASCADE`, PostgreSQL applies `SCHEMA` only to extensions that do not specify their
+        // own.
         let sql = format!(
             "CREATE EXTENSION IF NOT EXISTS {} SCHEMA public CASCADE",
             escape_identifier(&name)
@@ -66,7 +64,8 @@ async fn column(
     Ok(names.collect::<Result<_, _>>()?)
 }
 
-/// What to do about one that the image lacks.
+/// Builds the error message for an extension that the image lacks, and suggests a similar name if
+/// there is one.
 fn lacking(database: &str, name: &str, known: &[String]) -> String {
     let near = known
         .iter()

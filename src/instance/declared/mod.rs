@@ -1,9 +1,12 @@
-//! The databases, roles and extensions that a store's spec declares, made by its primary.
+//! Creates the databases, roles and extensions that the store's spec declares. Runs on the primary.
 //!
-//! Owns that they are there, and what is said of those that can't be. Beside the loop: a turn only begins work, or takes its result. It is
-//! begun when the spec changes, and every so often, since somebody may drop something by SQL; what is as it should be costs a few queries,
-//! and a store that declares nothing one look after each promotion.
-//! Never: drops anything, waits for a standby, lets one thing that can't be made hold up another, or repeats PostgreSQL's own words.
+//! The work runs in a background task, which the manager's loop only starts and collects. It runs
+//! when the spec changes, and periodically, because objects can be dropped with SQL. A run that
+//! finds nothing to do costs a few queries, and a store that declares nothing is checked once after
+//! each promotion.
+//!
+//! Nothing is ever dropped, and no statement waits for a standby. One object's failure does not
+//! block the others. Errors never include PostgreSQL's message text.
 
 mod databases;
 mod extensions;
@@ -23,46 +26,44 @@ use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{DeclaredRole, declared_fingerprint};
 use domicile_shared::tls::Passwords;
 
-/// How often it is looked at although nothing changed.
+/// Interval between runs while the spec is unchanged.
 const AGAIN: Duration = Duration::from_secs(60);
-/// How often while something can't be made: a person may have mended it.
+/// Interval while an object cannot be created, since a user may have fixed the cause.
 const AGAIN_INCOMPLETE: Duration = Duration::from_secs(30);
-/// The first pause after a failure; it doubles.
+/// Delay after the first failed run. It doubles with each further failure.
 const PAUSE: Duration = Duration::from_secs(2);
-/// The longest.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// After so many failures in a row a person is told: one alone may be a failover's.
+/// Number of consecutive failures after which the error is reported. A single failure may be caused
+/// by a failover.
 const TOLD_AFTER: u32 = 3;
-/// The longest that a connection may take.
 const CONNECT: Duration = Duration::from_secs(5);
-/// Some extensions bring thousands of functions. A statement that was given up here ends there, too.
+/// The timeout is long because some extensions create thousands of functions. It is set on the
+/// server so that an abandoned statement ends there too.
 const OPTIONS: &str = "-c statement_timeout=180s";
-/// So many troubles and databases the status takes, and so many characters of each; its schema says so.
+/// This limit and the next two come from the schema of the store's status.
 const TROUBLES_MAX: usize = 32;
 const LEFT_MAX: usize = 64;
 const MESSAGE_MAX: usize = 512;
 
-/// What there is to be.
+/// The databases, roles and extensions that must exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wanted {
-    /// By this the operator knows that it was looked at. `None`: nothing is declared.
+    /// Reported in the status, so that the operator knows which spec was reconciled. `None` if
+    /// nothing is declared.
     fingerprint: Option<String>,
-    /// The application's database.
     application: String,
-    /// Its owner, who owns the others, too, if nobody else is named.
+    /// The owner of the application's database, and the default owner of the others.
     owner: String,
-    /// The others, with the owners that are named.
+    /// The additional databases, each with its explicit owner, if any.
     databases: BTreeMap<String, Option<String>>,
-    /// The roles, in an order of their names.
     roles: Vec<DeclaredRole>,
-    /// The passwords that have come of theirs.
+    /// The role passwords that have been mounted so far.
     passwords: Passwords,
-    /// The extensions of each database, where there are any.
+    /// The extensions of each database that declares any.
     extensions: BTreeMap<String, Vec<String>>,
 }
 
 impl Wanted {
-    /// What the store's spec asks for.
     #[must_use]
     pub fn of(store: &PrivacyDataStore, passwords: &Passwords) -> Self {
         let spec = &store.spec;
@@ -86,18 +87,19 @@ impl Wanted {
     }
 }
 
-/// What a look came to.
+/// The result of one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Found {
-    /// What isn't there, why, and what to do.
+    /// One message per missing object, with the cause and the remedy.
     troubles: Vec<String>,
-    /// Databases that were declared once.
+    /// Databases that are no longer declared.
     left: Vec<String>,
-    /// Whether a role's password is still on its way.
+    /// Whether a role's password has not been mounted yet.
     waits: bool,
 }
 
-/// Has them made, and remembers what came of it; forgotten when PostgreSQL ends, so that a new primary looks again.
+/// Schedules the runs and holds the last result. It is discarded when PostgreSQL exits, so that a
+/// new primary reconciles again.
 #[derive(Debug, Default)]
 pub struct DeclaredKeeper {
     done: Option<(Wanted, Instant)>,
@@ -108,7 +110,8 @@ pub struct DeclaredKeeper {
 }
 
 impl DeclaredKeeper {
-    /// The fingerprint of what was looked at last. None while a password is on its way: nobody can log in by it yet.
+    /// Returns the fingerprint of the last reconciled spec. Returns `None` while a password is
+    /// missing, because that role cannot log in yet.
     #[must_use]
     pub fn fingerprint(&self) -> Option<String> {
         if self.found.waits {
@@ -117,7 +120,7 @@ impl DeclaredKeeper {
         self.done.as_ref()?.0.fingerprint.clone()
     }
 
-    /// What isn't there, why, and what to do.
+    /// Returns the error messages of the last run, truncated to fit the status.
     #[must_use]
     pub fn troubles(&self) -> Vec<String> {
         let troubles = self.found.troubles.iter().take(TROUBLES_MAX);
@@ -126,13 +129,13 @@ impl DeclaredKeeper {
             .collect()
     }
 
-    /// Databases that were declared once, and are left alone.
+    /// Returns the databases that are no longer declared. They are left untouched.
     #[must_use]
     pub fn left(&self) -> Vec<String> {
         self.found.left.iter().take(LEFT_MAX).cloned().collect()
     }
 
-    /// One turn.
+    /// Collects the result of a finished run, and starts the next run if it is due.
     pub fn turn(&mut self, wanted: &Wanted, socket: &PostgresSocket, now: Instant) {
         self.collect(now);
         if self.work.is_none() && self.due(wanted, now) {
@@ -197,7 +200,7 @@ async fn connect(socket: &PostgresSocket, database: &str) -> anyhow::Result<Link
         .with_context(|| format!("failed to connect to database {database}"))
 }
 
-/// Makes what is missing: roles first, since databases belong to them.
+/// Creates the missing objects. Roles come first, because they own the databases.
 async fn make(wanted: Wanted, socket: PostgresSocket) -> anyhow::Result<Found> {
     let session = Session::connect(&socket.run, socket.port, "postgres", CONNECT).await?;
     let roles = roles::make(&session, &wanted).await?;
@@ -206,7 +209,7 @@ async fn make(wanted: Wanted, socket: PostgresSocket) -> anyhow::Result<Found> {
     let mut found = databases::make(&link.client, &wanted).await?;
     drop(link);
     for (database, names) in &wanted.extensions {
-        // One that couldn't be made was told of.
+        // A database that could not be created has already been reported.
         if *database != wanted.application && !found.there.contains(database) {
             continue;
         }
@@ -240,9 +243,9 @@ mod tests {
         let begin = Instant::now();
         let (nothing, one) = (wanted(None), wanted(Some("1")));
         let mut keeper = DeclaredKeeper::default();
-        assert!(keeper.due(&nothing, begin), "something may have left");
+        assert!(keeper.due(&nothing, begin), "a database may have been removed from the spec");
         keeper.done = Some((nothing.clone(), begin));
-        assert!(!keeper.due(&nothing, begin + AGAIN * 9), "costs nothing");
+        assert!(!keeper.due(&nothing, begin + AGAIN * 9), "an empty spec is not resynced");
         assert!(keeper.due(&one, begin));
         keeper.done = Some((one.clone(), begin));
         assert!(!keeper.due(&one, begin + AGAIN_INCOMPLETE));

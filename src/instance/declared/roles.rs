@@ -1,9 +1,10 @@
-//! The roles of `spec.roles`.
+//! Creates the roles in `spec.roles`, with their memberships, connection limits and passwords.
 //!
-//! Owns that each is there, with its memberships, its limit and its Secret's password, and that one which leaves the list can't log in any
-//! more. All are members of one group, so that a later primary and a restored backup know them, too.
-//! Never: drops one or what it owns; gives a password to a role by which Domicile's promises could be got around; takes a membership back
-//! that another than the administrator has granted.
+//! A role that is removed from the list can no longer log in. All declared roles are members of one
+//! group role, so that a later primary or a restored backup recognizes them.
+//!
+//! Roles and their objects are never dropped. A role whose privileges could bypass Domicile's
+//! guarantees never gets a password. Only memberships that the superuser granted are revoked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,28 +17,27 @@ use crate::postgres::session::Session;
 use domicile_api::names::{DECLARED_ROLE, SUPERUSER};
 use domicile_api::privacy_data_store::{DeclaredRole, PERMITTED_GROUPS};
 
-/// What came of it.
+/// The result of reconciling the roles.
 #[derive(Default)]
 pub(super) struct Roles {
-    /// What couldn't be made, and why.
     pub(super) troubles: Vec<String>,
-    /// Whether a password is still on its way.
+    /// Whether a role's password has not been mounted yet.
     pub(super) waits: bool,
 }
 
-/// A role as it is.
 struct Seen {
     can_log_in: bool,
     limit: i32,
-    /// Whose rights the administrator has granted it.
+    /// The memberships that the superuser has granted to the role.
     groups: BTreeSet<String>,
-    /// By itself or by a membership it could get around what Domicile promises.
+    /// Whether the role could bypass Domicile's guarantees, directly or through a membership.
     mighty: bool,
-    /// Whether it has sessions.
+    /// Whether the role has open sessions.
     connected: bool,
 }
 
-/// Those of `$1` (separated by commas), and all of the group `$2`. `$3`: the groups of PostgreSQL's own that are harmless.
+/// Selects the roles in `$1` (comma-separated) and all members of the group `$2`. `$3` lists the
+/// predefined roles that are harmless.
 const STATE: &str = "SELECT r.rolname::text, r.rolcanlogin, r.rolconnlimit, \
       ARRAY(SELECT g.rolname::text FROM pg_auth_members m JOIN pg_roles g ON g.oid = m.roleid \
         WHERE m.member = r.oid AND m.grantor = (SELECT oid FROM pg_roles WHERE rolname = current_user)), \
@@ -79,10 +79,8 @@ async fn look(
     Ok(all?)
 }
 
-/// Makes what is missing, and locks out who isn't declared any more.
-///
-/// # Errors
-/// If PostgreSQL can't even be asked what is there.
+/// Creates and updates the declared roles, and locks out roles that are no longer declared. Errors
+/// for a single declared role go into the report.
 pub(super) async fn make(
     session: &Session,
     Wanted {
@@ -102,7 +100,7 @@ pub(super) async fn make(
                 .push(format!("role {} could not be created: {e:#}", role.name));
         }
     }
-    // Those that were just made may be members of each other.
+    // Query again, because new roles may be members of each other.
     if wanted.iter().any(|r| !seen.contains_key(&r.name)) {
         seen = look(session, wanted).await?;
     }
@@ -135,7 +133,7 @@ pub(super) async fn make(
         }
     }
     for (name, found) in &seen {
-        // A restored backup may know the application's role for a declared one.
+        // In a restored backup, the application's role may be marked as a declared role.
         let kept = name == owner || name == SUPERUSER || wanted.iter().any(|r| r.name == *name);
         if found.groups.contains(DECLARED_ROLE) && !kept {
             lock_out(session, name, found).await?;
@@ -144,7 +142,7 @@ pub(super) async fn make(
     Ok(all)
 }
 
-/// It can't log in before it has its password.
+/// Creates a role, which cannot log in until it has a password.
 async fn create(session: &Session, name: &str) -> anyhow::Result<()> {
     let name = escape_identifier(name);
     group(session).await?;
@@ -161,7 +159,8 @@ async fn group(session: &Session) -> anyhow::Result<()> {
     session.execute(&sql).await
 }
 
-/// Memberships and limit. What can't be had, and why.
+/// Updates a role's memberships and connection limit. Returns a message for each change that
+/// failed.
 async fn adjust(
     session: &Session,
     role: &DeclaredRole,
@@ -215,7 +214,8 @@ async fn adjust(
     troubles
 }
 
-/// One that isn't declared any more can't log in, and only then its sessions end: none comes after them.
+/// Disables login for a role, and only then terminates its sessions, so that no new session can
+/// slip in.
 async fn lock_out(session: &Session, name: &str, found: &Seen) -> anyhow::Result<()> {
     const END: &str =
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1::text::name";

@@ -1,9 +1,12 @@
-//! The twin of a workflow, in the database of a failover drill: its ledger, its roles, and the table of invented people.
+//! Sets up a shadow workflow in a drill's database: its ledger, its roles, and the table of
+//! synthetic data subjects.
 //!
-//! Owns that they are made as a real workflow's are, and go with the drill. Their roles are members of the drill's: by that they are
-//! known as its own, and may enter its database and no other. They inherit nothing of it, and aren't in the group of real workflows, so
-//! that no reserved connection is theirs.
-//! Never: touches a role of such a name that isn't the drill's, or anything in another database.
+//! These objects are created like those of a real workflow, and are dropped with the drill. The
+//! roles are members of the drill's role, which identifies them and lets them connect to the
+//! drill's database and no other. They inherit no privileges from it. They are not in the group of
+//! real workflows, so they cannot use reserved connections.
+//!
+//! Same-named roles that do not belong to the drill, and other databases, are never touched.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +25,7 @@ use domicile_ledger::migrate::{grants, migrate};
 
 const OPTIONS: &str = "-c statement_timeout=60s";
 
-/// What the twins need of which the store's status speaks, each in the database of its run.
+/// Returns the access requirements of the shadow workflows in the store's status.
 #[must_use]
 pub fn wanted(store: &PrivacyDataStore) -> Vec<RightsAccess> {
     let runs = super::wanted(store);
@@ -32,7 +35,8 @@ pub fn wanted(store: &PrivacyDataStore) -> Vec<RightsAccess> {
         .collect()
 }
 
-/// Makes what is missing. That the roles may connect is the last step, by which a twin is known to be complete.
+/// Creates the missing objects of a shadow workflow. Granting `CONNECT` is the last step, and marks
+/// the setup as complete.
 pub(super) async fn make(
     client: &Client,
     socket: &PostgresSocket,
@@ -41,7 +45,8 @@ pub(super) async fn make(
     let run = &twin.workflow;
     make_roles(client, run).await?;
     let (database, owner) = (escape_identifier(run), escape_identifier(&owner(run)));
-    // The client's connections, and half of those that are free beside them: the application keeps the others.
+    // Allow the drill client's connections plus half of the remaining free ones. The rest stay
+    // available to the application.
     let free: i64 = client
         .query_one(FREE, &[])
         .await
@@ -75,19 +80,19 @@ pub(super) async fn make(
             missing.message
         );
     }
-    // Elsewhere no worker needs a schema of the ledger where it erases, and such rights are taken back.
+    // A worker normally needs no ledger schema in a target database, so the previous step revoked
+    // those privileges. Grant them again.
     execute(&link.client, &grants(run)).await?;
     let all = Role::ALL.map(|who| escape_identifier(&role(run, who)));
     let sql = format!("GRANT CONNECT ON DATABASE {database} TO {}", all.join(", "));
     execute(client, &sql).await
 }
 
-/// Connections that anybody may still have.
+/// Selects the number of unreserved connections that are still available.
 const FREE: &str = "SELECT current_setting('max_connections')::bigint - current_setting('superuser_reserved_connections')::bigint \
       - coalesce(current_setting('reserved_connections', true), '0')::bigint \
       - (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend')";
 
-/// Members of a role.
 const MEMBERS: &str = "SELECT m.rolname::text FROM pg_auth_members a JOIN pg_roles m ON m.oid = a.member \
     WHERE a.roleid = (SELECT oid FROM pg_roles WHERE rolname = $1::text::name)";
 
@@ -98,7 +103,7 @@ async fn names(client: &Client, sql: &str, of: &str) -> anyhow::Result<BTreeSet<
     all.collect::<Result<_, _>>().map_err(|e| without_words(&e))
 }
 
-/// The twin's roles that are there: no others that somebody has made members of the drill's.
+/// Returns the shadow workflow's existing roles, excluding any other members of the drill's role.
 async fn roles_of(client: &Client, run: &str) -> anyhow::Result<BTreeSet<String>> {
     let mut members = names(client, MEMBERS, run).await?;
     let ours = Role::ALL.map(|who| role(run, who));
@@ -113,7 +118,8 @@ async fn make_roles(client: &Client, run: &str) -> anyhow::Result<()> {
         if there.contains(&name) {
             continue;
         }
-        // In one statement, so that there is no moment at which it isn't known as the drill's. It fails if somebody else's is there.
+        // Use one statement, so that the role never exists without its membership. It fails if an
+        // unrelated role has this name.
         let sql = format!(
             "CREATE ROLE {} {login} NOINHERIT PASSWORD NULL IN ROLE {}",
             escape_identifier(&name),
@@ -125,7 +131,7 @@ async fn make_roles(client: &Client, run: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Drops the roles, once the database is gone.
+/// Drops the shadow workflow's roles. The database must have been dropped first.
 pub(super) async fn remove(client: &Client, run: &str) -> anyhow::Result<()> {
     for name in roles_of(client, run).await? {
         execute(client, &format!("DROP ROLE {}", escape_identifier(&name))).await?;

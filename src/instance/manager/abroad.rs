@@ -1,7 +1,9 @@
-//! What an instance tells its own cluster's API server of a store's other clusters.
+//! Computes what an instance reports to its local API server about the store's remote clusters. The
+//! functions here are pure.
 //!
-//! Pure. Each cluster has its own object, Services and operator, which learn of a primary elsewhere from the first instance here that
-//! serves. Never: says what was only proposed; the operator lets pods go by it.
+//! Each Kubernetes cluster has its own store object, Services and operator. They learn of a remote
+//! primary from the first ready local instance. A configuration that was only proposed is never
+//! reported, because the operator deletes pods based on it.
 
 use std::collections::BTreeSet;
 
@@ -11,16 +13,15 @@ use domicile_api::privacy_data_store::{InstanceElsewhere, InstanceStatus};
 use domicile_api::{PrivacyDataStore, names};
 use domicile_failover::Configuration;
 
-/// What `me` has to tell of other clusters.
+/// The state of the remote clusters, as reported to the local API server.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Abroad {
-    /// Their instances.
     pub(super) instances: Vec<InstanceElsewhere>,
-    /// What the primary there has agreed on with the others.
+    /// The configuration that the remote primary has agreed on with the voters.
     pub(super) configuration: Option<Configuration<String>>,
-    /// The way to it.
+    /// The endpoint of the remote primary.
     pub(super) read_write: Option<Endpoints>,
-    /// Who answers reads in this cluster.
+    /// The endpoints that serve reads for the local cluster.
     pub(super) read_only: Option<Endpoints>,
 }
 
@@ -28,7 +29,9 @@ fn is_here(store: &str, me: &str, instance: &str) -> bool {
     names::cluster_of(store, instance) == names::cluster_of(store, me)
 }
 
-/// None if there are no other clusters, or somebody else speaks. `told`: what the primary that is heard now goes by.
+/// Returns the status that `me` must report, or `None` if the store has no remote clusters or
+/// another instance is the reporter. `primary_configuration` comes from the current primary's
+/// heartbeats.
 pub(super) fn tell(
     known: &PrivacyDataStore,
     me: &str,
@@ -63,7 +66,7 @@ pub(super) fn tell(
             term,
         });
         let standby = |entry: &&&InstanceStatus| entry.ready == Some(true) && entry.name != name;
-        // While none of this cluster serves, another one's does.
+        // If no local standby is ready, remote standbys serve the reads.
         let any = here.iter().any(|entry| standby(&entry));
         let standbys = if any { &here } else { &elsewhere };
         let standbys = standbys.iter().filter(standby);
@@ -76,7 +79,7 @@ pub(super) fn tell(
     Some(abroad)
 }
 
-/// The first that serves; while none does, the first.
+/// Returns the lowest-numbered ready instance, or the lowest-numbered instance if none is ready.
 fn speaker<'a>(store: &str, here: &[&'a InstanceStatus]) -> Option<&'a str> {
     let first = here
         .iter()
@@ -148,10 +151,10 @@ mod tests {
         assert_eq!(abroad.read_write, to([192, 0, 2, 1]));
         assert_eq!(abroad.read_only, to([10, 0, 0, 2]));
         assert_eq!(abroad.instances.len(), 1);
-        // Nobody there is heard as primary: who it was is said by nobody.
+        // Without heartbeats from a remote primary, no primary is reported.
         let silent = tell(&known, "s-102", false, None).unwrap();
         assert_eq!((silent.configuration, silent.read_write), (None, None));
-        // The primary here says all that by itself.
+        // A local primary reports the configuration and endpoints by itself.
         let own = tell(&known, "s-101", true, None).unwrap();
         assert_eq!((own.instances.len(), own.read_write), (1, None));
         assert_eq!(tell(&store(&[101]), "s-102", false, Some(&far)), None);

@@ -1,6 +1,4 @@
-//! Applying: the one step that `plan` chooses.
-//!
-//! Owns who carries out which step. Never: chooses one, or waits for long work.
+//! Executes the step that `plan` has chosen. Long-running steps are started as background jobs.
 
 use super::Manager;
 use super::plan::NextStep;
@@ -8,7 +6,7 @@ use crate::agent::AgentInput;
 use crate::postgres::jobs;
 
 impl Manager {
-    /// Carries out a step, or begins to.
+    /// Executes a step, or starts it in the background.
     pub(super) async fn apply(&mut self, step: &NextStep) {
         match step {
             NextStep::Wait(_) | NextStep::Fail(_) => {}
@@ -43,7 +41,7 @@ impl Manager {
         }
     }
 
-    /// Notes a failure, which has the next attempt wait.
+    /// Records a failure, which delays the next attempt.
     pub(super) fn fail(&mut self, why: String) {
         self.retries.fail(why, &self.ground.config.timing);
     }

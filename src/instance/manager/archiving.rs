@@ -1,6 +1,7 @@
-//! The process that archives, kept beside PostgreSQL while there are to be backups.
+//! Supervises the archiver process while backups are enabled.
 //!
-//! Owns its life, and what it is told: whether this instance leads, and which base backup it is to make. Never: waits for it.
+//! The manager tells the archiver whether this instance is the primary and which base backup to
+//! take. It never waits for the archiver.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -17,31 +18,31 @@ use crate::postgres::reaper::Guard;
 use crate::postgres::vitals::Vitals;
 use domicile_api::privacy_data_store::FailedBackup;
 
-/// One that ended is started again after this.
+/// Minimum time between two starts of the archiver.
 const AGAIN: Duration = Duration::from_secs(5);
-/// A bucket that is away for a moment is nobody's business.
+/// Archiving problems that last less than this, such as a brief bucket outage, are not reported.
 const TOLD_AFTER: Duration = Duration::from_secs(60);
 
-/// So much of the log is always on its way.
+/// Amount of unarchived WAL that is considered normal.
 const ON_ITS_WAY: u64 = 128 << 20;
 const FAR_BEHIND: &str = "more than 128 MiB of WAL is waiting to be archived, either because WAL is written faster than it is \
     uploaded, or because archiving is catching up after an outage";
 
-/// The process, and what is known of it.
+/// The archiver process and its last known status.
 #[derive(Default)]
 pub(super) struct Archiving {
     process: Option<(Child, Guard)>,
     started: Option<Instant>,
     told: Option<Orders>,
-    /// What it said last.
     pub(super) state: ArchivingState,
     trouble_since: Option<Instant>,
-    /// Until it begins another.
+    /// Kept until the archiver starts another backup or completes this one.
     failed: Option<FailedBackup>,
 }
 
 impl Archiving {
-    /// What keeps the log from the bucket, if that lasts.
+    /// Returns why WAL archiving is failing or lagging, once that has lasted for
+    /// `ERROR_GRACE_PERIOD`.
     pub(super) fn trouble(&self) -> Option<&str> {
         let lasts = self
             .trouble_since
@@ -51,12 +52,11 @@ impl Archiving {
             .filter(|_| lasts)
     }
 
-    /// The last base backup that it couldn't make.
+    /// Returns the last base backup that failed.
     pub(super) fn failed_backup(&self) -> Option<FailedBackup> {
         self.failed.clone()
     }
 
-    /// Takes up what the process says.
     fn hear(&mut self, state: ArchivingState) {
         let since = self.trouble_since;
         let now = || since.unwrap_or_else(Instant::now);
@@ -77,7 +77,7 @@ impl Archiving {
 }
 
 impl Manager {
-    /// Has the process run, and know what to do.
+    /// Keeps the archiver running, updates its directive, and reads its status.
     pub(super) async fn keep_archiving(&mut self, mode: RunMode, vitals: &Vitals) {
         if self.mounted.backup.is_none() {
             self.archiving = Archiving::default();
@@ -159,7 +159,7 @@ impl Manager {
         Ok(())
     }
 
-    /// It would hold the log back for nobody.
+    /// Drops the archive slot, which would otherwise retain WAL that is never uploaded.
     async fn drop_archive_slot(&self, vitals: &Vitals) {
         if !vitals.slots.iter().any(|slot| slot.name == SLOT) {
             return;
@@ -190,7 +190,7 @@ mod tests {
             ..ArchivingState::default()
         };
         archiving.hear(behind(ON_ITS_WAY + 1));
-        assert_eq!(archiving.trouble(), None, "a load may be over in a moment");
+        assert_eq!(archiving.trouble(), None, "a short write burst is not reported");
         archiving.trouble_since = Instant::now().checked_sub(TOLD_AFTER);
         archiving.hear(behind(ON_ITS_WAY + 1));
         assert_eq!(archiving.trouble(), Some(FAR_BEHIND));

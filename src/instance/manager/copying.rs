@@ -1,7 +1,7 @@
-//! The copy of the primary's data: made, rewound, given up, lost.
+//! Rebuilds the data directory from the primary, by rewinding or cloning it.
 //!
-//! Owns how a copy that doesn't count is replaced, and what the agent hears of it. Never: decides that it doesn't count,
-//! which is the failover protocol's.
+//! The failover protocol decides that a data directory must be replaced. This module chooses the
+//! method, and reports the result or the loss of the data to the agent.
 
 use tracing::warn;
 
@@ -14,30 +14,29 @@ use crate::postgres::volume::{self, Rewind, Volume};
 use crate::postgres::{rewind, settings};
 use domicile_failover::{History, Wanted};
 
-/// What the metrics call the work of rewinding a copy.
+/// The name of the rewind job in metrics.
 pub(super) const REWIND: &str = "rewind";
 
-/// How far this instance's copy is.
+/// Progress of rebuilding the data directory.
 pub(super) struct CopyState {
-    /// A copy is being made; this is the history of whom it is made from.
+    /// The history of the source, while a clone or rewind is running.
     pub(super) making_from: Option<History>,
-    /// A copy is whole, and the agent hasn't taken note yet.
+    /// The rebuild has finished, but the agent has not processed that yet.
     pub(super) finished: bool,
-    /// The copy was rewound, and doesn't count again yet.
+    /// The data directory was rewound, and does not count toward the quorum yet.
     pub(super) rewound: bool,
-    /// Rewinding has failed: the next copy is made anew.
+    /// The rewind failed, so the next attempt is a clone.
     pub(super) cannot_rewind: bool,
-    /// The agent was told that the volume holds no copy.
+    /// The agent has been told that the volume holds no data.
     reported_lost: bool,
 }
 
-/// Whether the volume says that its copy was rewound.
+/// Returns whether the volume has a rewind marker. An unreadable marker counts as present.
 pub(super) fn is_rewound(volume: &Volume) -> bool {
     !matches!(volume::rewind(volume.root()), Ok(None))
 }
 
 impl CopyState {
-    /// As the volume has it.
     pub(super) fn read(volume: &Volume) -> Self {
         Self {
             making_from: None,
@@ -48,7 +47,7 @@ impl CopyState {
         }
     }
 
-    /// Notes that work has succeeded. Returns whose history the copy has, if it made one.
+    /// Records that a job succeeded. Returns the source's history if the job was a clone or rewind.
     pub(super) fn finish(&mut self) -> Option<History> {
         let history = self.making_from.take()?;
         self.finished = true;
@@ -58,7 +57,8 @@ impl CopyState {
 }
 
 impl Manager {
-    /// Begins to replace the copy: by rewinding it where that can work, else by making one anew.
+    /// Starts to rebuild the data directory: with a rewind if that can work, and with a clone
+    /// otherwise.
     pub(super) fn begin_copy(&mut self, replace: bool) {
         let (Some(store), Some(tools), Some(certificate)) = (
             &self.known.store,
@@ -80,7 +80,7 @@ impl Manager {
             stall: self.ground.config.timing.clone_stall,
         };
         self.copy.making_from = Some(source.history.clone());
-        // Once: a copy that doesn't count after that, either, is of no use.
+        // Rewind only once. A data directory that is still unusable afterward must be re-cloned.
         let whole =
             replace && matches!(self.disk.content, VolumeContent::Cluster(_)) && !self.copy.rewound;
         if whole && !self.copy.cannot_rewind {
@@ -103,9 +103,11 @@ impl Manager {
         }
     }
 
-    /// If the copy was rewound and isn't whole yet, it never will be: it counts as half of one from now on.
+    /// Gives up on a rewound data directory that has not caught up, by marking the rewind as
+    /// incomplete so that it is re-cloned.
     pub(super) fn give_up_rewound(&mut self, why: &str) {
-        // One that counts is kept, though the volume may still say how it was made.
+        // Keep a data directory that counts toward the quorum, even if its rewind marker still
+        // exists.
         let counts = !self.links.agent.view.borrow().rebuilding;
         let done = matches!(
             volume::rewind(self.ground.volume.root()),
@@ -124,7 +126,7 @@ impl Manager {
         }
     }
 
-    /// A copy that counts again is one like any other.
+    /// Removes the rewind marker once the data directory counts toward the quorum again.
     pub(super) fn forget_finished_rewind(&mut self) {
         if self.copy.rewound && !self.links.agent.view.borrow().rebuilding {
             match volume::forget_rewind(self.ground.volume.root()) {
@@ -136,7 +138,8 @@ impl Manager {
         }
     }
 
-    /// The next copy that the agent wants is another one.
+    /// Clears `finished` once the agent no longer requests a rebuild, so that its next request
+    /// starts a new one.
     pub(super) fn forget_finished_copy(&mut self) {
         let view = self.links.agent.view.borrow();
         if !matches!(view.wanted, Wanted::Copy(_) | Wanted::CopyOfAnyone) {
@@ -144,13 +147,15 @@ impl Manager {
         }
     }
 
-    /// Tells the agent what it can't see by itself: that the volume holds no copy any more.
+    /// Tells the agent that the volume no longer holds any data, which the agent cannot detect
+    /// itself.
     pub(super) fn inform_agent(&mut self) {
-        // Only once there is somebody to copy: until then a volume that was mounted late, or is brought back, is
-        // as good as it was. An empty one votes without a copy in any case.
+        // Report this only once there is a primary to clone from. Until then, a volume that is
+        // mounted late or is restored keeps its standing. An empty volume votes without data in any
+        // case.
         let empty = match &self.disk.content {
             VolumeContent::Empty => true,
-            // Of a copy that this volume held, and not somebody else's files.
+            // Only leftovers of this instance's own data count, not unrelated files.
             VolumeContent::Remains(_) => self.links.agent.view.borrow().held,
             _ => false,
         };

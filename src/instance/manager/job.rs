@@ -1,6 +1,6 @@
-//! Long work beside the loop: initdb, copies, clearing up.
+//! Runs long jobs in the background: initdb, clone, rewind and cleanup.
 //!
-//! Owns that there is one job at a time, and what follows from its end. Never: holds a turn up.
+//! Only one job runs at a time, and it never blocks the manager's loop.
 
 use std::time::Instant;
 
@@ -11,7 +11,7 @@ use super::Manager;
 use super::copying::{REWIND, is_rewound};
 use crate::agent::AgentInput;
 
-/// Work beside the loop, and what came of it.
+/// A background task and, once it has finished, its result.
 pub(super) struct Task<T> {
     pub(super) handle: JoinHandle<T>,
     pub(super) result: Option<Result<T, tokio::task::JoinError>>,
@@ -25,7 +25,8 @@ impl<T: Send + 'static> Task<T> {
         }
     }
 
-    /// Waits for its end and keeps the result. May be given up and called again.
+    /// Waits for the task to finish and stores its result. Never completes if there is no
+    /// unfinished task. Cancel-safe.
     pub(super) async fn finished(task: Option<&mut Self>) {
         match task {
             Some(task) if task.result.is_none() => {
@@ -36,17 +37,18 @@ impl<T: Send + 'static> Task<T> {
     }
 }
 
-/// A long piece of work.
+/// A long-running operation on the data directory.
 pub(super) struct Job {
     pub(super) name: &'static str,
-    /// What it does, for the status.
+    /// Shown in the instance's status.
     pub(super) words: String,
     pub(super) begun: Instant,
     pub(super) task: Task<Result<(), String>>,
 }
 
 impl Manager {
-    /// Begins a job. `name` is for the metrics, `words` for people.
+    /// Starts a job. `name` is the metric label, and `description` appears in the log and the
+    /// status.
     pub(super) fn begin_job(
         &mut self,
         name: &'static str,
@@ -62,7 +64,7 @@ impl Manager {
         });
     }
 
-    /// Takes the result of a job that has ended.
+    /// Handles the result of a finished job.
     pub(super) fn collect_job(&mut self) {
         if let Some(job) = self.job.take_if(|j| j.task.result.is_some())
             && let Some(result) = job.task.result
@@ -84,8 +86,8 @@ impl Manager {
                         let _ = self.links.agent.input.send(AgentInput::Copied(history));
                     }
                 }
-                // The next way is another piece of work, which begins with what the primary is by then: a copy that is
-                // thought to be of an earlier term would have to be made once more.
+                // The clone is a separate job, so that it starts from the primary's state at that
+                // time. A clone that is attributed to an earlier term would have to be repeated.
                 Ok(Err(why)) if job.name == REWIND => {
                     info!(reason = %why, "the data directory was not rewound; re-cloning it instead");
                     self.copy.making_from = None;

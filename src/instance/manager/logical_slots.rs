@@ -68,7 +68,7 @@ pub(super) struct SlotSync {
 }
 
 impl SlotSync {
-    /// Restores the state from the store object that is kept on the volume.
+    /// Restores the state from the store object that is cached on the volume.
     pub(super) fn recall(store: Option<&PrivacyDataStore>, instance: &str) -> Self {
         let Some(store) = store else {
             return Self::default();
@@ -86,20 +86,20 @@ impl SlotSync {
         }
     }
 
-    /// The number of slots that were lost when this instance won `term`, if any were.
+    /// Returns the number of slots that were lost when this instance won `term`, if any were.
     pub(super) fn lost_in(&self, term: u64) -> Option<i32> {
         let (won, lost) = self.lost?;
         (won == term && lost > 0).then_some(lost)
     }
 
-    /// Whether consumers of failover slots wait for this physical slot.
+    /// Returns whether consumers of failover slots wait for this physical slot.
     pub(super) fn awaits(&self, slot: &str) -> bool {
         self.standby_slots
             .as_ref()
             .is_some_and(|s| s.contains(slot))
     }
 
-    /// The status message of a standby that lacks failover slots.
+    /// Returns a status message if this standby lacks some of the primary's failover slots.
     pub(super) fn pending_note(&self) -> Option<String> {
         let (ready, total) = (self.local.failover, self.primary.failover);
         (ready < total).then(|| {
@@ -170,7 +170,8 @@ impl Manager {
         }
     }
 
-    /// Lets a requested switchover begin once its target has all failover slots. Uses the slots as just read, not as last reported.
+    /// Allows a requested switchover to begin once its target has all failover slots. Counts the
+    /// local slots from the latest poll, not from the last status report.
     pub(super) fn release_switchover(&self) {
         let Some(store) = self.known.store.as_deref() else {
             return;
@@ -202,7 +203,8 @@ impl Manager {
         primary != self.ground.config.instance
     }
 
-    /// The physical slots of the other instances. Early releases of PostgreSQL 17 reject a list that names a missing slot.
+    /// Returns the existing physical slots of the other instances. Early releases of PostgreSQL 17
+    /// reject a list that names a missing slot.
     fn existing_standby_slots(&self, vitals: &Vitals) -> BTreeSet<String> {
         let slots = self.others().into_iter().map(|name| settings::slot(&name));
         slots
@@ -210,7 +212,8 @@ impl Manager {
             .collect()
     }
 
-    /// A stale slot would retain WAL, block the synchronized slot of the same name, and reappear at an old position after a promotion.
+    /// Drops stale logical slots. A stale slot would retain WAL, block the synchronized slot of the
+    /// same name, and reappear at an old position after a promotion.
     async fn drop_stale_slots(&self, stale: &[&LogicalSlot]) -> anyhow::Result<()> {
         let session = self.postgres.as_ref().and_then(RunningPostgres::session);
         let session = session.ok_or_else(|| anyhow::anyhow!("not connected to PostgreSQL"))?;

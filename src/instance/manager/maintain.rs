@@ -1,10 +1,12 @@
-//! Looking after a PostgreSQL that runs as it should.
+//! Reconciles a running PostgreSQL server.
 //!
-//! Owns, on a primary: roles, and what privacy workflows need; on a standby: the sign that it can't go on; on both: the
-//! configuration. Replication slots are `slots`'.
-//! Upstream and synchronous rule are the agent's. Each is brought to what the store asks for on every turn, from
-//! what is seen, so that nothing depends on a turn that was missed.
-//! Never: decides whether PostgreSQL runs.
+//! On every instance this covers `postgresql.conf`. On a primary it also covers roles, declared
+//! databases and the objects that privacy workflows need. On a standby it detects that streaming
+//! cannot resume. Each tick compares the observed state with the store's spec, so a missed tick has
+//! no lasting effect.
+//!
+//! Replication slots are handled in `slots`. The failover agent owns the upstream and
+//! `synchronous_standby_names`, and `plan` decides whether PostgreSQL runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -25,77 +27,76 @@ use crate::replication::unknown_receivers::UnknownReceivers;
 use crate::{agent, declared, drills, residue, workflows};
 use domicile_shared::files;
 
-/// How often parameters that wait for a restart are looked for.
+/// How often to query for parameters that are pending a restart, and to repeat a reload that had no
+/// effect.
 const PENDING_EVERY: Duration = Duration::from_secs(30);
-/// How often the log's size is looked at.
 const LOG_EVERY: Duration = Duration::from_secs(10);
-/// How long a standby is without a stream before PostgreSQL's reason is told.
+/// How long a standby must be without a WAL stream before PostgreSQL's error is reported.
 const SAY_WHY_AFTER: Duration = Duration::from_secs(5);
 
-/// What looking after a serving PostgreSQL remembers. It is forgotten when the next one is started, and not before: what is
-/// wrong with workflows or strangers is reported meanwhile, too.
+/// State that maintenance carries between ticks. It is reset when PostgreSQL next starts, not when
+/// it exits, so that workflow errors and unauthorized replication clients are still reported while
+/// PostgreSQL is down.
 #[derive(Default)]
 pub(super) struct Upkeep {
     /// The content of `postgresql.conf`.
     conf: String,
-    /// What PostgreSQL shows once it has read that.
+    /// The fingerprint that PostgreSQL reports once it has loaded `conf`.
     conf_mark: String,
-    /// It has.
+    /// Whether PostgreSQL has loaded `conf`.
     conf_read: bool,
-    /// When it was last told to.
     conf_told: Option<Instant>,
-    /// What the primary had for the parameters that a standby may not have less of.
+    /// The primary's values of the parameters that a standby must match or exceed.
     pub(super) floors: BTreeMap<String, u64>,
-    /// When unused slots were last let go on.
+    /// When inactive slots were last advanced.
     pub(super) slots_advanced: Option<Instant>,
-    /// Standbys that stream, by name.
+    /// When each streaming standby started to stream, by name.
     pub(super) streaming_since: BTreeMap<String, Instant>,
-    /// Slots of instances that are listed no more.
+    /// When each slot was first found to belong to an instance that is no longer listed.
     pub(super) gone_since: BTreeMap<String, Instant>,
-    /// Since when this standby has no stream.
+    /// When this standby was first found not to be streaming.
     pub(super) silent_since: Option<Instant>,
-    /// Roles, and the application's database, are as they should be.
+    /// Whether the roles and the application's database have been set up.
     pub(super) roles_made: bool,
-    /// When they were last looked at.
     roles_seen: Option<Instant>,
-    /// What the application's role has.
+    /// The credentials last applied to the application's role.
     login: Option<Login>,
-    /// Parameters that wait for a restart.
+    /// Parameters that are pending a restart.
     pub(super) pending_restart: Vec<String>,
     pub(super) pending_asked: Option<Instant>,
-    /// How many MiB of log fit on the volume beside the data.
+    /// How much WAL fits on the volume in addition to the data, in MiB.
     pub(super) log_fits: Option<u64>,
     pub(super) log_asked: Option<Instant>,
-    /// What PostgreSQL uses up, for the metrics.
+    /// PostgreSQL's resource usage, for the metrics.
     pub(super) usage: Option<Usage>,
     usage_asked: Option<Instant>,
-    /// How quickly the volume fills.
+    /// Tracks how quickly the volume fills.
     growth: Growth,
-    /// How many bytes it should have.
+    /// The size to which the volume should be expanded, in bytes.
     pub(super) volume_wanted: Option<u64>,
-    /// Why PostgreSQL doesn't answer, or a standby doesn't stream.
+    /// Why PostgreSQL does not respond, or why a standby is not streaming.
     pub(super) trouble: Option<String>,
-    /// Why roles can't be made.
+    /// The last error from reconciling the roles.
     pub(super) refusal: Option<String>,
     pub(super) strangers: UnknownReceivers,
     pub(super) rights: workflows::RightsKeeper,
     pub(super) residue: residue::ResidueKeeper,
     pub(super) drills: drills::DrillKeeper,
     pub(super) declared: declared::DeclaredKeeper,
-    /// Whether every instance was there at the last look.
+    /// Whether all instances were available at the last check.
     pub(super) complete: bool,
     pub(super) complete_asked: Option<Instant>,
-    /// It counts statements.
+    /// Whether PostgreSQL was started with `pg_stat_statements`.
     pub(super) counts_statements: bool,
-    /// When it was last looked whether the administrator can ask for counts of statements.
+    /// When the SQL setup of `pg_stat_statements` was last checked.
     pub(super) statements_seen: Option<Instant>,
-    /// Why not.
+    /// The last error from that setup, or an empty string.
     pub(super) statements_trouble: String,
     pub(super) follower: residue::RestartpointMaker,
 }
 
 impl Manager {
-    /// One turn of looking after.
+    /// Runs one tick of maintenance.
     pub(super) async fn maintain_postgres(&mut self, mode: RunMode) {
         let Some(vitals) = self.vitals().cloned() else {
             return;
@@ -104,7 +105,7 @@ impl Manager {
         if mode != RunMode::Founding {
             self.keep_archiving(mode, &vitals).await;
         }
-        // From a standby as well: it has the same log.
+        // Standbys need this too, because they serve the same WAL.
         self.cut_strangers(&vitals).await;
         match mode {
             RunMode::Primary | RunMode::Founding if !vitals.in_recovery => {
@@ -132,7 +133,8 @@ impl Manager {
                 self.serve_drills(mode, &vitals);
                 self.clean_erased(mode, &vitals);
             }
-            // From when it is being promoted until the agent says so: the slots for that are there already.
+            // A promotion is in progress and the agent has not reported it yet. The slots that it
+            // needs already exist.
             RunMode::Standby if self.links.agent.server.leads() => return,
             RunMode::Standby if vitals.in_recovery => {
                 self.note_complete(mode, &vitals);
@@ -149,9 +151,10 @@ impl Manager {
                 self.clean_erased(mode, &vitals);
             }
             RunMode::Standby => {
-                // Its log has an era that nobody voted for: it must not pass for a copy, however long it is.
+                // The standby was promoted without an election, so its WAL contains an unelected
+                // era. Its data must not count as a valid replica, however much WAL it has.
                 let _ = self.links.agent.input.send(agent::AgentInput::Stranded);
-                // A client that tries every host of the application's URI would take it for the primary.
+                // A client with a multi-host connection URI would mistake it for the primary.
                 self.stop_postgres("this standby was promoted manually");
                 return;
             }
@@ -161,7 +164,7 @@ impl Manager {
         self.measure_usage().await;
     }
 
-    /// Asks now and then what PostgreSQL uses up.
+    /// Queries PostgreSQL's resource usage periodically.
     async fn measure_usage(&mut self) {
         let every = self.ground.config.timing.files;
         let Some(session) = self.postgres.as_ref().and_then(RunningPostgres::session) else {
@@ -170,14 +173,15 @@ impl Manager {
         if due(&mut self.upkeep.usage_asked, every) {
             let store = &self.ground.config.store;
             let answer = usage::read_usage(session, |slot| is_own_slot(store, slot)).await;
-            // One that failed may be too much for a busy server. How things were says nothing of now.
+            // The query can fail on an overloaded server. Drop the old values instead of reporting
+            // them as current.
             self.upkeep.usage = answer.ok();
         }
     }
 
     // --- configuration
 
-    /// Writes the configuration if it isn't as it should be. True if it changed.
+    /// Writes `postgresql.conf` if its content has changed, and returns whether it has.
     pub(super) fn write_conf(&mut self, mode: RunMode) -> std::io::Result<bool> {
         let Some(Ok(programs)) = &self.disk.programs else {
             return Ok(false);
@@ -212,7 +216,7 @@ impl Manager {
         Ok(true)
     }
 
-    /// What the log may take of the volume.
+    /// Returns the inputs for sizing the WAL on this volume.
     pub(super) fn log_volume(&self) -> log_size::VolumeRoom {
         log_size::VolumeRoom {
             bytes: self.disk.space.1,
@@ -220,7 +224,8 @@ impl Manager {
         }
     }
 
-    /// Looks how much room the data leaves to the log, and whether there will be any.
+    /// Periodically recomputes how much WAL fits on the volume and whether the volume must be
+    /// expanded.
     async fn measure_log(&mut self) {
         let asked = self.upkeep.log_asked;
         let due = asked.is_none_or(|at| at.elapsed() >= LOG_EVERY);
@@ -280,8 +285,8 @@ impl Manager {
         }
     }
 
-    /// Asks what PostgreSQL has read of its configuration, until that is what was written last; and now and then which parameters
-    /// wait for a restart.
+    /// Polls PostgreSQL until it has loaded the last written configuration, and periodically
+    /// refreshes the parameters that are pending a restart.
     async fn read_configuration(&mut self) {
         let Some(running) = &self.postgres else {
             return;
@@ -299,19 +304,19 @@ impl Manager {
         if self.upkeep.conf_read {
             self.parameters.note_read();
         } else if due(&mut self.upkeep.conf_told, PENDING_EVERY) {
-            // One that is just beginning takes no notice of being told.
+            // A postmaster that is still starting misses the reload, so repeat it.
             running.process.reload();
         }
     }
 
-    /// Ends the replication of whoever isn't one of the store's instances.
+    /// Terminates replication connections that do not come from one of the store's instances.
     async fn cut_strangers(&mut self, vitals: &vitals::Vitals) {
         let Some(session) = self.postgres.as_ref().and_then(RunningPostgres::session) else {
             return;
         };
         let others = self.others();
         let addresses = self.links.agent.view.borrow().addresses.clone();
-        // An instance's old walsender is gone by then.
+        // The old WAL sender of an instance has timed out after this period.
         let patience = settings::replication_timeout(self.known.detection_seconds()) + 1;
         let patience = Duration::from_secs(u64::from(patience));
         let found = self.upkeep.strangers.find(
@@ -324,7 +329,7 @@ impl Manager {
         for stranger in found {
             let cut = "SELECT 1 WHERE pg_terminate_backend($1::text::integer)";
             match session.any(cut, &[&stranger.pid.to_string()]).await {
-                // What was seen of it is a moment old: it has gone, or was cut off a turn ago.
+                // The backend has exited since the poll, or was terminated in the previous tick.
                 Ok(false) => {}
                 Ok(true) => {
                     warn!(reason = %stranger.words, "terminated the connection of an unauthorized replication client");
@@ -346,7 +351,8 @@ impl Manager {
         let (Some(session), Some(store)) = (session, &self.known.store) else {
             return Ok(());
         };
-        // Somebody may change them by SQL: a password, say, to connect by hand.
+        // Check periodically, because a user can change the roles in SQL, for example by setting a
+        // password to connect manually.
         let due = due(&mut self.upkeep.roles_seen, self.ground.config.timing.files);
         if due || !self.upkeep.roles_made {
             roles::replication(session).await?;
@@ -378,12 +384,13 @@ impl Manager {
         Ok(())
     }
 
-    /// What privacy workflows need. Beside the loop: a turn only begins it, or takes its result.
+    /// Reconciles the databases and privileges that privacy workflows need. The work runs in the
+    /// background, and a tick only starts it or collects its result.
     fn serve_workflows(&mut self, mode: RunMode) {
         let Some(store) = &self.known.store else {
             return;
         };
-        // A founding PostgreSQL has neither clients nor the application's database yet.
+        // During bootstrap, PostgreSQL has neither clients nor the application's database.
         if mode != RunMode::Primary || !self.upkeep.roles_made {
             return;
         }
@@ -392,7 +399,7 @@ impl Manager {
         self.upkeep.rights.turn(&wanted, &socket, Instant::now());
     }
 
-    /// The databases, roles and extensions of the spec. Beside the loop, too.
+    /// Reconciles the databases, roles and extensions declared in the spec, in the background.
     fn serve_declared(&mut self, mode: RunMode) {
         if let (Some(store), RunMode::Primary, true) =
             (&self.known.store, mode, self.upkeep.roles_made)
@@ -403,7 +410,7 @@ impl Manager {
         }
     }
 
-    /// The databases of failover drills. Beside the loop, too.
+    /// Reconciles the databases of failover drills, in the background.
     fn serve_drills(&mut self, mode: RunMode, vitals: &vitals::Vitals) {
         if let (Some(store), RunMode::Primary) = (&self.known.store, mode) {
             let (wanted, twins) = (drills::wanted(store), drills::twin::wanted(store));
@@ -421,7 +428,7 @@ impl Manager {
         }
     }
 
-    /// How things stand for those who want to write much.
+    /// Returns the disk space and replication state that limit write-heavy background work.
     fn room(&self, vitals: &vitals::Vitals) -> residue::Room {
         let replicas = vitals.replicas.iter().filter(|r| r.state == "streaming");
         let streaming: Vec<(&str, i64)> = replicas
@@ -430,8 +437,9 @@ impl Manager {
         residue::Room::of(self.disk.space, &self.others(), &streaming)
     }
 
-    /// Looks now and then whether all instances are there: not in each turn, since a failover is no time for another
-    /// configuration. A standby knows it from the store's status alone.
+    /// Periodically checks whether all instances are available. The result affects
+    /// `postgresql.conf`, so checking on every tick would change the configuration in the middle of
+    /// a failover. A standby relies on the store's status alone.
     fn note_complete(&mut self, mode: RunMode, vitals: &vitals::Vitals) {
         if due(
             &mut self.upkeep.complete_asked,
@@ -448,7 +456,7 @@ impl Manager {
         }
     }
 
-    /// What workers erased leaves the files. Beside the loop, too.
+    /// Removes the residue of erased rows from PostgreSQL's files, in the background.
     fn clean_erased(&mut self, mode: RunMode, vitals: &vitals::Vitals) {
         let wanted = self.known.store.as_deref().map(workflows::WantedRights::of);
         let Some(wanted) = wanted.filter(|w| !w.workflows.is_empty()) else {
@@ -471,7 +479,8 @@ impl Manager {
         }
     }
 
-    /// Notices a standby whose WAL is gone on the primary: it would ask for it for ever.
+    /// Detects that the primary has removed WAL that this standby needs. PostgreSQL would otherwise
+    /// request it forever.
     fn watch_stream(&mut self, vitals: &vitals::Vitals) {
         if vitals.streams() {
             self.upkeep.silent_since = None;
@@ -480,11 +489,13 @@ impl Manager {
             return;
         }
         let since = *self.upkeep.silent_since.get_or_insert_with(Instant::now);
-        // Not for a short break: its words change with every attempt, and each change is a write.
+        // Do not report brief interruptions. The error changes with every attempt, and each change
+        // causes a status update.
         if since.elapsed() >= SAY_WHY_AFTER {
             self.upkeep.trouble = self.ground.signs.last_fatal();
         }
-        // Only of the primary that serves now: a copy isn't given up for the words of one that is gone.
+        // Require a current upstream, so that an error from a former primary does not trigger a
+        // re-clone.
         let follows = self.links.agent.view.borrow().following.is_some();
         if self.ground.signs.wal_gone()
             && follows
@@ -499,7 +510,8 @@ impl Manager {
     }
 }
 
-/// Whether it is time again; then it won't be for a while.
+/// Returns whether `interval` has elapsed since `last`, and if so resets `last` to the current
+/// time.
 pub(super) fn due(last: &mut Option<Instant>, every: Duration) -> bool {
     let due = last.is_none_or(|at| at.elapsed() >= every);
     if due {

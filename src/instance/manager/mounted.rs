@@ -1,7 +1,8 @@
-//! The files that are mounted into the pod: certificate and credentials.
+//! Reads the Secrets that are mounted into the pod: the certificate, role passwords and the backup
+//! destination.
 //!
-//! Owns when they are read again, and PostgreSQL's copy of its certificate. Never: forgets what was read because a mount
-//! is gone for a moment.
+//! The files are reloaded periodically, and a new certificate is installed for PostgreSQL. The last
+//! certificate and application credentials are kept if their mount is temporarily missing.
 
 use std::time::Instant;
 
@@ -15,29 +16,30 @@ use domicile_shared::authorities;
 use domicile_shared::tls::{Certificate, Credentials, Passwords};
 use jiff::Timestamp;
 
-/// What was read of the mounted files.
+/// The last loaded contents of the mounted Secrets.
 #[derive(Default)]
 pub(super) struct Mounted {
     pub(super) certificate: Option<Certificate>,
-    /// The authorities that the certificate's owner trusts.
+    /// The CAs in the certificate's trust bundle.
     pub(super) trusted: Vec<String>,
-    /// The authority that signed the certificate.
+    /// The CA that signed the certificate.
     pub(super) signed_by: Option<String>,
-    /// When the certificate ends, in seconds since 1970.
+    /// The certificate's expiry time, in seconds since the Unix epoch.
     pub(super) ends: Option<i64>,
-    /// The application's.
+    /// The credentials of the application's role.
     pub(super) credentials: Option<Credentials>,
-    /// Those of declared roles.
+    /// The passwords of declared roles.
     pub(super) roles: Passwords,
-    /// Where backups go; none: there are to be none.
+    /// The backup destination. `None` if no backups are to be written.
     pub(super) backup: Option<place::Mounted>,
-    /// What holds while there are some and none may be written.
+    /// The settings that apply while backups exist but writing to the bucket is suspended.
     resting: Option<Resting>,
     read_at: Option<Instant>,
 }
 
 impl Mounted {
-    /// What workers have to know of backups; none: there are none that could bring anybody back.
+    /// Returns the backup settings that workers need, or `None` if no backup could restore erased
+    /// data.
     pub(super) fn backups(&self) -> Option<Backups> {
         let today = retention::day(Timestamp::now());
         let Some(known) = &self.backup else {
@@ -54,14 +56,15 @@ impl Mounted {
         })
     }
 
-    /// Whether the log waits for a bucket that it may not go to at present.
+    /// Returns whether WAL must be retained for a bucket to which archiving is currently suspended.
     pub(super) fn holds_log(&self) -> bool {
         let resting = self.resting.as_ref();
         resting.is_some_and(|resting| resting.holds_log(Timestamp::now()))
     }
 
-    /// Reads the files if it is time to. Returns the certificate if it is another one: PostgreSQL's copy of it is written
-    /// by then, and PostgreSQL hasn't read it.
+    /// Reloads the Secrets if a reload is due or a required one is missing. Returns the certificate
+    /// if it has changed. In that case the new certificate has been written for PostgreSQL, but
+    /// PostgreSQL has not reloaded it.
     pub(super) fn read(&mut self, config: &Config) -> Option<Certificate> {
         let due = self
             .read_at

@@ -1,7 +1,7 @@
-//! What an instance says of itself, from what was seen: role, readiness, message.
+//! Derives the role, readiness and status message of this instance from its observed state.
 //!
-//! Owns the words and when a change counts. Pure.
-//! Never: puts a time, a position or a lag into the store's status, which would make a quiet store write.
+//! All functions are pure. The result never contains a timestamp, an LSN or a lag, because those
+//! would cause status updates on an idle store.
 
 use std::time::Duration;
 
@@ -11,44 +11,44 @@ use crate::postgres::settings::RULE_OVERRIDDEN;
 use crate::postgres::vitals::Vitals;
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
 
-/// The longest message that the status takes, in characters; its schema says so.
+/// The maximum length of a status message in characters, as set in the CRD schema.
 pub(super) const MESSAGE_MAX: usize = 512;
 
-/// What readiness depends on.
+/// The inputs of [`evaluate`].
 #[derive(Clone, Debug)]
 pub struct Readiness<'a> {
-    /// The step of this turn.
+    /// The step planned in this tick.
     pub step: &'a NextStep,
-    /// What PostgreSQL said in this turn, if it answered.
+    /// PostgreSQL's status in this tick, if it responded.
     pub vitals: Option<&'a Vitals>,
-    /// The primary's name, or the last one's.
+    /// The name of the current or last known primary.
     pub primary: Option<&'a str>,
-    /// Whether anything is heard of it.
+    /// Whether heartbeats from the primary are arriving.
     pub heard: bool,
-    /// The synchronous rule that was in force when PostgreSQL was asked; none if it was being changed.
+    /// The `synchronous_standby_names` that should have been applied when PostgreSQL was polled.
+    /// `None` if it was being changed.
     pub rule: Option<&'a str>,
-    /// Whether a majority has it for the primary.
+    /// Whether a majority of voters confirms this instance as the primary.
     pub serving: bool,
-    /// A receiver that is silent for longer isn't streaming.
+    /// A WAL receiver that has received nothing for longer than this does not count as streaming.
     pub silence: Duration,
-    /// What went wrong last, if PostgreSQL doesn't run.
+    /// The last error. It is reported only while the instance is not ready.
     pub trouble: Option<&'a str>,
-    /// What a person should know though it doesn't keep the instance from serving.
+    /// Messages for the user that do not affect readiness.
     pub notes: &'a [String],
 }
 
-/// What an instance is.
+/// The role and readiness that an instance reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstanceState {
-    /// What it is.
     pub role: InstanceRole,
-    /// Whether it serves, or why not.
+    /// `Ok` if the instance is ready, otherwise the reason why it is not.
     pub ready: Result<(), String>,
-    /// For the status.
+    /// The message for the instance's entry in the store's status.
     pub message: Option<String>,
 }
 
-/// Judges.
+/// Computes the role, readiness and status message.
 #[must_use]
 pub fn judge(facts: &Readiness<'_>) -> InstanceState {
     let (role, ready) = role_and_readiness(facts);
@@ -97,7 +97,7 @@ fn role_and_readiness(facts: &Readiness<'_>) -> (InstanceRole, Result<(), String
         RunMode::Primary if vitals.in_recovery => starting("PostgreSQL is in recovery"),
         RunMode::Primary => (InstanceRole::Primary, primary_ready(facts, vitals)),
         RunMode::Standby if !vitals.in_recovery => {
-            // Nobody told it to; somebody promoted it by hand.
+            // The agent did not promote this standby, so it was promoted manually.
             (
                 InstanceRole::Failed,
                 Err(
@@ -110,11 +110,13 @@ fn role_and_readiness(facts: &Readiness<'_>) -> (InstanceRole, Result<(), String
     }
 }
 
-/// Whether what is to be said has time: it is of the kind that every failover brings, and most of it is over before anybody
-/// reads it. `seen` is what stands in the status.
+/// Returns whether the status update from `current` (as stored in the status) to `updated` can be
+/// deferred. This holds for the transient changes that accompany every failover, most of which are
+/// obsolete before they are read.
 ///
-/// Good news hasn't, nor has where the instance is or what it holds: others wait for it. Nor has a primary's word that a
-/// commit is no longer safe: another copy may be about to be done without.
+/// Other components wait for an instance to become ready and for changes to its address or data, so
+/// those are never deferred. Neither is a primary's loss of durability, because another instance
+/// may be about to be taken down.
 #[must_use]
 pub fn can_wait(seen: &InstanceStatus, now: &InstanceStatus) -> bool {
     let lasting = |entry: &InstanceStatus| InstanceStatus {
@@ -133,13 +135,14 @@ pub fn can_wait(seen: &InstanceStatus, now: &InstanceStatus) -> bool {
     };
     let good_news = now.ready == Some(true) && seen.ready != Some(true);
     let alone = now.durable == Some(false) && seen.durable == Some(true);
-    // Whoever becomes primary speaks of databases that were there before.
+    // A new primary reports drill databases that already existed, which is not a real change.
     let drills = seen.role == now.role && seen.drills != now.drills;
     !good_news && !alone && !drills && lasting(seen) == lasting(now)
 }
 
-/// Whether PostgreSQL goes by its rule. While one takes the place of another, it goes by one of the two, and whichever
-/// that is holds what has been acknowledged.
+/// Returns whether PostgreSQL applies the expected `synchronous_standby_names`. During a change
+/// (`None`), PostgreSQL applies either the old or the new value, and both protect acknowledged
+/// commits.
 #[must_use]
 pub fn in_force(vitals: &Vitals, rule: Option<&str>) -> bool {
     rule.is_none_or(|rule| rule == vitals.sync_names)
@@ -158,7 +161,8 @@ fn primary_ready(facts: &Readiness<'_>, vitals: &Vitals) -> Result<(), String> {
 fn standby_ready(facts: &Readiness<'_>, vitals: &Vitals) -> Result<(), String> {
     let primary = facts.primary.unwrap_or("the primary");
     if !facts.heard {
-        // PostgreSQL waits twice as long, and somebody has to know by then why nothing can be written.
+        // PostgreSQL's replication timeout is twice as long, and the status must explain the
+        // blocked writes before then.
         return Err(format!("no heartbeat from {primary}"));
     }
     let Some(receiver) = &vitals.receiver else {
@@ -225,8 +229,8 @@ mod tests {
         vitals.sync_names.clear();
         let why = judge_of(&step, Some(&vitals), &[]).ready.unwrap_err();
         assert!(why.contains("postgresql.auto.conf"), "{why}");
-        assert!(!why.contains("ALTER SYSTEM"), "it is forbidden: {why}");
-        // Its successor, asked for while it was being put in force.
+        assert!(!why.contains("ALTER SYSTEM"), "ALTER SYSTEM is disabled: {why}");
+        // PostgreSQL was polled while a new quorum configuration was being applied.
         assert!(in_force(&vitals, None));
         vitals.in_recovery = true;
         assert_eq!(
@@ -301,7 +305,7 @@ mod tests {
         let primary = InstanceStatus {
             role: Some(InstanceRole::Primary),
             term: Some(2),
-            // Nobody follows it yet.
+            // No standby follows the new primary yet.
             commits_wait: Some(true),
             ..standby.clone()
         };
@@ -315,7 +319,7 @@ mod tests {
         };
         assert!(can_wait(&standby, &alone));
         assert!(can_wait(&standby, &primary));
-        assert!(!can_wait(&alone, &standby), "good news");
+        assert!(!can_wait(&alone, &standby), "becoming ready is urgent");
         assert!(!can_wait(&standby, &moved));
         assert!(!can_wait(&standby, &fenced));
         let drill = |entry: &InstanceStatus| InstanceStatus {
@@ -325,7 +329,7 @@ mod tests {
         assert!(can_wait(&standby, &drill(&primary)));
         assert!(
             !can_wait(&primary, &drill(&primary)),
-            "a drill waits for it"
+            "a drill waits for its database"
         );
         let durable = |durable| InstanceStatus {
             durable: Some(durable),

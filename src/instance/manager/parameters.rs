@@ -1,7 +1,8 @@
-//! The user's parameters: which of them PostgreSQL runs with.
+//! Tracks which of the user's PostgreSQL parameters are in effect.
 //!
-//! Owns their trial before PostgreSQL is started with them, and the way back to those that worked last.
-//! Never: writes the configuration, which is `postgres::settings`'.
+//! New parameters are validated before PostgreSQL starts with them. If PostgreSQL still fails to
+//! start, the manager falls back to the last working set. `postgres::settings` renders the
+//! configuration file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,33 +14,35 @@ use crate::postgres::volume::{self, Volume};
 use crate::postgres::{log_size, settings};
 use domicile_api::parameters::{LIBRARIES, fingerprint};
 
-/// The fact on the volume with the parameters that worked last.
+/// The file on the volume that stores the last working parameters.
 const PARAMETERS_FACT: &str = "parameters.json";
 
-/// The user's parameters.
+/// The validation and fallback state of the user's parameters.
 #[derive(Default)]
 pub(super) struct Parameters {
-    /// Those that PostgreSQL runs, or is next started, with.
+    /// The parameters that PostgreSQL runs with, or will next start with.
     pub(super) in_use: BTreeMap<String, String>,
-    /// Those that it was last started with.
+    /// The parameters that PostgreSQL was last started with.
     started_with: BTreeMap<String, String>,
-    /// The trial of others, while it lasts.
+    /// The validation that is in progress, if any.
     pub(super) trial: Option<Task<Tried>>,
-    /// What came of the last trial.
+    /// The result of the last validation.
     tried: Option<Tried>,
-    /// PostgreSQL didn't start with those that were asked for: what it said.
+    /// PostgreSQL's startup error, if the manager has fallen back to the last working parameters.
     fallen_back: Option<String>,
-    /// As the store's status has it: which PostgreSQL has read.
+    /// The fingerprint of the requested parameters that PostgreSQL has loaded, for the store's
+    /// status. Empty after a fallback.
     read: String,
 }
 
-/// What the volume remembers, if it can be understood.
+/// Reads the last working parameters from the volume. Returns `None` if the file is missing or
+/// invalid.
 fn recall(volume: &Volume) -> Option<BTreeMap<String, String>> {
     volume.recall(PARAMETERS_FACT).ok().flatten()
 }
 
 impl Parameters {
-    /// Before any trial.
+    /// Creates the initial state, in which no parameters have been validated.
     pub(super) fn recall(volume: &Volume) -> Self {
         Self {
             started_with: recall(volume).unwrap_or_default(),
@@ -47,12 +50,13 @@ impl Parameters {
         }
     }
 
-    /// Whether those that are asked for were tried: nothing is started before.
+    /// Returns whether `requested` has been validated. PostgreSQL is not started until it has.
     pub(super) fn are_tried(&self, asked: &BTreeMap<String, String>) -> bool {
         self.tried.as_ref().is_some_and(|t| t.asked == *asked)
     }
 
-    /// Begins to try what is asked for, unless that was done or is under way.
+    /// Starts validating `requested`, unless it is already validated or a validation is in
+    /// progress.
     pub(super) fn begin_trial(&mut self, asked: &BTreeMap<String, String>, tools: Tools) {
         if self.trial.is_none() && !self.are_tried(asked) {
             let asked = asked.clone();
@@ -62,7 +66,8 @@ impl Parameters {
         }
     }
 
-    /// Takes the result of a trial that has ended. True if PostgreSQL is to run with other parameters.
+    /// Collects the result of a finished validation. Returns whether a new result was applied to
+    /// `in_use`.
     pub(super) fn end_trial(&mut self) -> bool {
         let Some(trial) = self.trial.take_if(|t| t.result.is_some()) else {
             return false;
@@ -76,12 +81,12 @@ impl Parameters {
         true
     }
 
-    /// Notes that PostgreSQL is being started with them.
+    /// Records that PostgreSQL is being started with `in_use`.
     pub(super) fn note_start(&mut self) {
         self.started_with = self.in_use.clone();
     }
 
-    /// Notes that PostgreSQL has read the ones in use.
+    /// Records that PostgreSQL has loaded `in_use`.
     pub(super) fn note_read(&mut self) {
         self.read = match &self.tried {
             Some(tried) if self.fallen_back.is_none() => fingerprint(&tried.asked),
@@ -89,17 +94,18 @@ impl Parameters {
         };
     }
 
-    /// Which ones PostgreSQL has read, as the store's status has it.
     pub(super) fn read(&self) -> &str {
         &self.read
     }
 
-    /// Whether another start would bring in what `pending` waits for. It wouldn't if PostgreSQL was started with the same already.
+    /// Returns whether a restart would apply the `pending` parameters. It would not if PostgreSQL
+    /// was already started with the same values.
     pub(super) fn wait_for_restart(&self, pending: &[String]) -> bool {
         !pending.is_empty() && self.in_use != self.started_with
     }
 
-    /// Has the volume remember what PostgreSQL was started with: it works, whatever the next change brings.
+    /// Saves the parameters that PostgreSQL started with to the volume, as the fallback for later
+    /// changes.
     pub(super) fn keep_working(&self, volume: &Volume) {
         if recall(volume).as_ref() == Some(&self.started_with) {
             return;
@@ -115,8 +121,11 @@ impl Parameters {
         });
     }
 
-    /// PostgreSQL understands those asked for, but has failed to start with them, and more than once: the next attempt is made with
-    /// those that worked last. If it fails with these as well, the others weren't to blame, and get their turn again.
+    /// Switches between the requested and the last working parameters after repeated startup
+    /// failures.
+    ///
+    /// The first call falls back to the last working parameters. If PostgreSQL fails with those
+    /// too, the requested parameters were not the cause, and the next call restores them.
     pub(super) fn doubt(&mut self, volume: &Volume, why: &str) {
         if self.fallen_back.take().is_some() {
             if let Some(tried) = &self.tried {
@@ -134,7 +143,8 @@ impl Parameters {
         }
     }
 
-    /// Which of them aren't in force, and don't come to be by themselves. `floors` is what the primary had.
+    /// Describes the parameters that are not applied and need user action. `minimums` holds the
+    /// primary's values that a standby must match.
     pub(super) fn troubles(&self, floors: &BTreeMap<String, u64>) -> Vec<String> {
         let mut troubles = Vec::new();
         if let Some(why) = &self.fallen_back {
@@ -168,7 +178,7 @@ impl Parameters {
         troubles
     }
 
-    /// How many of them aren't in force, those included that wait for another start (`pending`).
+    /// Counts the parameters that are not applied, including those `pending` a restart.
     pub(super) fn not_in_force(&self, floors: &BTreeMap<String, u64>, pending: &[String]) -> usize {
         let mut names: BTreeSet<&str> = pending.iter().map(String::as_str).collect();
         if let Some(tried) = &self.tried {
@@ -187,7 +197,7 @@ impl Parameters {
         names.len()
     }
 
-    /// What else a person should know of them.
+    /// Describes the parameters that are ignored or capped.
     pub(super) fn notes(&self, volume: log_size::VolumeRoom) -> Vec<String> {
         let mut notes = Vec::new();
         let reserved = self.tried.as_ref().map(|tried| &tried.reserved);
@@ -261,16 +271,17 @@ mod tests {
         assert_eq!(parameters.in_use, last);
         parameters.note_start();
         parameters.note_read();
-        assert_eq!(parameters.read(), "", "not those that were asked for");
+        assert_eq!(parameters.read(), "", "the requested parameters are not loaded");
         let idle = |pending: &[String]| parameters.not_in_force(&BTreeMap::new(), pending);
-        // `work_mem` and `huge_pages` aren't as asked for; the first waits for a start, too, and is still one.
+        // `work_mem` and `huge_pages` differ from the request. `work_mem` is also pending a
+        // restart, but counts only once.
         assert_eq!(
             idle(&["work_mem".to_owned(), "max_connections".to_owned()]),
             3
         );
         let troubles = parameters.troubles(&BTreeMap::new());
         assert!(troubles[0].ends_with("no memory"), "{troubles:?}");
-        // What it was started with is no reason to start it again.
+        // PostgreSQL was started with these parameters, so a restart would change nothing.
         assert!(!parameters.wait_for_restart(&["shared_buffers".to_owned()]));
 
         parameters.doubt(&volume, "no disk");

@@ -1,16 +1,18 @@
-//! What the instance does next: a pure function of what is seen.
+//! Chooses the instance's next step as a pure function of its observed state.
 //!
-//! Owns the rules for when a volume may be initialised, cloned over, started or stopped.
-//! Never: does I/O, reads a clock, or decides which instance is the primary: that is the failover protocol's, whose
-//! word is [`Duty`].
+//! The planner decides when the data directory may be initialized or replaced, and when PostgreSQL
+//! is started or stopped. It performs no I/O and reads no clock. The failover protocol chooses the
+//! primary and supplies the result as an [`AssignedRole`].
 //!
-//! Invariants, each a property test below:
-//! - a database cluster is never initialised while any identifier is known, or from a remembered store;
-//! - PostgreSQL is never started on, and nothing replaces, a volume that holds another system;
-//! - nothing is cloned over a copy unless the protocol has marked it as one that doesn't count any more; clients are
-//!   never let in before the store knows whose data they would write to; PostgreSQL is never started as a primary,
-//!   except once, over its socket, to found a store;
-//! - while the instance stands still, nothing is done.
+//! Property tests check these invariants:
+//! - `initdb` never runs while any system identifier is known, or on the basis of a cached store
+//!   object.
+//! - A data directory with a foreign system identifier is never started or replaced.
+//! - A data directory is replaced only after the failover protocol has marked it as invalid.
+//! - Clients are not accepted until the store's status records the system identifier.
+//! - PostgreSQL is never started as a primary, except for the bootstrap, which uses only the Unix
+//!   socket.
+//! - No step is taken while the instance is frozen for a drill.
 
 use std::time::Duration;
 
@@ -18,130 +20,128 @@ use crate::clusters::neighbours::Missing;
 use crate::postgres::data_directory::{Cluster, UNTOUCHED, VolumeContent};
 use crate::postgres::postmaster::RunMode;
 
-/// How current the view of the store is.
+/// How current the manager's copy of the store object is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
-    /// The API server answered in this life of the manager.
+    /// Read from the API server since the manager started.
     Live,
-    /// From the volume; the API server was given its time to answer.
+    /// Loaded from the cache on the volume, after the API server failed to respond in time.
     Remembered,
-    /// From the volume; the API server may still answer in a moment.
+    /// Loaded from the cache on the volume, while still waiting for the API server.
     Asking,
 }
 
-/// What the store's object says, as far as this instance's life depends on it.
+/// The parts of the store object that the planner needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreSeen {
-    /// How current it is.
     pub freshness: Freshness,
-    /// The instance that is to accept writes.
+    /// The primary according to the store's status.
     pub primary: Option<String>,
-    /// The system identifier of the store, if it has one: `status.systemIdentifier`, else the primary's.
+    /// The store's system identifier: `status.systemIdentifier`, or else the one that the primary
+    /// reports.
     pub system_identifier: Option<String>,
-    /// Whether any instance ever reported a system identifier, this one included.
+    /// Whether any instance, including this one, has ever reported a system identifier.
     pub any_identifier: bool,
-    /// Whether instances have ever agreed on a configuration: who is primary is theirs to say since then.
+    /// Whether the instances have ever agreed on a configuration. From then on they elect the
+    /// primary themselves.
     pub governed: bool,
-    /// Other clusters whose part in a new store's beginning is missing.
+    /// The remote clusters that the bootstrap of a new store is still waiting for.
     pub missing: Missing,
 }
 
-/// What the failover protocol wants of this instance.
+/// The role that the failover protocol assigns to this instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Duty {
-    /// It knows no configuration: a new store, or a new volume.
+    /// No configuration is known, because the store or the volume is new.
     Unknown,
-    /// Run as a standby; whom it follows is not this plan's matter.
+    /// Run as a standby. The agent chooses the upstream.
     Standby,
-    /// It's the primary, or about to be.
+    /// The instance is the primary or is being promoted.
     Primary,
-    /// Its copy doesn't count any more, and is to be replaced.
+    /// The data directory is no longer valid and must be rewound or re-cloned.
     Copy {
-        /// Whether somebody serves from whom it can be made.
+        /// Whether a primary is available as the source.
         ready: bool,
     },
-    /// A person has fenced it.
+    /// A user has fenced the instance.
     Fenced,
-    /// None: it stands still for a drill, and so does PostgreSQL. In words.
+    /// The instance and PostgreSQL are frozen for a drill. Holds the status message.
     StandStill(String),
 }
 
-/// Which programs there are.
+/// The PostgreSQL version that the image provides.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Programs {
-    /// PostgreSQL of this major version.
+    /// A supported major version.
     Major(u32),
-    /// None, or none that is supported; in words.
+    /// No supported version was found. Holds the error message.
     Missing(String),
 }
 
-/// PostgreSQL as a process.
+/// Whether PostgreSQL is running, and in which mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Process {
-    /// Not there.
     Stopped,
-    /// There, in this mode.
     Running(RunMode),
 }
 
-/// Everything the next step depends on.
+/// All inputs of [`next_step`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstanceSeen {
-    /// This instance.
+    /// The name of this instance.
     pub me: String,
-    /// The store, unless it was never seen.
+    /// The store, or `None` if it has never been read.
     pub store: Option<StoreSeen>,
-    /// PGDATA.
+    /// The state of PGDATA.
     pub content: VolumeContent,
-    /// Whether something unfinished lies beside PGDATA.
+    /// Whether an interrupted job has left files next to PGDATA.
     pub leftover: bool,
-    /// PostgreSQL's programs.
     pub programs: Programs,
-    /// PostgreSQL's process.
     pub process: Process,
-    /// A long piece of work under way, in words.
+    /// The description of the background job that is in progress, if any.
     pub job: Option<String>,
-    /// Whether certificate, key and authority are there.
+    /// Whether the certificate, its key and the CA bundle are mounted.
     pub certificate: bool,
-    /// Whether the application's credentials are there.
+    /// Whether the application's credentials are mounted.
     pub credentials: bool,
-    /// Whether the user's parameters were tried.
+    /// Whether the user's parameters have been validated.
     pub parameters_tried: bool,
-    /// After a failure: why, and how long to wait.
+    /// The last error and the remaining delay, while backing off after a failure.
     pub backing_off: Option<(String, Duration)>,
-    /// What the failover protocol wants.
     pub duty: Duty,
-    /// Whether this volume has held a copy of the store's data, as what it keeps beside them says.
+    /// Whether this volume has ever held the store's data, according to the state stored next to
+    /// PGDATA.
     pub held: bool,
 }
 
-/// The one next step.
+/// The action for the current tick.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NextStep {
-    /// Nothing can be done yet; in words.
+    /// Wait, for the given reason.
     Wait(String),
-    /// Nothing can be done until a person acts; in words.
+    /// Report the given error, which needs user action.
     Fail(String),
-    /// Remove what lies unfinished beside PGDATA.
+    /// Remove the files that an interrupted job left next to PGDATA.
     ClearLeftover,
-    /// Make a new database cluster.
+    /// Create a new data directory with `initdb`.
     InitDb,
-    /// Copy the primary's.
+    /// Clone the primary's data directory, or rewind to it.
     Clone {
-        /// Whether a present copy is replaced.
+        /// Whether an existing data directory is replaced.
         replace: bool,
     },
-    /// The store knows the new database cluster: this instance is its first voter.
+    /// Make this instance the first voter, now that the store's status records its system
+    /// identifier.
     Found,
-    /// Run PostgreSQL.
+    /// Start PostgreSQL.
     Start(RunMode),
-    /// Stop PostgreSQL; in words.
+    /// Stop PostgreSQL, for the given reason.
     Stop(String),
-    /// PostgreSQL runs as it should: look after it.
+    /// Run maintenance on a server that is already in the right mode.
     Serve(RunMode),
 }
 
-/// The next step.
+/// Chooses the next step.
 #[must_use]
 pub fn next(seen: &InstanceSeen) -> NextStep {
     if let Duty::StandStill(why) = &seen.duty {
@@ -165,21 +165,22 @@ pub fn next(seen: &InstanceSeen) -> NextStep {
         (Process::Running(RunMode::Founding) | Process::Stopped, Err(NextStep::Found)) => {
             NextStep::Found
         }
-        // A standby that can't go on is stopped before it's replaced.
+        // Stop a standby before its data directory is replaced.
         (Process::Running(_), Err(NextStep::Clone { .. } | NextStep::ClearLeftover))
             if seen.duty == (Duty::Copy { ready: true }) =>
         {
             NextStep::Stop("the data directory must be rewound or re-cloned".to_owned())
         }
-        // Whatever else can't be satisfied now would have kept it from starting; it's no reason to take a
-        // serving PostgreSQL down (a lost certificate mount, a changed image, an unreachable API server).
+        // Any other unmet condition, such as a missing certificate mount, a changed image or an
+        // unreachable API server, only prevents a start. It is no reason to stop a running server.
         (Process::Running(now), Err(_)) => NextStep::Serve(now),
         (Process::Stopped, Ok(mode)) => startable(seen, mode),
         (Process::Stopped, Err(step)) => step,
     }
 }
 
-/// What keeps a PostgreSQL that runs from being started again, if it were stopped now; in words.
+/// Returns the error that would prevent the running server from starting again if it were stopped
+/// now.
 #[must_use]
 pub fn complaint(seen: &InstanceSeen) -> Option<String> {
     match wanted(seen) {
@@ -188,7 +189,7 @@ pub fn complaint(seen: &InstanceSeen) -> Option<String> {
     }
 }
 
-/// As what PostgreSQL is to run, or what has to come first.
+/// Returns the mode in which PostgreSQL should run, or the step that must come first.
 fn wanted(seen: &InstanceSeen) -> Result<RunMode, NextStep> {
     let wait = |why: &str| Err(NextStep::Wait(why.to_owned()));
     let fail = |why: String| Err(NextStep::Fail(why));
@@ -209,7 +210,8 @@ fn wanted(seen: &InstanceSeen) -> Result<RunMode, NextStep> {
         Programs::Missing(why) => return fail(why.clone()),
         Programs::Major(major) => *major,
     };
-    // Only as long as the instances themselves have never agreed on anything.
+    // The operator's choice of primary applies only until the instances first agree on a
+    // configuration.
     let first = unknown && !store.governed && store.primary.as_deref() == Some(&seen.me);
 
     match &seen.content {
@@ -249,7 +251,8 @@ fn wanted(seen: &InstanceSeen) -> Result<RunMode, NextStep> {
             if seen.duty == Duty::Fenced {
                 return wait("the instance was fenced manually");
             }
-            // A new store's standbys count as such before they have their first copy.
+            // The standbys of a new store have that role before their first clone, so the role
+            // alone does not imply lost data.
             if seen.held && (seen.duty == Duty::Primary || seen.duty == Duty::Standby) {
                 return wait(
                     "the volume has lost its data and is empty; waiting for a running primary to clone from. If no other instance has \
@@ -264,7 +267,7 @@ fn wanted(seen: &InstanceSeen) -> Result<RunMode, NextStep> {
     }
 }
 
-/// Whether the volume's database cluster is the store's, and of the image's version.
+/// Checks that the data directory has the store's system identifier and the image's major version.
 fn fits(
     seen: &InstanceSeen,
     store: &StoreSeen,
@@ -290,8 +293,9 @@ fn fits(
     Ok(())
 }
 
-/// What is to become of the remains of a copy. If this volume has held one, they are that, and are replaced as an empty
-/// volume is filled, as soon as another copy serves; else they are somebody's, and stay as they are.
+/// Plans for an incomplete data directory. If this volume has held the store's data, the directory
+/// is re-cloned as soon as a primary is available. Otherwise its origin is unknown, and it is left
+/// untouched.
 fn remains(seen: &InstanceSeen, store: &StoreSeen, why: &str) -> Result<RunMode, NextStep> {
     match seen.duty {
         Duty::Fenced => Err(NextStep::Wait(
@@ -308,7 +312,7 @@ fn remains(seen: &InstanceSeen, store: &StoreSeen, why: &str) -> Result<RunMode,
     }
 }
 
-/// What is to become of the database cluster that is there.
+/// Plans for a valid data directory.
 fn present(
     seen: &InstanceSeen,
     store: &StoreSeen,
@@ -317,7 +321,8 @@ fn present(
 ) -> Result<RunMode, NextStep> {
     match seen.duty {
         Duty::Unknown if first && !cluster.standby => {
-            // With several clusters each has to know whose data it is: none takes another's for the store's then.
+            // Every Kubernetes cluster of the store must know the system identifier first, so that
+            // none of them accepts other data as the store's.
             if store.system_identifier.is_some() && store.missing.unnamed.is_empty() {
                 Err(NextStep::Found)
             } else {
@@ -347,7 +352,7 @@ fn present(
     }
 }
 
-/// A copy of the primary's where there is none that counts.
+/// Plans a clone of the primary onto a volume without valid data.
 fn copy(seen: &InstanceSeen, replace: bool) -> NextStep {
     if !seen.certificate {
         return NextStep::Wait("waiting for the certificate Secret".to_owned());
@@ -355,7 +360,8 @@ fn copy(seen: &InstanceSeen, replace: bool) -> NextStep {
     clear_or(seen, NextStep::Clone { replace })
 }
 
-/// Work that writes beside PGDATA: after any back-off, and never over leftovers.
+/// Returns `step`, which writes next to PGDATA, unless a backoff is pending or leftovers must be
+/// removed first.
 fn clear_or(seen: &InstanceSeen, step: NextStep) -> NextStep {
     if let Some((why, _)) = &seen.backing_off {
         return NextStep::Wait(why.clone());
@@ -367,7 +373,7 @@ fn clear_or(seen: &InstanceSeen, step: NextStep) -> NextStep {
     }
 }
 
-/// What is still needed to start.
+/// Returns the start step, or the step for its first unmet precondition.
 fn startable(seen: &InstanceSeen, mode: RunMode) -> NextStep {
     if let Some((why, _)) = &seen.backing_off {
         return NextStep::Wait(why.clone());
@@ -381,7 +387,8 @@ fn startable(seen: &InstanceSeen, mode: RunMode) -> NextStep {
     if mode == RunMode::Founding && !seen.credentials {
         return NextStep::Wait("waiting for the application credentials Secret".to_owned());
     }
-    // A start with the parameters of an earlier life, or of an earlier store, would soon be followed by another.
+    // Starting with cached parameters, which may be outdated or belong to an earlier store, could
+    // soon require a restart.
     if seen
         .store
         .as_ref()

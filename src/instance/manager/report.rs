@@ -1,6 +1,8 @@
-//! Saying how it is: to the store's status, the endpoints, the probes and the metrics.
+//! The report phase of the reconcile loop: publishes the instance's state to the store's status,
+//! the Service endpoints, the probes and the metrics.
 //!
-//! Owns the gathering of what `own_entry` judges, and who is told. Never: blocks on anybody who is told.
+//! This module collects the inputs for `readiness` and distributes the result. It never blocks on a
+//! consumer.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -28,15 +30,15 @@ use domicile_api::privacy_data_store::{
 use domicile_failover::Configuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 
-/// So many databases of drills the status takes; its schema says so.
+/// The maximum number of drill databases in a status entry, as set in the CRD schema.
 const DRILLS_MAX: usize = 16;
 
-/// A term as the kinds have it.
+/// Converts a term or version to the integer type of the CRDs.
 fn term(term: u64) -> i64 {
     i64::try_from(term).unwrap_or(i64::MAX)
 }
 
-/// What the instances have agreed on.
+/// Converts the failover protocol's configuration to its status representation.
 fn agreed_configuration(c: &Configuration<String>) -> AgreedConfiguration {
     AgreedConfiguration {
         term: term(c.term),
@@ -50,7 +52,7 @@ fn agreed_configuration(c: &Configuration<String>) -> AgreedConfiguration {
     }
 }
 
-/// The failover that made this instance primary.
+/// Returns the failover that made this instance the primary, while it is serving.
 fn won_failover(view: &AgentView, instance: &str, slots: &SlotSync) -> Option<LastFailover> {
     let last = view.failover.as_ref().filter(|_| view.serving)?;
     let at = |t: Option<jiff::Timestamp>| t.map(MicroTime);
@@ -100,7 +102,8 @@ impl Manager {
             .primary
             .as_deref()
             .or_else(|| self.known.store.as_deref().and_then(store_view::primary))
-            // What the store's object says is older than this instance's own fall.
+            // If the store's status names this instance although it is not serving, the status is
+            // stale.
             .filter(|p| view.serving || *p != self.ground.config.instance);
         let silence = settings::replication_timeout(self.known.detection_seconds());
         let verdict = own_entry::judge(&Readiness {
@@ -127,7 +130,7 @@ impl Manager {
             self.links.reported_term = failover.term;
             self.ground.metrics.promoted(failover);
         }
-        // Whoever writes the endpoints says so in the store's status; it comes back from there.
+        // The writer of the endpoints records the routing time in the store's status.
         let routed = self.known.store.as_deref().and_then(|seen| {
             store_view::routed(
                 seen,
@@ -201,7 +204,7 @@ impl Manager {
             .filter_map(|name| store_view::entry(store, name))
             .filter(|e| e.ready == Some(true))
             .collect();
-        // Each cluster leads to its own, if it has any.
+        // Prefer the standbys in this Kubernetes cluster, if there are any.
         let here = |e: &&&InstanceStatus| cluster(&e.name) == cluster(&self.ground.config.instance);
         let any = standbys.iter().any(|e| here(&e));
         let standbys = standbys.iter().filter(|e| here(e) || !any);
@@ -218,12 +221,13 @@ impl Manager {
         let several = self.known.store.as_deref();
         let several = several.is_some_and(|s| !s.spec.other_clusters().is_empty());
         self.links.api.wish.send_if_modified(|now| {
-            // Of a primary in another cluster somebody else may speak by now.
+            // In a multi-cluster store, another instance may by now publish the endpoints of a
+            // remote primary.
             if let Some(now) = now
                 && (serving || !several)
             {
-                // While it can't tell who serves, what it said last stands: an address that is taken away
-                // for a second is a failed connection for nothing.
+                // Keep the last endpoints while the primary is unknown. Removing an address briefly
+                // would fail connections needlessly.
                 wish.read_write = wish.read_write.take().or_else(|| now.read_write.clone());
                 wish.read_only = wish.read_only.take().or_else(|| now.read_only.clone());
             }
@@ -233,7 +237,7 @@ impl Manager {
         });
     }
 
-    /// The last words: not serving any more.
+    /// Publishes the final status, in which the instance is no longer ready.
     pub(super) fn report_stopping(&self) {
         self.links.api.wish.send_if_modified(|now| {
             let Some(wish) = now else { return false };
@@ -254,7 +258,7 @@ impl Manager {
         });
     }
 
-    /// What a person should know though it keeps nobody from working.
+    /// Collects the messages for the user that do not affect readiness.
     fn notes(&self) -> Vec<String> {
         let mut notes: Vec<String> = self.upkeep.refusal.iter().cloned().collect();
         notes.extend_from_slice(self.upkeep.rights.words());
@@ -285,7 +289,7 @@ impl Manager {
         notes
     }
 
-    /// Names of the parameters that wait for another start of the PostgreSQL that runs.
+    /// Returns the parameters that are pending a restart of the running server.
     fn pending_restart(&self) -> &[String] {
         match self.postgres {
             Some(_) => &self.upkeep.pending_restart,
@@ -293,13 +297,14 @@ impl Manager {
         }
     }
 
-    /// Which parameters aren't in force for good.
+    /// Describes the parameters that cannot be applied without user action.
     fn parameters_trouble(&self) -> Option<String> {
         let troubles = self.parameters.troubles(&self.upkeep.floors).join("; ");
         (!troubles.is_empty()).then(|| troubles.chars().take(MESSAGE_MAX).collect())
     }
 
-    /// How large the volume should become, if the store lets volumes grow by themselves.
+    /// Returns the size to which the volume should be expanded, if the store enables automatic
+    /// expansion.
     fn volume_wanted(&self) -> Option<String> {
         let store = self.known.store.as_deref()?;
         store.spec.storage.grow_to.as_ref()?;
@@ -313,8 +318,8 @@ impl Manager {
         }
     }
 
-    /// The identifier for the store to know. It's what opens a new database cluster to clients, so it is said
-    /// only once the application's role and database are made.
+    /// Returns the system identifier to publish. Publishing it opens a new store to clients, so it
+    /// is withheld until the application's role and database exist.
     fn reported_identifier(&self) -> Option<String> {
         let founding = self.postgres.as_ref().map_or_else(
             || self.unknown_primary(),
@@ -326,7 +331,8 @@ impl Manager {
         self.system_identifier()
     }
 
-    /// Whether this is the primary of a store that knows no identifier.
+    /// Returns whether this instance is the primary of a store without a system identifier. Also
+    /// true while the store is unknown.
     fn unknown_primary(&self) -> bool {
         self.known.store.as_ref().is_none_or(|s| {
             store_view::primary(s) == Some(&self.ground.config.instance)
@@ -341,6 +347,7 @@ impl Manager {
         }
     }
 
+    /// Builds this instance's entry in the store's status.
     fn entry(&self, view: &AgentView, verdict: &own_entry::InstanceState) -> InstanceStatus {
         InstanceStatus {
             name: self.ground.config.instance.clone(),
@@ -388,7 +395,8 @@ impl Manager {
         }
     }
 
-    /// The databases of failover drills, if this is the primary: a standby's are not its own to speak of.
+    /// Returns the databases of failover drills. Only the primary reports them, because a standby's
+    /// are replicated.
     fn drills(&self, role: InstanceRole) -> Vec<String> {
         let (Some(vitals), Some(store), InstanceRole::Primary) =
             (self.vitals(), &self.known.store, role)
@@ -400,6 +408,7 @@ impl Manager {
         there
     }
 
+    /// Builds the detailed status that the instance serves over HTTP.
     fn status(
         &self,
         view: &AgentView,

@@ -1,6 +1,4 @@
-//! Failures, and how long each keeps the instance from trying again.
-//!
-//! Owns the pauses. Never: decides what is tried.
+//! Exponential backoff for failed jobs and PostgreSQL starts.
 
 use std::time::{Duration, Instant};
 
@@ -8,19 +6,19 @@ use tracing::error;
 
 use crate::config::Timing;
 
-/// What has failed in a row.
+/// Consecutive failures and the current backoff.
 #[derive(Default)]
 pub(super) struct Retries {
-    /// So many starts of PostgreSQL have ended before it answered.
+    /// The number of consecutive starts in which PostgreSQL exited before responding.
     pub(super) starts_in_vain: u32,
-    /// So many pieces of work, or PostgreSQLs, have failed: each makes the pause longer.
+    /// The number of consecutive failed jobs and PostgreSQL crashes. Each doubles the delay.
     pub(super) failures: u32,
-    /// What failed last, and until when nothing is tried.
+    /// The last error, and the earliest time of the next attempt.
     failed: Option<(String, Instant)>,
 }
 
 impl Retries {
-    /// Notes a failure: the next attempt comes after a pause that doubles.
+    /// Records a failure and doubles the delay before the next attempt, up to the maximum.
     pub(super) fn fail(&mut self, why: String, timing: &Timing) {
         self.failures = self.failures.saturating_add(1);
         let pause = timing
@@ -36,29 +34,30 @@ impl Retries {
         self.failed = Some((why, Instant::now() + pause));
     }
 
-    /// Has the next attempt wait for a short while, without counting a failure.
+    /// Delays the next attempt by the base backoff, without counting a failure.
     pub(super) fn rest(&mut self, why: &str, timing: &Timing) {
         self.failed = Some((why.to_owned(), Instant::now() + timing.backoff));
     }
 
-    /// Notes that a piece of work succeeded.
+    /// Resets the backoff after a successful job.
     pub(super) fn succeed(&mut self) {
         self.failures = 0;
         self.failed = None;
     }
 
-    /// What failed last, though its pause may be over.
+    /// Returns the last error, even if its backoff has expired.
     pub(super) fn last_failure(&self) -> Option<&str> {
         self.failed.as_ref().map(|(why, _)| why.as_str())
     }
 
-    /// What is left of the pause; zero once it is over, none if nothing has failed.
+    /// Returns the remaining delay, which is zero after it has expired, or `None` if nothing has
+    /// failed.
     pub(super) fn pause(&self) -> Option<Duration> {
         let (_, until) = self.failed.as_ref()?;
         Some(until.saturating_duration_since(Instant::now()))
     }
 
-    /// What failed, and how long nothing is tried yet; none once the pause is over.
+    /// Returns the last error and the remaining delay, or `None` if the backoff has expired.
     pub(super) fn backing_off(&self) -> Option<(String, Duration)> {
         let left = self.pause().filter(|left| !left.is_zero())?;
         Some((self.last_failure()?.to_owned(), left))
@@ -86,7 +85,7 @@ mod tests {
         }
         retries.rest("the lease was over", &timing);
         assert!(retries.pause().unwrap() <= timing.backoff);
-        assert_eq!(retries.failures, 4, "it is no failure");
+        assert_eq!(retries.failures, 4, "a delayed retry does not count as a failure");
         retries.succeed();
         assert_eq!((retries.pause(), retries.last_failure()), (None, None));
     }

@@ -1,7 +1,8 @@
-//! PostgreSQL's life: started, asked, stopped, ended.
+//! Starts, polls and stops PostgreSQL, and handles its exit.
 //!
-//! Owns what is known of a PostgreSQL only while it runs: it goes with it, so that none of it can be taken for its
-//! successor's. Never: decides when PostgreSQL is to run, and as what.
+//! State that is valid for only one run of the server lives in [`RunningPostgres`] and is dropped
+//! when the server exits, so it cannot be attributed to the next run. `plan` decides when
+//! PostgreSQL runs and in which mode.
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
@@ -22,17 +23,17 @@ use crate::postgres::{hba, programs};
 use crate::replication::{overlapping_wal, receiver, synchronous_rule};
 use domicile_shared::files;
 
-/// A PostgreSQL that runs, and what is known of it.
+/// A running PostgreSQL server and its observed state.
 pub(super) struct RunningPostgres {
     pub(super) process: Postmaster,
-    /// Since when it is being stopped.
+    /// When the manager requested a shutdown.
     pub(super) stopping: Option<Instant>,
     session: Option<Session>,
-    /// What it answered in this turn.
+    /// The status polled in this tick, if the server responded.
     pub(super) vitals: Option<Vitals>,
-    /// When it was last asked for an answer that came.
+    /// When the last successful poll was sent.
     pub(super) asked: Option<Instant>,
-    /// Since when it answers.
+    /// When the server first responded.
     serves_since: Option<Instant>,
 }
 
@@ -48,24 +49,24 @@ impl RunningPostgres {
         }
     }
 
-    /// The process alone: whatever else is known of it is forgotten.
+    /// Returns the postmaster, dropping the connection and the observed state.
     pub(super) fn into_process(self) -> Postmaster {
         self.process
     }
 
-    /// A connection to it, if there is one.
+    /// Returns the manager's connection, if one is open.
     pub(super) fn session(&self) -> Option<&Session> {
         self.session.as_ref()
     }
 }
 
 impl Manager {
-    /// What PostgreSQL answered in this turn.
+    /// Returns the status polled in this tick, if PostgreSQL responded.
     pub(super) fn vitals(&self) -> Option<&Vitals> {
         self.postgres.as_ref()?.vitals.as_ref()
     }
 
-    /// Writes what PostgreSQL reads, and starts it.
+    /// Writes the configuration files and starts PostgreSQL.
     pub(super) async fn start_postgres(&mut self, mode: RunMode) -> anyhow::Result<()> {
         let Some(Ok(programs)) = self.disk.programs.clone() else {
             anyhow::bail!("the PostgreSQL binaries were not found");
@@ -86,15 +87,15 @@ impl Manager {
         if let Some(certificate) = &self.mounted.certificate {
             certificate.install_server(&self.ground.config.run)?;
         }
-        // Always without an upstream first: whatever this instance promised before, it streams only once the
-        // manager knows from whom.
+        // Always start without an upstream. Whatever this instance promised in earlier elections,
+        // it must not stream until the current primary is known.
         receiver::forsake(&self.ground.config.run)?;
-        // And always with a rule that nobody satisfies: a standby that is promoted by whatever accident must not
-        // acknowledge a commit.
+        // Always start with a quorum that no standby can satisfy, so that an accidentally promoted
+        // standby cannot acknowledge commits.
         synchronous_rule::write(&self.ground.config.run, synchronous_rule::NOBODY)?;
         if mode == RunMode::Standby {
-            // PostgreSQL wouldn't start beside them either, but until then a receiver that hangs would go on
-            // acknowledging what it writes to a file that is taken away below.
+            // PostgreSQL would refuse to start too, but in the meantime a hung WAL receiver could
+            // keep acknowledging writes to a segment that is removed below.
             if !self.links.agent.server.is_over()? {
                 anyhow::bail!("processes of the previous PostgreSQL server are still running");
             }
@@ -136,7 +137,8 @@ impl Manager {
         Ok(())
     }
 
-    /// Reads what the primary has of the parameters that a copy may not have less of.
+    /// Reads from `pg_control` the primary's values of the parameters that a standby must match or
+    /// exceed.
     pub(super) async fn read_floors(&mut self, programs: &Programs) {
         let data = self.ground.volume.data();
         match programs::control_settings(programs, &data, &self.ground.children).await {
@@ -150,7 +152,7 @@ impl Manager {
         }
     }
 
-    /// Asks PostgreSQL how it is.
+    /// Polls PostgreSQL's status, connecting first if necessary.
     pub(super) async fn query_postgres(&mut self) {
         let Some(running) = &mut self.postgres else {
             return;
@@ -164,7 +166,8 @@ impl Manager {
         }
         let limit = self.ground.config.timing.statement;
         if running.session.is_none() {
-            // A connection that comes too early costs PostgreSQL a line in its log, ten times a second.
+            // Check the PID file first. Premature connection attempts would make PostgreSQL log ten
+            // errors per second.
             if !accepts_connections(&self.ground.volume.data(), running.process.pid()) {
                 let patience = self.ground.config.timing.clone_stall;
                 if running.stopping.is_none() && running.process.age() >= patience {
@@ -210,13 +213,15 @@ impl Manager {
                     "failed to query the status of PostgreSQL on this instance"
                 );
                 self.upkeep.trouble = Some(format!("{e:#}"));
-                // A connection that didn't answer in time may answer the wrong question later.
+                // Reconnect, because the late response to a timed-out query could be mistaken for
+                // the response to a later one.
                 running.session = None;
             }
         }
     }
 
-    /// Has PostgreSQL stop, and at once if it takes too long.
+    /// Requests a fast shutdown. Later calls escalate to an immediate shutdown once the timeout has
+    /// passed.
     pub(super) fn stop_postgres(&mut self, why: &str) {
         let Some(running) = &mut self.postgres else {
             return;
@@ -235,7 +240,7 @@ impl Manager {
         }
     }
 
-    /// Draws the conclusions from PostgreSQL's end: what it means, and how soon the next start may come.
+    /// Classifies PostgreSQL's exit and sets the backoff before the next start.
     pub(super) fn handle_postgres_end(&mut self, status: Option<ExitStatus>) {
         let EndedPostgres {
             postmaster,
@@ -263,8 +268,8 @@ impl Manager {
         if served.is_some_and(|since| since.elapsed() >= Duration::from_secs(60)) {
             self.retries.failures = 0;
         }
-        // Nothing is wrong with it, and a network that comes and goes must not add up to a long pause. A short one, since
-        // processes of it may still be ending.
+        // An expired lease is not a PostgreSQL failure, and a flapping network must not accumulate
+        // a long backoff. Wait briefly, because some processes may still be exiting.
         if killed && lease_over {
             let why = "PostgreSQL was killed because the primary lease expired";
             info!("{why}");
@@ -287,7 +292,8 @@ impl Manager {
         }
         let why = if full {
             let (free, size) = self.ground.volume.space().unwrap_or(self.disk.space);
-            // Tried again at the longest pause only: each attempt costs a recovery, and writes.
+            // Use the maximum backoff, because each attempt runs crash recovery and writes to the
+            // volume.
             self.retries.failures = self.retries.failures.max(16);
             format!(
                 "PostgreSQL stopped because the volume is full ({} of {} MiB free); increase spec.storage.size or free up space",
@@ -295,7 +301,7 @@ impl Manager {
                 size >> 20
             )
         } else if killed {
-            // It had no time for words: its last ones are about something else.
+            // A killed server logs nothing, so its last message is unrelated.
             "PostgreSQL was killed by SIGKILL, probably because it ran out of memory".to_owned()
         } else {
             let said = said.map(|s| format!(": {s}")).unwrap_or_default();

@@ -1,7 +1,8 @@
-//! The end: the instance is told to stop.
+//! Graceful shutdown of the instance.
 //!
-//! Owns the order: say so, hand over, stop PostgreSQL, and all of it within the time that a pod has.
-//! Never: waits for an instance that doesn't take over.
+//! The manager reports that it is stopping, switches over if it is the primary, and stops
+//! PostgreSQL, all within the pod's termination grace period. It does not wait indefinitely for
+//! another instance to take over.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,7 @@ use crate::postgres::postmaster::Stop;
 use crate::probes::Published;
 
 impl Manager {
-    /// Ends everything that this instance does.
+    /// Cancels background jobs, steps down and stops PostgreSQL.
     pub(super) async fn shut_down(&mut self, how: Stop) {
         info!(?how, "shutting down");
         self.report_stopping();
@@ -29,7 +30,7 @@ impl Manager {
         if how == Stop::Fast {
             how = self.hand_over(begun, limit).await;
         } else if self.links.agent.view.borrow().stands_still.is_some() {
-            // A PostgreSQL that stands still hears nothing: the agent ends that.
+            // A frozen server cannot handle signals, so have the agent end the freeze.
             let _ = self.links.agent.input.send(AgentInput::Leave);
         }
         let Some(running) = self.postgres.take() else {
@@ -61,8 +62,9 @@ impl Manager {
         info!("PostgreSQL stopped");
     }
 
-    /// A primary hands over before it goes, and stays a moment longer as a voter, so that the others need not wait
-    /// for its silence. Others leave at once.
+    /// Leaves the failover protocol and returns the shutdown mode to use. A primary switches over
+    /// first and briefly remains a voter, so that the others need not wait for the failure
+    /// detection timeout. Standbys leave immediately.
     async fn hand_over(&mut self, begun: Instant, limit: Duration) -> Stop {
         let led = {
             let view = self.links.agent.view.borrow();
@@ -96,7 +98,7 @@ impl Manager {
         }
     }
 
-    /// For the liveness probe.
+    /// Updates the timestamp that the liveness probe checks.
     fn show_alive(&self) {
         let turn = Published {
             turn: Instant::now(),

@@ -1,6 +1,6 @@
-//! Replication slots: one for each other instance, which keeps the log that it still needs.
+//! Reconciles the physical replication slots that retain WAL for the other instances.
 //!
-//! Owns when a slot is made, let go on and dropped. Never: drops a slot that isn't an instance's of this store.
+//! Slots that do not belong to an instance of this store are never dropped.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -15,15 +15,17 @@ use crate::postgres::session::Session;
 use crate::postgres::{settings, vitals};
 use domicile_api::names;
 
-/// A slot of an instance that is listed no more is kept this long: a list may be incomplete for a moment.
+/// How long to keep the slot of an instance that is no longer listed, because the list can be
+/// briefly incomplete.
 const SLOT_GRACE: Duration = Duration::from_secs(60);
-/// Has one that nobody uses hold it back from the last checkpoint on.
+/// Advances an inactive slot to the redo LSN of the last checkpoint.
 const ADVANCE: &str = "SELECT pg_replication_slot_advance(s.slot_name, c.redo_lsn) \
     FROM pg_replication_slots s, pg_control_checkpoint() c \
     WHERE s.slot_name = $1::text::name AND NOT s.active AND s.restart_lsn < c.redo_lsn";
 
 impl Manager {
-    /// Has a primary keep one slot for each of the others, and none for who is gone.
+    /// Ensures that the primary has one slot for each other instance, and drops the slots of
+    /// removed instances.
     pub(super) async fn keep_slots(&mut self, vitals: &vitals::Vitals) -> anyhow::Result<()> {
         let Some(session) = self.postgres.as_ref().and_then(RunningPostgres::session) else {
             return Ok(());
@@ -39,11 +41,13 @@ impl Manager {
         );
         for slot in &wanted {
             let present = vitals.slots.iter().find(|s| s.name == *slot);
-            // Logical consumers take the position of an awaited slot for what its standby has flushed.
+            // Do not advance an awaited slot: logical consumers treat its position as the LSN that
+            // its standby has flushed.
             let idle =
                 present.is_some_and(|s| !s.active && s.reserves) && !self.slot_sync.awaits(slot);
             if due && streaming.contains(slot) && idle {
-                // It began to stream during the election, without its slot, and goes on so.
+                // The standby started streaming without its slot during the election, and still
+                // does not use it.
                 session.any(ADVANCE, &[slot]).await?;
             }
             if let Some(lost) = present.filter(|s| s.lost && !s.active) {
@@ -85,11 +89,13 @@ impl Manager {
         Ok(())
     }
 
-    /// Has a slot ready for each of those who would stream from here after a promotion, which would have to make them
-    /// otherwise, while everybody waits. They keep the log from a recent restartpoint on: who led before may have to go back
-    /// to where the histories parted, and who is away then needs what was written before.
+    /// Keeps a slot on this standby for each other instance, so that a promotion is not delayed by
+    /// creating them.
+    ///
+    /// The slots retain WAL from a recent restartpoint. A former primary may have to rewind to the
+    /// point of divergence, and an instance that is down during the failover needs the earlier WAL.
     pub(super) async fn prepare_slots(&mut self, vitals: &vitals::Vitals) -> anyhow::Result<()> {
-        // Without a stream there is nothing more to hold back, and a promotion may be near.
+        // Without a stream there is no new WAL to retain, and a promotion may be imminent.
         if !vitals.streams() {
             return Ok(());
         }
@@ -130,12 +136,12 @@ pub(super) async fn drop_slot(session: &Session, slot: &str) -> anyhow::Result<(
         .map(|_| ())
 }
 
-/// Whether a slot's name is that of an instance of this store, or of its archiver.
+/// Returns whether the slot belongs to an instance of this store or to its archiver.
 pub(super) fn is_own_slot(store: &str, slot: &str) -> bool {
     slot == names::ARCHIVE_SLOT || is_instance_slot(store, slot)
 }
 
-/// Whether a slot's name is that of an instance of this store.
+/// Returns whether the slot belongs to an instance of this store.
 fn is_instance_slot(store: &str, slot: &str) -> bool {
     slot.strip_prefix(&settings::slot(store))
         .and_then(|rest| rest.strip_prefix('_'))

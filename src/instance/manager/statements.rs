@@ -1,7 +1,7 @@
-//! Counts of statements, which `kubectl domicile slow` shows.
+//! Enables `pg_stat_statements`, which provides the data for `kubectl domicile slow`.
 //!
-//! Owns whether there are any, and that the administrator can ask for the counts.
-//! Never: has a store wait for that. What they hold, and how it is forgotten, is `postgres::statements`' and `residue`'s.
+//! A failure here is logged and never keeps the store from serving. Where the query texts are
+//! stored, and how they are purged, is handled in the `postgres` and `residue` modules.
 
 use std::time::Instant;
 
@@ -13,7 +13,8 @@ use crate::postgres::programs::Programs;
 use crate::postgres::statements::{self, LIBRARY};
 
 impl Manager {
-    /// Whether PostgreSQL is to be started with the library for it. If the image lacked it, that would be no start.
+    /// Prepares in-memory storage for query texts, and returns whether to preload
+    /// `pg_stat_statements`. PostgreSQL would fail to start if the image lacked the library.
     pub(super) fn can_count_statements(&self, programs: &Programs) -> bool {
         if !programs.have_library(LIBRARY) {
             return false;
@@ -26,9 +27,10 @@ impl Manager {
         kept.is_ok()
     }
 
-    /// On a primary.
+    /// Periodically ensures that the administrator can query `pg_stat_statements`. Runs on the
+    /// primary only.
     pub(super) async fn serve_statements(&mut self) {
-        // Not right after a failover, when others wait.
+        // Skip the first interval, so that this does not delay clients right after a failover.
         let seen = *self.upkeep.statements_seen.get_or_insert_with(Instant::now);
         if seen.elapsed() < self.ground.config.timing.files {
             return;

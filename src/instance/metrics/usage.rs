@@ -1,6 +1,6 @@
-//! Metrics of what PostgreSQL uses up, and of the end of its certificate.
+//! Collects the metrics of PostgreSQL's resource usage and of certificate expiry.
 //!
-//! Owns their names. Never: shows a number that isn't known, or of a server that doesn't answer; it has no line then.
+//! A metric is omitted while its value is unknown, for example because the server does not respond.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,26 +12,24 @@ use prometheus_client::registry::Unit;
 
 use crate::postgres::usage::Usage;
 
-/// Collects them. Clones are the same.
+/// The Prometheus collector. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct UsageMetrics(Arc<Mutex<Known>>);
 
-/// What is known at present.
 #[derive(Debug, Default)]
 struct Known {
-    /// What PostgreSQL said last, while it answers.
+    /// The last polled usage. `None` while PostgreSQL does not respond.
     usage: Option<Usage>,
-    /// When the certificate ends, in seconds since 1970.
+    /// In seconds since the Unix epoch.
     certificate_end: Option<i64>,
 }
 
 impl UsageMetrics {
-    /// Takes over what it says. `None`: it doesn't answer.
+    /// Replaces the usage values. Pass `None` while PostgreSQL does not respond.
     pub(super) fn observe(&self, usage: Option<&Usage>) {
         self.lock().usage = usage.cloned();
     }
 
-    /// Takes over when the certificate ends.
     pub(super) fn certified(&self, ends: Option<i64>) {
         self.lock().certificate_end = ends;
     }

@@ -1,6 +1,7 @@
-//! Dialling a peer: at all its addresses, until one answers that it accepts this instance.
+//! Opens an authenticated connection to a peer, trying all of its known addresses.
 //!
-//! Owns what counts as refused, and what as silence. Never: says that a peer is gone; that is `outgoing`.
+//! A failure is classified as either refused or unreachable. `outgoing` decides whether the peer is
+//! down.
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,7 +24,8 @@ use super::identity::PeerIdentity;
 use super::peer::Peer;
 use super::socket::{retransmit_steadily, socket_for, tune};
 
-/// How long the dial that confirms a sign may take, unless the peer is known to be farther away.
+/// The timeout of the dial that confirms a peer failure. It is raised for peers with a higher
+/// latency.
 pub(super) const CONFIRM: Duration = Duration::from_millis(150);
 
 pub(super) const CLOSED: &str = "the peer closed the connection";
@@ -32,18 +34,18 @@ pub(super) struct PeerConnection {
     pub(super) stream: TlsStream<TcpStream>,
     pub(super) reader: Reader,
     pub(super) address: SocketAddr,
-    /// What it took to make it.
+    /// How long it took to establish the connection, including the handshake.
     pub(super) took: Duration,
     pub(super) made_for: Generations,
 }
 
-/// Of the certificate and of the best address.
+/// The generations of the local certificate and of the peer's preferred address.
 pub(super) type Generations = (u64, u64);
 
 #[derive(Debug)]
 pub(super) enum DialFailure {
     Refused(String),
-    /// Of any other kind: an answer may come later.
+    /// Any failure other than a refused connection. The peer may still be running.
     Silent(String),
 }
 
@@ -55,24 +57,25 @@ impl DialFailure {
     }
 }
 
-/// Of what a connection made now would be made for.
+/// Returns the generations that a connection opened now would have.
 pub(super) fn generations(shared: &Shared, peer: &Peer) -> Generations {
     let identity = shared.identity.borrow().as_ref().map(|i| i.generation);
     (identity.unwrap_or(0), peer.addresses().generation)
 }
 
-/// Where to look for a peer.
+/// Which of a peer's addresses to dial.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Where {
-    /// Wherever it may be.
     Any,
-    /// Where it was seen last, if it ever was. Whoever is elsewhere is another process, which says nothing of the one that
-    /// may have ended; and at its predecessor's address mostly nobody answers, for as long as one waits.
+    /// Only the last authenticated address, if there is one. A process at another address is no
+    /// evidence about the one that may have exited, and a dial to the address of an earlier pod
+    /// usually runs into the timeout.
     Last,
 }
 
-/// Dials all addresses of a peer; the first that stands wins. Where it was seen last has a head start: at another
-/// address there may still be its predecessor.
+/// Dials the peer's addresses concurrently and returns the first connection that is established.
+/// The last authenticated address gets a head start, because the peer's previous pod may still be
+/// running at another one.
 pub(super) async fn dial(
     shared: Arc<Shared>,
     peer: Arc<Peer>,
@@ -125,14 +128,16 @@ pub(super) async fn dial(
     while let Some((nth, address, made)) = dials.next().await {
         let failure = match made {
             Ok(made) => {
-                // Known to be good; no reason to make a connection anew.
+                // Prefer this address without bumping the generation, which would force a
+                // reconnect.
                 peer.addresses().prefer(address);
                 return Ok(made);
             }
             Err(DialFailure::Refused(why)) => DialFailure::Refused(format!("{address}: {why}")),
             Err(DialFailure::Silent(why)) => DialFailure::Silent(format!("{address}: {why}")),
         };
-        // Where it was seen last counts. If it never was, one place that doesn't answer may be the right one.
+        // Report the error of the last authenticated address. Without one, prefer `Unreachable`,
+        // because an address that does not respond may be the right one.
         let counts = match &verdict {
             None => true,
             Some(_) if authenticated => nth == 0,
@@ -146,8 +151,8 @@ pub(super) async fn dial(
         .unwrap_or_else(|| DialFailure::Silent("the address of the peer is unknown".to_owned())))
 }
 
-/// Makes a connection, asking more than once for it: what asks for one and is lost, the kernel sends again only after a second
-/// (RFC 6298, 2.1).
+/// Opens a TCP connection, starting further attempts in parallel until one completes. The kernel
+/// would retransmit a lost SYN only after one second (RFC 6298, section 2.1).
 async fn connect(shared: &Shared, address: SocketAddr) -> io::Result<TcpStream> {
     let again = (shared.dial() / 2).max(CONFIRM);
     let mut asked = FuturesUnordered::new();
@@ -192,8 +197,8 @@ async fn dial_one(
         .await
         .map_err(silent)?;
     stream.flush().await.map_err(silent)?;
-    // In TLS 1.3 the client is done before the server has looked at its certificate: only an answer says that it
-    // was accepted.
+    // In TLS 1.3 the client finishes the handshake before the server has verified the client
+    // certificate. Only the server's hello confirms that it was accepted.
     let mut reader = Reader::default();
     match reader.next(&mut stream).await.map_err(silent)? {
         Some(body) => Hello::parse(&body).map_err(silent)?,

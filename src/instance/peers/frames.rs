@@ -1,6 +1,7 @@
-//! What is on the wire inside TLS: a length of four bytes, most significant first, and as many bytes.
+//! Framing of peer messages inside TLS: a four-byte big-endian length, followed by the body.
 //!
-//! Owns their limit and the hello. Never: makes room for more than [`LIMIT`], whatever a length says.
+//! The reader rejects a length above [`MAX_MESSAGE_BYTES`] before it allocates a buffer for the
+//! body.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,14 +10,14 @@ use bytes::{Buf as _, BytesMut};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-/// The longest message, in bytes.
+/// The maximum size of a frame's body.
 pub const LIMIT: usize = 64 << 10;
 const HEADER: usize = 4;
 
-/// First frame of either side.
+/// The first frame that each side sends.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(super) struct Hello {
-    /// Where its sender listens.
+    /// The address at which the sender accepts peer connections.
     pub(super) address: SocketAddr,
 }
 
@@ -31,10 +32,10 @@ impl Hello {
     }
 }
 
-/// By which the accepting side asks for a new connection in place of this one.
+/// An empty frame, with which the accepting side asks the dialer to replace the connection.
 pub(super) const RENEW: [u8; HEADER] = [0; HEADER];
 
-/// A frame with this body, unless it's too long.
+/// Encodes `body` as a frame. Returns `None` if it exceeds [`MAX_MESSAGE_BYTES`].
 pub(super) fn framed(body: &[u8]) -> Option<Vec<u8>> {
     let length = u32::try_from(body.len())
         .ok()
@@ -45,14 +46,15 @@ pub(super) fn framed(body: &[u8]) -> Option<Vec<u8>> {
     Some(frame)
 }
 
-/// Puts frames together again.
+/// Reassembles frames from a byte stream.
 #[derive(Debug, Default)]
 pub(super) struct Reader {
     buffer: BytesMut,
 }
 
 impl Reader {
-    /// The next frame's body, or `None` at the end. May be given up and called again.
+    /// Returns the body of the next frame, or `None` at the end of the stream. This method is
+    /// cancel safe.
     pub(super) async fn next(
         &mut self,
         stream: &mut (impl AsyncRead + Unpin),
@@ -90,7 +92,8 @@ impl Reader {
         self.buffer.advance(HEADER);
         let body = self.buffer.split_to(length).to_vec();
         if self.buffer.is_empty() {
-            // Not the room of the longest message that ever came, for as long as the connection lives.
+            // Release the buffer, so that one large message does not pin memory for the life of the
+            // connection.
             self.buffer = BytesMut::new();
         }
         Ok(Some(body))

@@ -1,7 +1,7 @@
-//! Who is who: TLS with certificates of the store's own authority on both sides.
+//! Mutual TLS between instances, with certificates from the store's CA.
 //!
-//! Owns how a certificate is used and the name in it is read. Never: resumes a session, which would let a peer in
-//! by a certificate that was good once.
+//! A peer is identified by the instance name in its certificate. Session resumption is disabled,
+//! because it would admit a peer whose certificate is no longer trusted.
 
 use std::sync::Arc;
 
@@ -20,19 +20,19 @@ use x509_parser::extensions::GeneralName;
 use domicile_api::names;
 use domicile_shared::tls::Certificate;
 
-/// What the two sides speak; another version of it would be another name.
+/// The ALPN identifier of the peer protocol. A new protocol version needs a new identifier.
 const PROTOCOL: &[u8] = b"domicile-peers/1";
 
-/// A certificate in use.
+/// The TLS client and server configurations for the current certificate.
 #[derive(Debug)]
 pub(super) struct PeerIdentity {
     pub(super) client: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,
-    /// Counts them.
+    /// Increases with each new certificate.
     pub(super) generation: u64,
 }
 
-/// What a certificate's Secret holds, read.
+/// The parsed contents of a certificate Secret.
 struct Parts {
     roots: Arc<RootCertStore>,
     chain: Vec<CertificateDer<'static>>,
@@ -56,10 +56,8 @@ fn parts(certificate: &Certificate) -> anyhow::Result<Parts> {
     })
 }
 
-/// How this instance shows itself to another, whose certificate has to be in the other's name.
-///
-/// # Errors
-/// If the certificate can't be used.
+/// Builds a TLS client configuration that authenticates with this instance's certificate and
+/// verifies the server's name against the store's CA.
 pub(crate) fn client_of(certificate: &Certificate) -> anyhow::Result<ClientConfig> {
     client(&parts(certificate)?)
 }
@@ -99,7 +97,8 @@ impl PeerIdentity {
     }
 }
 
-/// Keeps the identity up with the certificate. One that can't be used leaves the former in place.
+/// Publishes a new identity whenever the certificate changes. If the new certificate is invalid,
+/// the previous identity stays in use.
 pub(super) async fn follow(
     mut certificate: watch::Receiver<Option<Certificate>>,
     publish: watch::Sender<Option<Arc<PeerIdentity>>>,
@@ -130,16 +129,14 @@ pub(super) async fn follow(
             known = Some(now);
         }
         if certificate.changed().await.is_err() {
-            // Nobody will bring another; the present one stays.
+            // The sender is gone, so keep the current identity indefinitely.
             std::future::pending::<()>().await;
         }
     }
 }
 
-/// The name of the instance at the other end, whose certificate the handshake has verified.
-///
-/// # Errors
-/// In words, if the certificate isn't one of another instance of this store.
+/// Returns the instance name in a client certificate that the TLS handshake has verified. Fails if
+/// the certificate does not belong to another instance of this store.
 pub(super) fn name_of_client(
     store: &str,
     me: &str,
@@ -163,7 +160,7 @@ pub(super) fn name_of_client(
             GeneralName::DNSName(name) if names::slot(store, name).is_some() => Some(*name),
             _ => None,
         });
-    // One that stands for two instances stands for none.
+    // Reject a certificate that names more than one instance.
     match (ours.next(), ours.next()) {
         (Some(name), None) if name == me => {
             Err("the client presented this instance's own certificate".to_owned())

@@ -1,6 +1,7 @@
-//! Connections that peers have dialled: accepted, verified, read.
+//! Accepts, authenticates and reads the connections that peers open to this instance.
 //!
-//! Owns their number and their bounds. Never: reads a message before it knows whose it is.
+//! The numbers of connections and of pending handshakes are limited. No message is read before its
+//! sender is authenticated.
 
 use std::collections::VecDeque;
 use std::io;
@@ -22,29 +23,28 @@ use super::identity::{PeerIdentity, name_of_client};
 use super::socket::tune;
 use super::{PeerEvent, Shared};
 
-/// Connections at a time.
 const CONNECTIONS: usize = 64;
-/// Of one peer: the one in use, and its successor.
+/// The connection in use, plus its replacement.
 const OF_ONE: usize = 2;
-/// Strangers at a time.
 const HANDSHAKES: usize = 8;
-/// How long a stranger has to become a peer.
+/// Covers the TLS handshake and the exchange of hellos.
 const HANDSHAKE: Duration = Duration::from_secs(2);
-/// After a new certificate, how long those who were accepted under the old one may stay. The kubelets bring new
-/// Secrets to the other pods within less; after a change of the authority, old connections are all there is.
+/// How long connections that were accepted under the previous certificate stay open. The kubelets
+/// deliver new Secrets to the other pods within this time. Until then, after a change of CA, the
+/// old connections are the only ones that work.
 const GRACE: Duration = Duration::from_secs(120);
-/// Between two lines about refused strangers.
+/// The minimum time between two log messages about rejected connections.
 const LINE: Duration = Duration::from_secs(10);
 
 struct Incoming {
     name: String,
     stream: TlsStream<TcpStream>,
     reader: Reader,
-    /// Has seen the identity that this was accepted under.
+    /// Reports a change once the identity under which this connection was accepted is replaced.
     identity: watch::Receiver<Option<Arc<PeerIdentity>>>,
 }
 
-/// Accepts for as long as it's let.
+/// Accepts connections until the task is aborted.
 pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
     let mut identity = shared.identity.clone();
     if identity.wait_for(Option::is_some).await.is_err() {
@@ -60,14 +60,16 @@ pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => {
                     strangers.retain(|s| !s.is_finished());
-                    // The oldest goes: a peer needs milliseconds, so whoever holds a place for long is none.
+                    // Evict the oldest handshake. A real peer needs only milliseconds, so the
+                    // slowest client is unlikely to be one.
                     if strangers.len() >= HANDSHAKES && let Some(oldest) = strangers.pop_front() {
                         oldest.abort();
                     }
                     strangers.push_back(handshakes.spawn(meet(shared.clone(), stream)));
                 }
                 Err(e) => {
-                    // Out of file descriptors, mostly: at once would be again.
+                    // Usually the file descriptors are exhausted, and an immediate retry would fail
+                    // again.
                     warn!(error = %e, "failed to accept a connection on the port that instance managers use to reach each other");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
@@ -89,7 +91,7 @@ pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
                     }
                 }
                 Ok(Err(why)) => refused.note(&why),
-                // Took the place of none.
+                // The handshake was evicted.
                 Err(_) => {}
             },
             Some(_) = readers.join_next(), if !readers.is_empty() => {}
@@ -97,7 +99,7 @@ pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
     }
 }
 
-/// Says that strangers were refused, not more often than is useful.
+/// Logs rejected connections with a rate limit.
 #[derive(Default)]
 struct Refused {
     last: Option<Instant>,
@@ -138,7 +140,7 @@ async fn shake(shared: &Arc<Shared>, stream: TcpStream) -> Result<Option<Incomin
         Some(identity) => identity.server.clone(),
         None => return Err("this instance has no certificate yet".to_owned()),
     };
-    // Whoever only wants to know how far away this is says nothing, and is no stranger.
+    // A latency probe closes the connection without sending anything. Do not log it as a rejection.
     if matches!(stream.peek(&mut [0]).await, Ok(0)) {
         return Ok(None);
     }

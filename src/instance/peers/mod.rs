@@ -1,25 +1,26 @@
-//! Messages between the instances of a store.
+//! Authenticated messaging between the instances of a store.
 //!
-//! Owns the connections, who is at their other end, and the signs that a peer is gone. What a message means is its
-//! reader's matter.
-//! Never: believes a name that isn't in a certificate of the store's own authority; waits for a peer; hands over an
-//! old message as if it were new; or lets a peer that floods, or doesn't read, cost more than its own connection.
+//! This module manages connections, authenticates peers and detects that a peer's process has
+//! exited. Message bodies are opaque to it. Peer names come only from certificates of the store's
+//! CA. Sending never blocks, stale messages are dropped instead of delivered late, and a peer that
+//! floods or stops reading affects only its own connection.
 //!
-//! # How
-//! Each instance dials every peer that it knows an address of, and sends its messages there; it only reads from the
-//! connections that are dialled to it. Both sides verify certificate chain and name (`identity`). The first frame
-//! of either side is a hello (`frames`): with it a dialler knows that it was accepted, by a process that runs, and
-//! the accepting side learns the address at which the dialler itself listens. So a pod that is back with another
-//! address is found again without the API server.
+//! # Connections
+//! Each instance dials every peer whose address it knows and sends its messages on that connection.
+//! It receives messages only on accepted connections. Both sides verify the certificate chain and
+//! name (`identity`), then exchange a hello (`frames`). The hello confirms to the dialer that a
+//! running process has accepted it, and gives the accepting side the dialer's listen address. A pod
+//! that returns with a new address is therefore found without the API server.
 //!
-//! A new certificate, or a newer address of the peer, makes a new connection beside the old one, which is closed
-//! when the new one stands. The accepting side asks its diallers for the same (an empty frame), and drops what was
-//! accepted under the old certificate after a while.
+//! When the certificate or the peer's address changes, the dialer opens a new connection and closes
+//! the old one once the new one is established. An accepting side with a new certificate requests
+//! the same with an empty frame, and closes its old connections after a grace period.
 //!
-//! # Signs of death
-//! The end of a connection by the peer (end of stream, reset, a failed write) and a refused dial are signs. Each is
-//! confirmed by one more dial at once; if that brings no connection, [`PeerEvent::Down`] says so. Silence (no answer
-//! to a dial, a connection that times out) is no sign: others measure that.
+//! # Failure detection
+//! A refused dial, or a connection that the peer closes (end of stream, reset, failed write),
+//! suggests that the peer has exited. One more dial follows immediately, and [`PeerEvent::Down`] is
+//! emitted if it fails too. A timeout never counts as such evidence. The failover protocol handles
+//! unresponsive peers.
 
 mod dial;
 mod frames;
@@ -46,49 +47,47 @@ use identity::PeerIdentity;
 pub(super) use identity::client_of;
 use peer::Peer;
 
-/// Peers of one instance; a store has far fewer.
+/// A store has far fewer instances than this.
 const PEERS: usize = 64;
 
-/// What there is to know.
+/// The configuration of [`Peers`].
 #[derive(Clone, Debug)]
 pub struct PeersConfig {
     /// Name of the store.
     pub store: String,
     /// Name of this instance.
     pub me: String,
-    /// Where to listen.
+    /// The local address to bind.
     pub listen: SocketAddr,
-    /// Where the others reach this.
+    /// The address at which peers can reach this instance.
     pub advertise: SocketAddr,
-    /// How long a silent peer is waited for: bounds dialling, writing, and a dead link.
+    /// The failure detection timeout. It limits dials, writes and the time to notice a dead link.
     pub detection: Duration,
 }
 
-/// What happened.
+/// A received message, or a change in a peer's reachability.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerEvent {
-    /// A peer said something.
+    /// A message from a peer.
     Message {
-        /// Who, by its certificate.
+        /// The sender's name, from its certificate.
         from: String,
-        /// What.
         body: Vec<u8>,
     },
-    /// A peer can be reached, for the first time or again.
+    /// A peer has become reachable, for the first time or after an outage.
     Up {
-        /// Who.
         name: String,
     },
-    /// A peer's process is gone, seen directly. Said again, at most once a second, while dialling it is refused.
+    /// A peer's process has evidently exited. Repeated at most once per second while dials are
+    /// refused.
     Down {
-        /// Who.
         name: String,
-        /// What was seen.
+        /// The connection error that was observed.
         why: String,
     },
 }
 
-/// The connections of an instance. Dropping it closes all of them.
+/// The peer connections of an instance. Dropping this value closes all of them.
 #[derive(Debug)]
 pub struct Peers {
     shared: Arc<Shared>,
@@ -96,20 +95,20 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Begins to listen, and to dial once [`Peers::set_peers`] has named somebody. Until there is a certificate it
-    /// does neither.
+    /// Binds the listener and starts the background tasks. Peers are dialed after
+    /// [`Peers::set_peers`] lists them. No connection is accepted or dialed until a certificate is
+    /// available.
     ///
-    /// The events' channel is bounded: while nobody takes them, the peers' messages wait where they are, in turns.
-    ///
-    /// # Errors
-    /// If it can't listen there.
+    /// While the bounded `events` channel is full, the connections stop reading and wait for
+    /// capacity in order.
     pub fn start(
         config: PeersConfig,
         certificate: watch::Receiver<Option<tls::Certificate>>,
         events: mpsc::Sender<PeerEvent>,
     ) -> io::Result<Self> {
         let socket = socket::socket_for(config.listen)?;
-        // A restarted manager must not wait for what its predecessor's connections leave behind.
+        // Allow a restarted manager to bind while connections of the previous process are in
+        // `TIME_WAIT`.
         socket.set_reuseaddr(true)?;
         socket.bind(config.listen)?;
         let listener = socket.listen(128)?;
@@ -132,8 +131,9 @@ impl Peers {
         })
     }
 
-    /// Sends something to a peer, if it can be reached within a moment. Never waits; of too many, the oldest are
-    /// dropped. False if there is no such peer or the message is longer than [`LIMIT`].
+    /// Queues a message for a peer without blocking. The message is dropped if it cannot be sent
+    /// promptly, and the oldest messages are dropped when the queue is full. Returns `false` if the
+    /// peer is unknown or the message exceeds [`MAX_MESSAGE_BYTES`].
     pub fn send(&self, to: &str, body: &[u8]) -> bool {
         let Some(frame) = frames::framed(body) else {
             return false;
@@ -146,8 +146,8 @@ impl Peers {
         true
     }
 
-    /// Who there is, and where each is thought to be; addresses that were learned stay. Whoever was named before
-    /// and isn't any more is no longer dialled.
+    /// Sets the peers and their configured addresses. Learned addresses are kept. A peer that was
+    /// listed before and is now missing is no longer dialed.
     pub fn set_peers(&self, peers: BTreeMap<String, BTreeSet<SocketAddr>>) {
         let gone: Vec<String> = {
             let all = self.shared.peers();
@@ -168,13 +168,13 @@ impl Peers {
         }
     }
 
-    /// Another [`PeersConfig::detection`], for the connections made from now on.
+    /// Changes [`PeersConfig::detection_timeout`] for future connections.
     pub fn set_detection(&self, detection: Duration) {
         let ms = millis(detection);
         self.shared.detection.store(ms, Ordering::Relaxed);
     }
 
-    /// Closes everything, and waits until the port is free again.
+    /// Closes all connections and waits until the port is released.
     pub async fn shutdown(mut self) {
         self.abort();
         for task in std::mem::take(&mut self.tasks) {
@@ -204,7 +204,7 @@ struct Entry {
     task: AbortHandle,
 }
 
-/// What all connections need.
+/// State shared by all connection tasks.
 #[derive(Debug)]
 struct Shared {
     store: String,
@@ -225,12 +225,13 @@ impl Shared {
         Duration::from_millis(self.detection.load(Ordering::Relaxed))
     }
 
-    /// How long a dial may take, handshake and hello included.
+    /// Returns the timeout of a dial, including the TLS handshake and the hello.
     fn dial(&self) -> Duration {
         (self.detection() / 4).max(Duration::from_millis(250))
     }
 
-    /// The peer of this name; from now on it's dialled. `None` for a name that isn't one of the store's others.
+    /// Returns the peer with this name, and starts dialing it if it is new. Returns `None` if the
+    /// name is not that of another instance of the store, or if [`MAX_PEERS`] is reached.
     fn peer(self: &Arc<Self>, name: &str) -> Option<Arc<Peer>> {
         if name == self.me || names::slot(&self.store, name).is_none() {
             return None;
@@ -252,7 +253,8 @@ impl Shared {
         Some(peer)
     }
 
-    /// An authenticated peer says where it listens. In another cluster that address is somebody else's.
+    /// Records the address that an authenticated peer advertises. The address of a peer in another
+    /// Kubernetes cluster is ignored, because here it would belong to a different pod.
     fn learn(self: &Arc<Self>, name: &str, address: SocketAddr) {
         let cluster = |name: &str| names::cluster_of(&self.store, name);
         if let Some(peer) = self.peer(name)
@@ -262,7 +264,8 @@ impl Shared {
         }
     }
 
-    /// Waits for room. False if nobody takes events any more.
+    /// Sends an event, waiting for channel capacity. Returns `false` if the receiver has been
+    /// dropped.
     async fn tell(&self, event: PeerEvent) -> bool {
         self.events.send(event).await.is_ok()
     }

@@ -1,7 +1,7 @@
-//! The connection to one peer: dialled, kept, made anew.
+//! Maintains the outgoing connection to one peer, and reports when the peer is down.
 //!
-//! Owns what is a sign of death, and the pauses between dials. Never: takes silence for death, or a sign for it
-//! without one more dial.
+//! A peer is reported as down only after it has closed or refused a connection and a confirming
+//! dial has failed too. A timeout alone never causes that report.
 
 use std::io;
 use std::pin::Pin;
@@ -19,25 +19,27 @@ use super::dial::{CLOSED, CONFIRM, DialFailure, PeerConnection, Where, dial, gen
 use super::peer::Peer;
 use super::{PeerEvent, Shared};
 
-/// Between two reports of the same outage.
+/// The minimum time between two `Down` events for the same outage.
 const AGAIN: Duration = Duration::from_secs(1);
-/// A connection that lasted this long counts as one: after a shorter one, the next waits a little.
+/// A connection that lasts this long resets the backoff. After a shorter one, the next dial is
+/// delayed.
 const STEADY: Duration = Duration::from_secs(1);
-/// Longest time between the beginnings of two dials, if the first has failed by then.
+/// The maximum time between the starts of two dials, provided that the first has failed by then.
 const PAUSE: Duration = Duration::from_millis(500);
-/// For how long a silent peer is dialled without a pause.
+/// How long after the start of an outage an unreachable peer is redialed without a gap.
 const HOPE: Duration = Duration::from_secs(60);
-/// Longest pause between attempts to replace a connection that works.
+/// The maximum delay between attempts to replace a working connection.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(30);
 
-/// How a connection ended.
+/// Why a connection ended.
 enum End {
-    /// By the peer.
+    /// The peer closed or reset the connection, which suggests that its process has exited.
     Sign(String),
+    /// A timeout or another error after which the peer may still be running.
     Silent(String),
 }
 
-/// Doubles from 50 ms.
+/// Exponential backoff with jitter, starting at 50 ms.
 struct Backoff {
     next: Duration,
     longest: Duration,
@@ -52,12 +54,12 @@ impl Backoff {
     fn pause(&mut self) -> Duration {
         let pause = self.next;
         self.next = (pause * 2).min(self.longest);
-        // Several that lost the same peer must not dial it in step.
+        // Add jitter, so that instances that lost the same peer do not redial in lockstep.
         pause.mul_f64(rand::rng().random_range(0.75..1.25))
     }
 }
 
-/// Keeps a connection to the peer for as long as it's let.
+/// Maintains a connection to the peer until the task is aborted.
 pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>) {
     let mut outgoing = Outgoing {
         shared,
@@ -72,18 +74,18 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>) {
 struct Outgoing {
     shared: Arc<Shared>,
     peer: Arc<Peer>,
-    /// Whether it was said to be up, and nothing else since.
+    /// Whether the peer was reported as up and has not been lost since.
     up: bool,
-    /// When it was last said to be down in this outage.
+    /// When the peer was last reported as down in the current outage.
     down: Option<Instant>,
-    /// What the last connection took to be made.
+    /// How long the last connection took to establish.
     took: Duration,
 }
 
 impl Outgoing {
     async fn run(&mut self) {
         let mut backoff = Backoff::new(PAUSE);
-        // Once per outage, at a level that is seen.
+        // Log at info level only once per outage.
         let mut said = false;
         let mut silent = Instant::now();
         loop {
@@ -123,8 +125,9 @@ impl Outgoing {
                 }
                 said = true;
             }
-            // Whoever has waited for an answer in vain has waited: a network that is whole again isn't to be found out later.
-            // But each dial leaves its mark in the tables of every router on the way, for two minutes.
+            // Early in an outage, count the time spent dialing toward the delay, so that a
+            // recovered network is noticed promptly. Slow down later, because each dial occupies a
+            // connection tracking entry in every router on the path for two minutes.
             let from = if silent.elapsed() < HOPE {
                 begun
             } else {
@@ -137,7 +140,7 @@ impl Outgoing {
         }
     }
 
-    /// Waits until there is something to dial and something to dial with.
+    /// Waits until a certificate and a peer address are available.
     async fn ready(&self) {
         let mut identity = self.shared.identity.clone();
         if identity.wait_for(Option::is_some).await.is_err() {
@@ -148,7 +151,8 @@ impl Outgoing {
         }
     }
 
-    /// Keeps a connection, and its successors, until the peer is down or silent.
+    /// Runs a connection, reconnecting when the peer closes it, until the peer is down or
+    /// unreachable.
     async fn keep(&mut self, mut connection: PeerConnection, backoff: &mut Backoff) {
         self.down = None;
         if !self.up {
@@ -167,7 +171,8 @@ impl Outgoing {
             match end {
                 End::Sign(why) => {
                     if !steady {
-                        // Two that drop each other's connections at once must not do so in a loop.
+                        // Avoid a busy loop if two instances keep dropping each other's
+                        // connections.
                         sleep(backoff.pause()).await;
                     }
                     match self.confirm().await {
@@ -200,7 +205,7 @@ impl Outgoing {
         self.shared.tell(PeerEvent::Down { name, why }).await;
     }
 
-    /// One more dial after a sign.
+    /// Dials the last known address once more, to confirm a closed or refused connection.
     async fn confirm(&mut self) -> Result<PeerConnection, DialFailure> {
         let bound = CONFIRM.max(self.took * 2).min(self.shared.dial());
         let made = dial(self.shared.clone(), self.peer.clone(), bound, Where::Last).await?;
@@ -214,8 +219,8 @@ impl Outgoing {
         Ok(made)
     }
 
-    /// Sends and listens until the connection ends; replaces it when the certificate or the best address changed,
-    /// or the peer asks for it.
+    /// Sends queued frames until the connection ends. Replaces the connection when the certificate
+    /// or the preferred address changes, or when the peer requests it.
     async fn hold(&mut self, mut connection: PeerConnection) -> End {
         let (shared, peer) = (self.shared.clone(), self.peer.clone());
         let mut identity = shared.identity.clone();
@@ -248,7 +253,8 @@ impl Outgoing {
                     renewal = None;
                     match made {
                         Ok(next) => {
-                            // What was sent on it arrives all the same.
+                            // Shut down gracefully, so that frames already sent are still
+                            // delivered.
                             let _ = timeout(Duration::from_millis(100), stream.shutdown()).await;
                             self.took = next.took;
                             debug!(
@@ -258,7 +264,7 @@ impl Outgoing {
                             );
                             connection = next;
                             asked = false;
-                            // A peer that asks again and again gets no more than this.
+                            // Rate-limit renewals, in case the peer keeps requesting them.
                             not_before = Instant::now() + STEADY;
                             backoff = Backoff::new(RENEWAL_PAUSE);
                         }
@@ -289,7 +295,7 @@ async fn made(renewal: &mut Option<Renewal>) -> Result<PeerConnection, DialFailu
     }
 }
 
-/// Writes what is fresh. Says how the connection ended, if it did.
+/// Sends all queued frames that have not expired. Returns the disconnect if a write fails.
 async fn write(shared: &Shared, peer: &Peer, stream: &mut TlsStream<TcpStream>) -> Option<End> {
     while let Some(frame) = peer.outbox.take() {
         let write = async {
@@ -313,14 +319,14 @@ async fn write(shared: &Shared, peer: &Peer, stream: &mut TlsStream<TcpStream>) 
 fn end(e: &io::Error) -> End {
     use io::ErrorKind as Kind;
     match e.kind() {
-        // Without TLS's own goodbye, as a process that is killed does.
+        // The stream ended without a TLS `close_notify`, as it does when the process is killed.
         Kind::UnexpectedEof => End::Sign(CLOSED.to_owned()),
         Kind::ConnectionReset
         | Kind::ConnectionAborted
         | Kind::ConnectionRefused
         | Kind::BrokenPipe
         | Kind::WriteZero => End::Sign(format!("the connection was closed: {e}")),
-        // The kernel gave up waiting, or a router did for it; or it was refused by name.
+        // A kernel timeout, an unreachable error from a router, or a TLS-level rejection.
         _ => End::Silent(e.to_string()),
     }
 }

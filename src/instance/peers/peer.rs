@@ -1,6 +1,5 @@
-//! One of the others: where it may be, and what waits for it.
-//!
-//! Owns which address is the best, and how long a message is worth sending. Never: connects.
+//! Per-peer state: the candidate addresses in order of preference, and the queue of outgoing
+//! frames.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -10,46 +9,46 @@ use tokio::sync::Notify;
 
 use domicile_shared::clock;
 
-/// Frames that wait for one peer.
+/// The maximum number of queued frames per peer.
 const OUTBOX: usize = 64;
-/// A frame that waited longer is not sent: what it says may no longer be so.
+/// A frame that has been queued for longer is dropped, because its content may be outdated.
 const FRESH_MS: u64 = 1000;
-/// Addresses tried for one peer.
+/// The maximum number of addresses that are dialed per peer.
 const ADDRESSES: usize = 4;
-/// Of these, ones that it was authenticated with or named itself.
+/// How many of those addresses may come from an authenticated connection or from the peer's hello.
 const LEARNED: usize = 2;
 
-/// One of the others.
+/// Another instance of the store.
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) name: String,
     pub(super) outbox: Outbox,
     addresses: Mutex<Addresses>,
-    /// Its addresses changed.
     pub(super) moved: Notify,
 }
 
-/// Where a peer may be.
+/// The candidate addresses of a peer.
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
-    /// Authenticated, the latest first.
+    /// Addresses learned from authenticated connections, most recent first.
     pub(super) learned: VecDeque<SocketAddr>,
     placed: BTreeSet<SocketAddr>,
-    /// Whether [`set_peers`](super::Peers::set_peers) named it.
+    /// Whether [`set_peers`](super::Peers::set_peers) has listed this peer.
     pub(super) named: bool,
-    /// Counts the changes of the best address: a connection made for an older one is made anew.
+    /// Increases when the peer advertises a new preferred address. A connection from an older
+    /// generation is replaced.
     pub(super) generation: u64,
 }
 
 impl Addresses {
-    /// The best first.
+    /// Returns the addresses to dial, in order of preference.
     pub(super) fn list(&self) -> Vec<SocketAddr> {
         let placed = self.placed.iter().filter(|a| !self.learned.contains(a));
         let all = self.learned.iter().chain(placed);
         all.copied().take(ADDRESSES).collect()
     }
 
-    /// True if that changed which is the best.
+    /// Makes `address` the preferred address. Returns whether the preference changed.
     pub(super) fn prefer(&mut self, address: SocketAddr) -> bool {
         if self.learned.front() == Some(&address) {
             return false;
@@ -87,7 +86,7 @@ impl Peer {
     }
 
     pub(super) fn learn(&self, address: SocketAddr) {
-        // Nobody can be dialled there.
+        // Ignore addresses that cannot be dialed.
         if address.ip().is_unspecified() || address.ip().is_multicast() || address.port() == 0 {
             return;
         }
@@ -99,7 +98,7 @@ impl Peer {
     }
 }
 
-/// Frames that wait for a connection.
+/// A bounded queue of outgoing frames, each with its enqueue time on the boot-time clock.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     frames: Mutex<VecDeque<(u64, Vec<u8>)>>,
@@ -120,7 +119,7 @@ impl Outbox {
         self.filled.notify_one();
     }
 
-    /// The oldest that is still fresh.
+    /// Removes and returns the oldest frame that has not expired.
     pub(super) fn take(&self) -> Option<Vec<u8>> {
         let mut frames = self.frames();
         let now = clock::boottime_ms();
@@ -132,7 +131,7 @@ impl Outbox {
         }
     }
 
-    /// Waits until there is one. For one waiter at a time.
+    /// Waits until a frame is queued. Supports only one waiter at a time.
     pub(super) async fn filled(&self) {
         while self.frames().is_empty() {
             self.filled.notified().await;
@@ -156,7 +155,7 @@ mod tests {
             *put = clock::boottime_ms() - FRESH_MS - 1;
         }
         outbox.put(vec![7]);
-        assert_eq!(outbox.take(), Some(vec![7]), "nothing stale");
+        assert_eq!(outbox.take(), Some(vec![7]), "expired frames are dropped");
         assert_eq!(outbox.take(), None);
     }
 

@@ -1,4 +1,4 @@
-//! Sockets whose other end is missed in time.
+//! TCP socket options that detect a dead connection quickly.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use socket2::SockRef;
 use tokio::net::TcpSocket;
 
-/// A socket for an address of this family.
+/// Creates a socket of the same address family as `address`.
 pub fn socket_for(address: SocketAddr) -> io::Result<TcpSocket> {
     match address {
         SocketAddr::V4(_) => TcpSocket::new_v4(),
@@ -17,7 +17,8 @@ pub fn socket_for(address: SocketAddr) -> io::Result<TcpSocket> {
     }
 }
 
-/// Makes a connection's end noticed within about `detection`, also if nothing is being sent.
+/// Sets `TCP_NODELAY`, keepalives and the user timeout, so that a dead connection is detected
+/// within about `detection_timeout`, even when it is idle.
 pub fn tune(socket: &impl AsFd, detection: Duration) -> io::Result<()> {
     let seconds = u32::try_from(detection.as_secs().div_ceil(2)).unwrap_or(30);
     let ms = u32::try_from(detection.as_millis()).unwrap_or(u32::MAX);
@@ -30,12 +31,14 @@ pub fn tune(socket: &impl AsFd, detection: Duration) -> io::Result<()> {
     Ok(())
 }
 
-/// Has lost heartbeats sent again at a steady pace. With pauses that double, a link that was broken for one second stays silent for two,
-/// which is a primary's whole lease.
+/// Makes the kernel retransmit lost heartbeats at a constant interval. With exponential backoff, a
+/// one-second outage would silence the connection for two seconds, which is a primary's entire
+/// lease.
 pub fn retransmit_steadily(socket: &impl AsFd) {
     let socket = SockRef::from(socket);
-    // Linux does so only once a connection has left its slow start, and with BBR a quiet one never does. Anybody may choose Reno.
-    // Some sandboxes have neither option, which is no reason to go without peers.
+    // Linux uses linear timeouts only after slow start, which a quiet connection never leaves under
+    // BBR. Selecting Reno needs no privileges. Ignore errors, because some sandboxes support
+    // neither option.
     let _ = socket.set_tcp_congestion(b"reno");
     let _ = socket.set_tcp_thin_linear_timeouts(true);
 }

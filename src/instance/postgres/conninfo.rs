@@ -1,8 +1,8 @@
-//! How a standby reaches its upstream: libpq's connection strings.
+//! Builds the libpq connection strings with which a standby connects to its upstream.
 //!
-//! Owns the escaping, and which keywords such a connection needs. A frozen primary's kernel still accepts
-//! connections and acknowledges bytes, so each has a `connect_timeout` as well as a `tcp_user_timeout`.
-//! Never: holds a secret; the key is a file's path.
+//! The kernel of a frozen primary still accepts connections and acknowledges data, so TCP
+//! connections set `connect_timeout` as well as `tcp_user_timeout`. The strings contain no secrets,
+//! only the path of the key file.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -14,43 +14,43 @@ use domicile_api::names;
 /// The instance to stream from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upstream {
-    /// Its name: what its certificate is checked against.
+    /// The instance name, against which its certificate is verified.
     pub name: String,
-    /// Its address: certificates name instances, not addresses.
+    /// The address to connect to. Certificates contain instance names, not addresses.
     pub address: IpAddr,
-    /// Its port.
     pub port: u16,
 }
 
-/// What this side brings along.
+/// The client-side settings of a replication connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Downstream {
-    /// How the upstream knows this connection; what `synchronous_standby_names` matches.
+    /// The name that the upstream matches against `synchronous_standby_names`.
     pub application_name: String,
-    /// Certificate authority, certificate and key.
+    /// The path of the CA bundle.
     pub ca: PathBuf,
-    /// Certificate.
+    /// The path of the client certificate.
     pub cert: PathBuf,
-    /// Key; held only while this instance may stream.
+    /// The path of the client key. The file exists only while this instance is allowed to stream.
     pub key: PathBuf,
-    /// Seconds of silence after which the other side counts as dead.
+    /// Seconds without a response after which the upstream is considered dead.
     pub timeout_seconds: u32,
-    /// TLS begins with the first byte, without asking for it first: a round trip less, which between regions is a good part
-    /// of a failover. PostgreSQL 17 and later, on both sides; a store's instances are all of one major version.
+    /// Whether to use `sslnegotiation=direct`. This saves a round trip, which is a significant part
+    /// of a cross-region failover. It needs PostgreSQL 17 or later on both sides, and all instances
+    /// of a store run the same major version.
     pub direct_tls: bool,
 }
 
-/// The first major version that can begin with TLS.
+/// The first major version that supports direct TLS negotiation.
 pub const DIRECT_TLS_SINCE: u32 = 17;
 
-/// The connection string for replication.
+/// Returns the connection string for replication.
 #[must_use]
 pub fn render(up: &Upstream, down: &Downstream) -> String {
     // Physical replication ignores the database. The slot sync worker uses the same string and connects to it.
     render_database(up, down, DATABASE)
 }
 
-/// The connection string for questions to a database.
+/// Returns the connection string for SQL queries to `database`.
 #[must_use]
 pub fn render_database(up: &Upstream, down: &Downstream, database: &str) -> String {
     let timeout = down.timeout_seconds.max(2);
@@ -78,7 +78,7 @@ pub fn render_database(up: &Upstream, down: &Downstream, database: &str) -> Stri
     ];
     let mut out = String::new();
     for (key, value) in pairs {
-        // An older libpq doesn't know the word, and refuses the whole string.
+        // Older libpq versions reject the whole string if it contains this keyword.
         if key == "sslnegotiation" && !down.direct_tls {
             continue;
         }
@@ -91,7 +91,8 @@ pub fn render_database(up: &Upstream, down: &Downstream, database: &str) -> Stri
     out
 }
 
-/// The connection string by which a receiver goes by a [`crate::replication::relay`], whose socket is in this folder.
+/// Returns the connection string with which a WAL receiver connects to the
+/// [`crate::replication::relay`] socket in `socket_dir`.
 #[must_use]
 pub fn render_local(folder: &Path, port: u16, name: &str, timeout_seconds: u32) -> String {
     let pairs = [
@@ -107,7 +108,7 @@ pub fn render_local(folder: &Path, port: u16, name: &str, timeout_seconds: u32) 
     pairs.join(" ")
 }
 
-/// A value in libpq's quotes.
+/// Quotes and escapes a value for a libpq connection string.
 #[must_use]
 pub fn quote(value: &str) -> String {
     let mut out = String::with_capacity(value.len() + 2);
@@ -181,7 +182,8 @@ mod tests {
         fn no_value_escapes_its_quotes(value in "[ a-z'\\\\=]{0,20}") {
             let (up, mut down) = sides();
             down.application_name.clone_from(&value);
-            // tokio-postgres reads the same syntax; it refuses the keywords that it doesn't know.
+            // tokio-postgres parses the same syntax but rejects unknown keywords, so use a minimal
+            // string.
             let known = format!("host='x' application_name={}", quote(&value));
             let parsed = tokio_postgres::Config::from_str(&known).unwrap();
             prop_assert_eq!(parsed.get_application_name(), Some(value.as_str()));

@@ -1,6 +1,6 @@
-//! What a directory is, as PGDATA: whose, of which version, and whether it is whole.
+//! Inspects a data directory (PGDATA) for its system identifier, major version and completeness.
 //!
-//! Owns how that is read from files, without PostgreSQL. Never: changes anything.
+//! All functions only read files and do not need a running server.
 
 use std::fs::Metadata;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -10,35 +10,36 @@ use std::path::Path;
 
 use domicile_shared::files;
 
-/// What PGDATA on the volume is.
+/// The state of PGDATA on the volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VolumeContent {
-    /// There is none.
+    /// PGDATA does not exist.
     Empty,
-    /// A database cluster.
+    /// A valid database cluster.
     Cluster(Cluster),
-    /// What is left of one where only its version and its control file would tell whose it was; in words.
+    /// The directory lacks both `PG_VERSION` and `pg_control`, so its origin cannot be determined.
+    /// Holds the error message.
     Remains(String),
-    /// Something that can't be read as one; in words.
+    /// The directory is unreadable or corrupt. Holds the error message.
     Unusable(String),
 }
 
-/// A database cluster on the volume.
+/// The identity of the database cluster in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
-    /// PostgreSQL's major version that made it.
+    /// The major version from `PG_VERSION`.
     pub major: u32,
-    /// PostgreSQL's identifier of it.
+    /// The system identifier from `pg_control`.
     pub system_identifier: String,
-    /// Whether it is a standby's copy (`standby.signal`).
+    /// Whether `standby.signal` exists.
     pub standby: bool,
 }
 
-/// What a person can do.
+/// The remedy that is appended to errors about an unusable data directory.
 pub const UNTOUCHED: &str =
     "; the volume was not modified. Restore the volume, or delete the PVC and the pod";
 
-/// What a directory is, as PGDATA.
+/// Determines the state of the data directory `data`.
 #[must_use]
 pub fn inspect(data: &Path) -> VolumeContent {
     match std::fs::symlink_metadata(data) {
@@ -75,15 +76,15 @@ pub fn inspect(data: &Path) -> VolumeContent {
     }
 }
 
-/// The major version of the database cluster in `data`, if it says one.
+/// Reads the major version from `PG_VERSION`.
 #[must_use]
 pub fn major(data: &Path) -> Option<u32> {
     let text = files::read_bounded(&data.join("PG_VERSION"), 64).ok()??;
     String::from_utf8_lossy(&text).trim().parse().ok()
 }
 
-/// PostgreSQL's identifier of the database cluster: the first eight bytes of its control file, in every
-/// version, in the machine's byte order.
+/// Reads the system identifier. In every PostgreSQL version it is the first eight bytes of
+/// `pg_control`, in native byte order.
 fn system_identifier(data: &Path) -> io::Result<Option<String>> {
     let bytes = files::read_bounded(&data.join("global/pg_control"), 64 << 10)?;
     let id = bytes
@@ -94,7 +95,8 @@ fn system_identifier(data: &Path) -> io::Result<Option<String>> {
     Ok(id.map(|id| id.to_string()))
 }
 
-/// Bytes that a directory takes. Long for a large one: call it where it may block.
+/// Returns the total size of the files under `dir`, in bytes. This can block for a long time on a
+/// large directory.
 #[must_use]
 pub fn bytes_of(dir: &Path) -> u64 {
     let mut sum = 0;
@@ -106,8 +108,8 @@ pub fn bytes_of(dir: &Path) -> u64 {
     sum
 }
 
-/// A number that is another one after anything in the directory was changed. Long for a large one: call it where it may
-/// block.
+/// Returns a hash of the file metadata under `dir`, which changes when any file does. This can
+/// block for a long time on a large directory.
 #[must_use]
 pub fn trace(dir: &Path) -> u64 {
     let mut sum = 0_u64;
@@ -115,13 +117,13 @@ pub fn trace(dir: &Path) -> u64 {
         let mut hasher = DefaultHasher::new();
         let when = (meta.ctime(), meta.ctime_nsec());
         (path, meta.ino(), meta.len(), when).hash(&mut hasher);
-        // In whatever order.
+        // Addition makes the result independent of the traversal order.
         sum = sum.wrapping_add(hasher.finish());
     });
     sum
 }
 
-/// All that can be read in a directory.
+/// Calls `visitor` for every readable entry under `dir`, recursively.
 fn visit(dir: &Path, mut what: impl FnMut(&Path, &Metadata)) {
     let mut open = vec![dir.to_owned()];
     while let Some(dir) = open.pop() {

@@ -1,7 +1,7 @@
-//! How large the volume should become so that the data never fills it.
+//! Decides when and by how much to expand the data volume, from its usage and growth rate.
 //!
-//! Owns the decision, by how much is held and how quickly that grew. Pure. Never counts a log that is held back: a slot that nobody
-//! reads, or a bucket that doesn't answer, is to be mended, and no disk is large enough for it.
+//! The logic performs no I/O. Excess retained WAL does not count as usage: an inactive slot or an
+//! unreachable bucket must be fixed, because it would fill a volume of any size.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -10,24 +10,24 @@ const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(60 * 60);
-/// What a load of data is judged by, and how long it must last at least.
+/// The window for detecting a bulk load, and the minimum time that its samples must span.
 const LATELY: (Duration, Duration) = (Duration::from_secs(5 * 60), Duration::from_secs(30));
-/// What ordinary growth is judged by.
+/// The window for measuring steady growth, and the minimum time that its samples must span.
 const TODAY: (Duration, Duration) = (HOUR, Duration::from_secs(20 * 60));
 
-/// A volume and what is on it, in bytes.
+/// The size and usage of a volume, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Held {
-    /// What fits on the volume.
+    /// The capacity of the volume.
     pub size: u64,
     /// Free space, plus the size of temporary files.
     pub free: u64,
-    /// PostgreSQL's log, which is part of what isn't free.
+    /// The size of the WAL, which is part of the used space.
     pub log: u64,
 }
 
 impl Held {
-    /// What is held for good: a log has room in a quarter of the volume.
+    /// Returns the used space, counting WAL only up to a quarter of the volume.
     fn lasting(self) -> u64 {
         let held_back = self.log.saturating_sub(self.size / 4);
         self.size
@@ -36,17 +36,21 @@ impl Held {
     }
 }
 
-/// What was seen within the last hour, and what was concluded.
+/// The usage samples of the last hour, and the current expansion request.
 #[derive(Clone, Debug, Default)]
 pub struct Growth {
     seen: VecDeque<(Instant, u64)>,
-    /// What was asked for, and how large the volume was then: it stands until the volume has another size, or room enough.
+    /// The volume's size at the time of the request, and the requested size. The request remains
+    /// until the volume is resized or has enough free space again.
     asked: Option<(u64, u64)>,
 }
 
 impl Growth {
-    /// Takes a look into account. Returns how many bytes the volume should have, if that is more than it has: since four fifths are
-    /// used, since a load will fill it within ten minutes, or since more than half is used and it will be full within a day.
+    /// Records a usage sample and returns the desired volume size in bytes, if the volume should be
+    /// expanded.
+    ///
+    /// Expansion is requested when the volume is more than 80% full, when a bulk load would fill it
+    /// within ten minutes, or when it is more than half full and would fill within a day.
     pub fn look(&mut self, at: Instant, held: Held) -> Option<u64> {
         let lasting = held.lasting();
         let over = |seen: &(Instant, u64)| at.duration_since(seen.0) > HOUR;
@@ -59,7 +63,7 @@ impl Growth {
             self.pace(at, lasting, TODAY),
         );
         let left = held.size.saturating_sub(lasting);
-        // Nothing is known of it yet.
+        // The size of the volume is not known yet.
         if held.size == 0 {
             return None;
         }
@@ -72,7 +76,7 @@ impl Growth {
             return Some(asked);
         }
         let wanted = (full_soon || lasting > held.size / 5 * 4).then(|| {
-            // Clouds change a volume a few times a day only.
+            // Leave ample headroom, because cloud providers allow only a few resizes per day.
             let ahead = lately.over(HOUR).max(today.over(HOUR * 6));
             round_up((held.size + held.size / 4).max(lasting + ahead + held.size / 5))
         });
@@ -80,7 +84,8 @@ impl Growth {
         wanted
     }
 
-    /// How quickly the volume was filled within the time that `window` names.
+    /// Returns the growth rate over the last `window`, or zero if the samples span less than
+    /// `min_span`.
     fn pace(&self, at: Instant, now: u64, (within, least): (Duration, Duration)) -> Pace {
         let first = self
             .seen
@@ -97,7 +102,7 @@ impl Growth {
     }
 }
 
-/// So many bytes within a time.
+/// Growth by `bytes` over `period`.
 #[derive(Clone, Copy, Debug, Default)]
 struct Pace {
     bytes: u64,
@@ -105,20 +110,20 @@ struct Pace {
 }
 
 impl Pace {
-    /// How many bytes that makes over another time.
+    /// Extrapolates the growth to `duration`, in bytes.
     fn over(self, time: Duration) -> u64 {
         let bytes = u128::from(self.bytes) * time.as_millis() / self.within.as_millis().max(1);
         u64::try_from(bytes).unwrap_or(u64::MAX / 4)
     }
 }
 
-/// To whole GiB, or MiB where the volume has less than a few.
+/// Rounds up to whole GiB, or to whole MiB for sizes up to 4 GiB.
 fn round_up(bytes: u64) -> u64 {
     let unit = if bytes > 4 * GIB { GIB } else { MIB };
     bytes.div_ceil(unit).saturating_mul(unit)
 }
 
-/// A size as Kubernetes writes it.
+/// Formats a size as a Kubernetes quantity, such as `125Gi`.
 #[must_use]
 pub fn written(bytes: u64) -> String {
     if bytes.is_multiple_of(GIB) {
@@ -132,8 +137,9 @@ pub fn written(bytes: u64) -> String {
 mod tests {
     use super::*;
 
-    /// A volume that is looked at every ten seconds while `pace` bytes come in a minute. It grows to what is wanted after `delay`.
-    /// Returns how full it was at most, in hundredths, and how often it grew.
+    /// Simulates a volume that gains `bytes_per_minute`, is sampled every ten seconds, and is
+    /// expanded `delay` after each request. Returns the peak usage in percent and the number of
+    /// expansions.
     fn fill(mut size: u64, pace: u64, hours: u64, delay: Duration) -> (u64, usize) {
         let (begin, mut growth) = (Instant::now(), Growth::default());
         let (mut used, mut fullest, mut grown) = (size / 10, 0, 0);
@@ -183,7 +189,7 @@ mod tests {
         };
         assert_eq!(growth.look(at, held(5, 80)), None);
         assert_eq!(growth.look(at, held(5, 10)), Some(125 * GIB));
-        // It stands until the volume has grown, or somebody has made room.
+        // The request remains until the volume is expanded or space is freed.
         assert_eq!(growth.look(at, held(40, 1)), Some(125 * GIB));
         assert_eq!(growth.look(at, held(60, 1)), None);
         let grown = Held {

@@ -1,6 +1,4 @@
-//! PostgreSQL's processes stand still, and go on.
-//!
-//! Owns that all of them do, and that it is known when they do. Never: decides when, or ends one.
+//! Freezes and resumes all processes of a PostgreSQL server with SIGSTOP and SIGCONT.
 
 use std::io;
 
@@ -9,23 +7,21 @@ use nix::sys::signal::Signal;
 use super::kill::Family;
 use super::proc::Proc;
 
-/// Whether a PostgreSQL can do anything.
+/// Whether a PostgreSQL server can make progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Motion {
-    /// Nothing of it is there.
+    /// All of its processes have exited.
     Gone,
-    /// A process of it can, or may be able to.
+    /// At least one process is running, or might be.
     Moves,
-    /// Each of its processes is stopped, and none can begin.
+    /// All processes are stopped, and no new one can be forked.
     Stands,
 }
 
-/// Looks at all of it.
-///
-/// # Errors
-/// If `/proc` can't be read.
+/// Determines the liveness of the process tree from `/proc`.
 pub fn look(family: &mut Family) -> io::Result<Motion> {
-    // Before its children are listed: one that runs could begin another right after that.
+    // Check the postmaster before listing its children. A running postmaster could fork another
+    // child right after the listing.
     let postmaster = stands(family.postmaster());
     let living = family.living()?;
     Ok(if living.is_empty() {
@@ -42,10 +38,8 @@ fn stands(process: Proc) -> bool {
     stat.is_none_or(|stat| stat.ended() || matches!(stat.state, 'T' | 't'))
 }
 
-/// Tells all of it to stop, the postmaster first. One that waits for a disk does so when that answers, before anything else.
-///
-/// # Errors
-/// If `/proc` can't be read, or a process may not be stopped.
+/// Sends SIGSTOP to all processes, the postmaster first. A process that is blocked on disk I/O
+/// stops as soon as the I/O completes, before it runs any more code.
 pub fn stop(family: &mut Family) -> io::Result<()> {
     family.postmaster().signal(Signal::SIGSTOP)?;
     let living = family.living()?;
@@ -54,10 +48,7 @@ pub fn stop(family: &mut Family) -> io::Result<()> {
         .try_for_each(|p| p.signal(Signal::SIGSTOP))
 }
 
-/// Lets all of it go on, the postmaster last.
-///
-/// # Errors
-/// As [`stop`].
+/// Sends SIGCONT to all processes, the postmaster last.
 pub fn go_on(family: &mut Family) -> io::Result<()> {
     let postmaster = family.postmaster();
     let living = family.living()?;

@@ -1,13 +1,12 @@
-//! Who may connect, and how: `pg_hba.conf` and `pg_ident.conf`.
+//! Renders `pg_hba.conf` and `pg_ident.conf`.
 //!
-//! Owns both files' content. Never: lets the superuser in over TCP, the replication role by password, anybody in
-//! over TCP without TLS, or a role of a workflow or a drill without its certificate.
+//! Every TCP connection requires TLS. The superuser cannot connect over TCP. The replication role
+//! and the roles of workflows and drills authenticate only with client certificates.
 
 use super::rewind::DATABASE;
 use domicile_api::names::rights::GROUP_ROLE;
 use domicile_api::names::{REPLICATION_ROLE, SUPERUSER, drills};
 
-/// `pg_hba.conf`.
 #[must_use]
 pub fn hba() -> String {
     format!(
@@ -37,9 +36,11 @@ pub fn hba() -> String {
     )
 }
 
-/// `pg_ident.conf`: `os_user` is whom the manager runs as, `store` whose instances may replicate.
+/// Renders `pg_ident.conf`, which maps the manager's `os_user` to the superuser and the instances
+/// of `store` to the replication role.
 ///
-/// A store's name has only lower-case letters, digits and `-`, so it stands for itself in a pattern.
+/// A store name contains only lowercase letters, digits and `-`, so it needs no escaping in the
+/// regular expression.
 #[must_use]
 pub fn ident(store: &str, os_user: &str) -> String {
     format!(
@@ -49,8 +50,8 @@ pub fn ident(store: &str, os_user: &str) -> String {
     )
 }
 
-/// The name of `uid` in the text of a passwd file. Read by hand: a statically linked program can't load the
-/// C library's name services.
+/// Finds the name of `uid` in the contents of a passwd file. The file is parsed directly, because a
+/// statically linked binary cannot load the C library's NSS modules.
 #[must_use]
 pub fn user_name(passwd: &str, uid: u32) -> Option<String> {
     passwd.lines().find_map(|line| {

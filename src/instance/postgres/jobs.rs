@@ -1,8 +1,10 @@
-//! The long pieces of work: making a database cluster, copying one, trying parameters. ([`super::rewind`] is another.)
+//! Long-running jobs that call PostgreSQL's tools: `initdb`, cloning with `pg_basebackup`, and
+//! parameter validation. See [`super::rewind`] for `pg_rewind`.
 //!
-//! Owns how PostgreSQL's tools are called. Each works in `data.new/` and finishes by a rename, so that a crash
-//! anywhere leaves a leftover and never half a database cluster; each ends by itself if it makes no progress.
-//! Never: decides whether it may (that is `plan`), and never touches PGDATA except where `replace` says so.
+//! A new data directory is built in `data.new/` and renamed into place, so a crash leaves only
+//! removable leftovers and never a partial PGDATA. A job that makes no progress is aborted. An
+//! existing PGDATA is modified only if `replace` is set. The manager's planner decides when a job
+//! may run.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,29 +24,26 @@ use super::{data_directory, settings, volume};
 use domicile_api::parameters::LIBRARIES;
 use domicile_shared::tls;
 
-/// MiB of a file of the log. PostgreSQL begins a new one at each end of a copy that is made of a primary, and its standbys
-/// receive the rest of the old one, which is nothing but zeroes, before the next commit. If the only one that acknowledges
-/// is far away, as after a failover, that is a pause for every writer: of two seconds and more with the usual 16. With
-/// fewer than 4 bulk loads would wait for the disk more often.
+/// The WAL segment size in MiB.
+///
+/// PostgreSQL switches to a new segment at the start and end of each base backup, and standbys must
+/// receive the zero-filled rest of the old segment before the next commit. If the only synchronous
+/// standby is remote, as after a failover, the default of 16 MiB stalls all writers for two seconds
+/// or more. Below 4 MiB, bulk loads would wait for the disk more often.
 const WAL_FILE: u32 = 4;
 
-/// What the jobs share.
+/// The binaries and directories that every job needs.
 #[derive(Clone, Debug)]
 pub struct Tools {
-    /// PostgreSQL's programs.
     pub programs: Programs,
-    /// The volume.
+    /// The mount point of the data volume.
     pub root: PathBuf,
-    /// Sockets, keys and configuration.
+    /// The directory for sockets, keys and configuration files.
     pub run: PathBuf,
-    /// The manager's children.
     pub children: Children,
 }
 
-/// Makes a new database cluster.
-///
-/// # Errors
-/// In words.
+/// Creates a new data directory with `initdb`.
 pub async fn initdb(tools: &Tools) -> Result<(), String> {
     let fresh = tools.root.join("data.new");
     let mut result = Err("failed to run initdb: no locale is available".to_owned());
@@ -58,7 +57,7 @@ pub async fn initdb(tools: &Tools) -> Result<(), String> {
             .args(["--auth-local=peer", "--auth-host=scram-sha-256"])
             .arg(format!("--wal-segsize={WAL_FILE}"))
             .args(locale.iter());
-        // initdb writes some tens of megabytes; on the slowest disk that isn't ten minutes.
+        // initdb writes only tens of megabytes, so ten minutes is enough on the slowest disk.
         result = supervise(command, "initdb", tools, None, Duration::from_secs(600)).await;
         if result.is_ok() {
             break;
@@ -72,8 +71,11 @@ pub async fn initdb(tools: &Tools) -> Result<(), String> {
         .map_err(|e| format!("failed to move the new data directory into place: {e}"))
 }
 
-/// Which locales are tried. PostgreSQL's own C.UTF-8 first, where there is one: it sorts the same in every
-/// image, while another C library's can sort differently and break indexes. Some images know only C.
+/// Returns the locale arguments for `initdb`, in order of preference.
+///
+/// The builtin C.UTF-8 comes first where it exists, because it sorts identically in every image. A
+/// different C library can sort differently and corrupt indexes. Some images have only the C
+/// locale.
 fn locales(major: u32) -> Vec<Vec<&'static str>> {
     let mut all = vec![vec!["--locale=C.UTF-8"], vec!["--locale=C"]];
     if major >= 17 {
@@ -89,27 +91,27 @@ fn locales(major: u32) -> Vec<Vec<&'static str>> {
     all
 }
 
-/// What a copy, new or rewound, needs to know of whom it is made from.
+/// The source and the timeouts of a clone or rewind.
 #[derive(Clone, Debug)]
 pub struct CopyFrom {
     /// The primary.
     pub upstream: Upstream,
-    /// Its system identifier.
+    /// The system identifier that the clone must have.
     pub system_identifier: String,
-    /// This instance.
+    /// The name of this instance.
     pub instance: String,
-    /// Seconds of silence after which the primary counts as dead.
+    /// Seconds without a response after which the primary is considered dead.
     pub timeout_seconds: u32,
-    /// How long it may make no progress.
+    /// How long the job may run without making progress.
     pub stall: Duration,
 }
 
-/// What such work brings along to the primary.
+/// Returns the client-side connection settings for the job called `name`.
 pub(crate) fn downstream(tools: &Tools, from: &CopyFrom, name: &str) -> Downstream {
     let dir = tls::client_dir(&tools.run);
     Downstream {
-        // Not the instance's own name: what a copy has received is no durable commit, and must never be
-        // counted as this instance's acknowledgement.
+        // Do not use the plain instance name. WAL that a job receives is not durable yet, and must
+        // never count as this instance's acknowledgment of a commit.
         application_name: format!("{}/{name}", from.instance),
         ca: dir.join("ca.crt"),
         cert: dir.join("tls.crt"),
@@ -119,10 +121,8 @@ pub(crate) fn downstream(tools: &Tools, from: &CopyFrom, name: &str) -> Downstre
     }
 }
 
-/// Copies the primary. `replace`: a present copy.
-///
-/// # Errors
-/// In words.
+/// Clones the primary with `pg_basebackup`. `replace` indicates that a data directory already
+/// exists and is to be replaced.
 pub async fn clone(
     tools: &Tools,
     from: &CopyFrom,
@@ -155,7 +155,7 @@ pub async fn clone(
         Duration::MAX,
     )
     .await;
-    // The next process with this key is to be one that the manager allows.
+    // Remove the key, so that no later process can replicate unless the manager allows it.
     let _ = tls::remove_client_key(&tools.run);
     result?;
     match data_directory::inspect(&fresh) {
@@ -172,10 +172,10 @@ pub async fn clone(
         .map_err(|e| format!("failed to write standby.signal: {e}"))?;
     let root = tools.root.clone();
     let finish = move || {
-        // What is there now is whole, or was removed before (`make_room`).
+        // The existing directory is either intact or was removed by `ensure_space_for_clone`.
         volume::forget_rewind(&root)?;
         volume::finish(&root)?;
-        // The old copy, if there was one.
+        // Remove the old data directory, if there was one.
         volume::clear_leftover(&root)
     };
     blocking(finish)
@@ -183,7 +183,8 @@ pub async fn clone(
         .map_err(|e| format!("failed to move the cloned data directory into place: {e}"))
 }
 
-/// Keeps the present copy until the new one is whole, if it is one and both fit; else removes it now.
+/// Removes the existing data directory before the clone if it is incomplete, or if the volume
+/// cannot hold both. Otherwise it is kept until the clone has finished.
 async fn make_room(root: &Path) -> Result<(), String> {
     let root = root.to_owned();
     blocking(move || {
@@ -191,7 +192,7 @@ async fn make_room(root: &Path) -> Result<(), String> {
         let needed = data_directory::bytes_of(&data);
         let s = nix::sys::statvfs::statvfs(&root)?;
         let free = s.blocks_available() * s.fragment_size();
-        // The size of remains says nothing of how much is needed, and nobody can use them.
+        // An incomplete directory is unusable, and its size does not predict the size of the clone.
         let remains = matches!(volume::read_content(&root), VolumeContent::Remains(_));
         if remains || free < needed + needed / 5 {
             if remains {
@@ -212,10 +213,7 @@ async fn make_room(root: &Path) -> Result<(), String> {
     .map_err(|e| format!("failed to free up space for the clone: {e}"))
 }
 
-/// Removes what lies unfinished beside PGDATA.
-///
-/// # Errors
-/// In words.
+/// Removes the files that an interrupted job left next to PGDATA.
 pub async fn clear(root: &Path) -> Result<(), String> {
     let root = root.to_owned();
     blocking(move || volume::clear_leftover(&root))
@@ -231,23 +229,23 @@ async fn blocking<T: Send + 'static>(
         .map_err(std::io::Error::other)?
 }
 
-/// The user's parameters after they were tried.
+/// The result of validating the user's parameters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tried {
-    /// As the user gave them.
+    /// The parameters as given in the spec.
     pub asked: BTreeMap<String, String>,
-    /// Those that work.
+    /// The parameters that PostgreSQL accepts.
     pub good: BTreeMap<String, String>,
-    /// Names of those that are Domicile's.
+    /// The names of parameters that Domicile manages and therefore ignores.
     pub reserved: Vec<String>,
-    /// Names of those that PostgreSQL refuses.
+    /// The names of parameters that PostgreSQL rejects.
     pub refused: Vec<String>,
-    /// Libraries that the image lacks.
+    /// The requested libraries that are not in the image.
     pub missing: Vec<String>,
 }
 
-/// Tries the user's parameters: all at once, and, if PostgreSQL refuses that, one after the other, so that
-/// one mistake costs one parameter and never a running store.
+/// Validates the user's parameters together and, if PostgreSQL rejects the set, one at a time. A
+/// mistake thus disables one parameter instead of taking down the store.
 pub async fn try_parameters(tools: &Tools, asked: BTreeMap<String, String>) -> Tried {
     let mut others = asked.clone();
     let libraries = others.remove(LIBRARIES).unwrap_or_default();
@@ -275,7 +273,7 @@ pub async fn try_parameters(tools: &Tools, asked: BTreeMap<String, String>) -> T
             tried.refused.push(name);
         }
     }
-    // Each alone is good, but not all together.
+    // Reject all parameters if they are valid individually but not in combination.
     if tried.refused.is_empty() || !accepts(tools, &tried.good).await {
         tried
             .refused
@@ -284,8 +282,9 @@ pub async fn try_parameters(tools: &Tools, asked: BTreeMap<String, String>) -> T
     tried
 }
 
-/// Whether PostgreSQL understands these parameters: `-C` reads a configuration file as a start would, and
-/// ends. It needs a directory that looks like one with data, and doesn't touch it.
+/// Returns whether PostgreSQL accepts `parameters`. `postgres -C` parses the configuration file as
+/// a real start would, and then exits. It needs a directory that resembles PGDATA, but does not
+/// modify it.
 async fn accepts(tools: &Tools, parameters: &BTreeMap<String, String>) -> bool {
     let run = || -> std::io::Result<Command> {
         let dir = tools.run.join("trial");
@@ -312,7 +311,7 @@ async fn accepts(tools: &Tools, parameters: &BTreeMap<String, String>) -> bool {
     }
 }
 
-/// Ends a whole process group when dropped: initdb and pg_basebackup have children of their own.
+/// Kills a process group when dropped, because `initdb` and `pg_basebackup` have child processes.
 struct Group(Option<u32>);
 
 impl Drop for Group {
@@ -323,8 +322,8 @@ impl Drop for Group {
     }
 }
 
-/// Runs a tool to its end, its words into the log. With `stall`, it's ended when it hasn't written to the volume for that
-/// long.
+/// Runs a tool to completion and forwards its stderr to the log. The tool is killed after
+/// `timeout`, or after `stall_timeout` without a write to the volume.
 pub(crate) async fn supervise(
     command: Command,
     name: &'static str,
@@ -341,7 +340,7 @@ pub(crate) async fn supervise(
     let io = child.id().map(|pid| format!("/proc/{pid}/io"));
     let (out, err) = (child.stdout.take(), child.stderr.take());
     if let Some(out) = out {
-        // Read, so that it can't block; what it says there is of no use.
+        // Drain and discard stdout, so that the tool cannot block on it.
         tokio::spawn(async move {
             let _ = tokio::io::copy(&mut BufReader::new(out), &mut tokio::io::sink()).await;
         });
@@ -349,7 +348,7 @@ pub(crate) async fn supervise(
     let words = tokio::spawn(async move {
         let mut last = String::new();
         let Some(err) = err else { return last };
-        // A tool says a few lines; more than this is dropped with the pipe's end.
+        // Tools print only a few lines. Stop reading after 1 MiB, which closes the pipe.
         let mut lines = BufReader::new(err.take(1 << 20)).lines();
         while let Ok(Some(line)) = lines.next_line().await {
             let line: String = line.trim().chars().take(300).collect();
@@ -357,7 +356,7 @@ pub(crate) async fn supervise(
                 continue;
             }
             info!(target: "postgres", tool = name, "{line}");
-            // What is worth repeating: the first error, or else the last line.
+            // Keep the first error, or else the last line, for the failure message.
             if !last.contains("error:") {
                 last = line;
             }
@@ -387,8 +386,9 @@ pub(crate) async fn supervise(
     }
 }
 
-/// Returns when for `limit` neither the volume's free space has changed nor what a process has written: its children may
-/// write, and it may write where something was.
+/// Completes when neither the volume's free space nor the process's written bytes have changed for
+/// `timeout`. Both are needed: the former covers writes by child processes, and the latter covers
+/// overwrites.
 async fn stalled(root: &Path, io: Option<&str>, limit: Option<Duration>) {
     let Some(limit) = limit else {
         return std::future::pending().await;

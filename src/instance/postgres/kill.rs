@@ -1,17 +1,18 @@
-//! The end of PostgreSQL, for certain: of the postmaster and of every process it started.
+//! Finds and kills all processes of a PostgreSQL server, and verifies that none can still respond
+//! to a client or acknowledge a commit.
 //!
-//! Owns which processes are one PostgreSQL, how they are killed so that none is missed, and how it is known that
-//! nothing of it can answer or acknowledge anything any more.
-//! Never: decides when; touches another PostgreSQL, or a process whose number only was this one's.
+//! Processes of another server, and processes that merely reuse a PID, are never signaled.
 //!
-//! # Which processes
-//! The postmaster's children are those whose parent it is. If it died before them they have another parent, and a
-//! session in the middle of a statement doesn't notice: those are found because they were seen before, or because
-//! they run the same program in the same data directory under the title of one of PostgreSQL's processes.
+//! # Finding the processes
+//! Children are normally found by their parent PID. If the postmaster exits first they are
+//! reparented, and a backend in the middle of a statement keeps running. Such an orphan is
+//! recognized because an earlier scan saw it, or because it runs the same executable in the same
+//! data directory with a PostgreSQL process title.
 //!
-//! # Why the postmaster is stopped before it's killed
-//! One that runs could start another child between the look and the kill, and that child's parent would then be
-//! gone. So: SIGSTOP; kill the children; when it's seen stopped, look and kill once more; then kill it.
+//! # Why the postmaster is stopped before it is killed
+//! A running postmaster could fork a child between the scan and the kill, and that child would be
+//! orphaned. The order is therefore: send SIGSTOP to the postmaster, kill its children, scan and
+//! kill again once it is observed to be stopped, and finally kill the postmaster.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -24,15 +25,16 @@ use nix::sys::signal::Signal;
 
 use super::proc::{self, Proc, Stat};
 
-/// How long PostgreSQL is given to stop by itself, at once.
+/// How long PostgreSQL gets to exit after SIGQUIT before it is killed.
 const OWN_END: Duration = Duration::from_millis(300);
-/// Looks at a postmaster that doesn't come to a stop (it waits for a disk) before it's killed all the same.
+/// After this many rounds, a postmaster that has not stopped (because it is blocked on disk I/O) is
+/// killed anyway.
 const LOOKS: u32 = 5;
 
-/// Program and working directory, as device and inode.
+/// The device and inode numbers of a process's executable and working directory.
 type Home = [(u64, u64); 2];
 
-/// A postmaster and all that it started.
+/// A postmaster and all processes that it has forked.
 #[derive(Clone, Debug)]
 pub struct Family {
     postmaster: Proc,
@@ -42,22 +44,22 @@ pub struct Family {
 }
 
 impl Family {
-    /// Of this postmaster. Best made while it lives: what it leaves behind is then known by its program and its
-    /// data directory.
+    /// Creates the tree of `postmaster`. Call this while the postmaster is alive, so that its
+    /// orphans can later be recognized by executable and data directory.
     #[must_use]
     pub fn of(postmaster: Proc) -> Self {
         let home = postmaster.alive().then(|| home(postmaster.pid)).flatten();
         Self {
             postmaster,
-            // Again, now that it's read: it may have been another's.
+            // Check again, because the PID may have been reused during the read.
             home: home.filter(|_| postmaster.alive()),
             known: BTreeSet::new(),
             looks: 0,
         }
     }
 
-    /// Of a postmaster that was just started on this data directory, and hasn't gone there yet: it does so itself, a
-    /// moment after its start.
+    /// Creates the tree of a postmaster that was just started on `data` and may not have changed
+    /// its working directory yet.
     #[must_use]
     pub fn on(postmaster: Proc, data: &Path) -> Self {
         let mut family = Self::of(postmaster);
@@ -67,22 +69,18 @@ impl Family {
         family
     }
 
-    /// The postmaster.
     #[must_use]
     pub fn postmaster(&self) -> Proc {
         self.postmaster
     }
 
-    /// Looks who of it can still do something, the postmaster included, and remembers them. An empty answer is the
-    /// last word: nobody is left who could start another.
-    ///
-    /// # Errors
-    /// If `/proc` can't be read.
+    /// Scans `/proc` for the live processes of the tree, including the postmaster, and remembers
+    /// them. An empty result is final, because no process is left that could fork another.
     pub fn living(&mut self) -> io::Result<BTreeSet<Proc>> {
         let alive_before = self.postmaster.alive();
         let mut living = self.find_living()?;
         if living.is_empty() && alive_before {
-            // It died during the look, and may have started one just before.
+            // The postmaster exited during the scan and may have forked just before.
             living = self.find_living()?;
         }
         self.known.clone_from(&living);
@@ -91,7 +89,8 @@ impl Family {
 
     fn find_living(&self) -> io::Result<BTreeSet<Proc>> {
         let all = proc::all()?;
-        // A zombie's children have another parent already; another process under its number has none of ours.
+        // Match by parent only while the PID is still the postmaster's. A zombie's children are
+        // already reparented, and a process that reuses the PID has unrelated children.
         let parent = self.postmaster.stat().map(|_| self.postmaster.pid);
         Ok(all
             .into_iter()
@@ -106,7 +105,8 @@ impl Family {
             .collect())
     }
 
-    /// Whether it is a child of this postmaster that has outlived it, and not one of its successor's.
+    /// Returns whether `candidate` is an orphaned child of this postmaster, as opposed to a child
+    /// of a later one.
     fn left_behind(&self, candidate: Proc, stat: &Stat) -> bool {
         self.home.is_some()
             && candidate.started >= self.postmaster.started
@@ -115,11 +115,9 @@ impl Family {
             && home(stat.parent) != self.home
     }
 
-    /// One round of killing; see the module's text. Returns who was still there when it began; empty when all is
-    /// over.
-    ///
-    /// # Errors
-    /// If `/proc` can't be read, or a process may not be killed.
+    /// Runs one round of the kill sequence described in the module documentation. Returns the
+    /// processes that were alive at the start of the round, so an empty set means that all have
+    /// exited.
     pub fn strike(&mut self) -> io::Result<BTreeSet<Proc>> {
         let state = self.postmaster.stat().filter(|s| !s.ended());
         let stands_still = state.is_none_or(|s| matches!(s.state, 'T' | 't'));
@@ -138,7 +136,7 @@ impl Family {
     }
 }
 
-/// Program and working directory of a process that runs under the same user.
+/// Identifies the executable and working directory of a process that runs as the same user.
 fn home(pid: i32) -> Option<Home> {
     let of = |what: &str| {
         let meta = std::fs::metadata(format!("/proc/{pid}/{what}")).ok()?;
@@ -147,28 +145,29 @@ fn home(pid: i32) -> Option<Home> {
     Some([of("exe")?, of("cwd")?])
 }
 
-/// Stops PostgreSQL at once, as a crash does: asks it, and kills what is still there after a moment. When this
-/// returns, no process of it can acknowledge or answer anything any more. The postmaster may be left as a zombie,
-/// for the one who started it.
+/// Performs an immediate shutdown: sends SIGQUIT, then kills the processes that remain after a
+/// short grace period. Returns the elapsed time.
+///
+/// On success, no process of the server can respond or acknowledge a commit. The postmaster may
+/// remain as a zombie for its parent to reap.
 ///
 /// # Errors
-/// With the processes that are left after `limit` (they wait for a disk, mostly). They may still answer.
+/// Fails if processes remain after `timeout`, usually because they are blocked on disk I/O. They
+/// may still respond to clients.
 pub async fn stop_now(family: &mut Family, limit: Duration) -> anyhow::Result<Duration> {
     end(family, OWN_END.min(limit / 2), limit).await
 }
 
-/// As [`stop_now`], without asking: for one that has done all that it has to, of which asking would only delay the end.
-///
-/// # Errors
-/// As there.
+/// Like [`stop_immediately`], but kills without sending SIGQUIT first. Use this for a server that
+/// has no work left, where the grace period would only add delay.
 pub async fn finish(family: &mut Family, limit: Duration) -> anyhow::Result<Duration> {
     end(family, Duration::ZERO, limit).await
 }
 
-/// `own`: how long it has for an end of its own.
+/// Gives the server `grace_period` to exit after SIGQUIT, then kills its remaining processes.
 async fn end(family: &mut Family, own: Duration, limit: Duration) -> anyhow::Result<Duration> {
     let begun = Instant::now();
-    // Before the first signal, so that whatever it leaves behind is known.
+    // Scan before the first signal, so that any orphans are already known.
     let mut living = family.living().context("failed to list processes")?;
     if !own.is_zero() {
         let asked = family.postmaster.signal(Signal::SIGQUIT);
@@ -187,13 +186,15 @@ async fn end(family: &mut Family, own: Duration, limit: Duration) -> anyhow::Res
                 begun.elapsed().as_millis()
             );
         }
-        // Processes that aren't our children have no event to wait for but their end, which is near.
+        // Poll, because there is no exit notification for processes that are not the manager's
+        // children.
         tokio::time::sleep(pause).await;
         living = if begun.elapsed() < own && family.postmaster.alive() {
             pause = (pause * 2).min(Duration::from_millis(10));
             family.living()
         } else {
-            // Also when it is gone and has left others behind: nobody else will end those.
+            // Also kill if the postmaster has exited and left orphans, because nothing else will
+            // stop them.
             pause = Duration::from_millis(2);
             family.strike()
         }
@@ -206,7 +207,7 @@ mod tests {
     use super::*;
     use std::process::{Child, Command, Stdio};
 
-    /// A shell with two children, in a directory of its own.
+    /// Starts a shell with two children in `dir`.
     fn tree(dir: &Path) -> Child {
         let mut child = Command::new("sh")
             .args(["-c", "sleep 1000 & sleep 1000 & echo up; wait"])
@@ -226,7 +227,7 @@ mod tests {
         let mut family = Family::of(Proc::of(child.id()).unwrap());
         let before = family.living().unwrap();
         assert_eq!(before.len(), 3);
-        // Frozen, as a stopped container: it can't follow any request.
+        // Freeze it like a paused container, so that it cannot handle SIGQUIT.
         family.postmaster().signal(Signal::SIGSTOP).unwrap();
         stop_now(&mut family, Duration::from_secs(60))
             .await

@@ -1,29 +1,30 @@
-//! How large PostgreSQL's log may grow on a volume.
+//! Derives the WAL size limits from the size of the volume and the space that the data leaves free.
 //!
-//! Owns the bounds: by the volume's size, and by the room that the data leaves. PostgreSQL itself knows neither, and lets its
-//! log grow to a gigabyte on any volume. Pure.
+//! PostgreSQL considers neither, and by default lets the WAL grow to 1 GB on any volume.
 
 use std::collections::BTreeMap;
 
 const MEGABYTE: u64 = 1024 * 1024;
-/// PostgreSQL works with less, but makes a checkpoint at every turn.
+/// PostgreSQL works with less WAL, but then checkpoints constantly.
 const LEAST: u64 = 32;
-/// PostgreSQL's own default for `max_wal_size`.
+/// PostgreSQL's default for `max_wal_size`.
 const MOST: u64 = 1024;
 /// In MiB. PostgreSQL rejects a `temp_file_limit` of 2 TiB or more.
 const MAX_TEMP_FILE_LIMIT: u64 = 1024 * 1024;
 
-/// What the log may take, as far as it is known.
+/// The space that is available for WAL on a volume. All limits derived from it are in MiB.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VolumeRoom {
-    /// Size of the volume in bytes.
     pub bytes: u64,
-    /// What [`fits`] beside the data, in MiB; none: nobody has looked yet.
+    /// The last result of [`wal_capacity`], in MiB. `None` before the first measurement.
     pub fits: Option<u64>,
 }
 
-/// How many MiB of log fit beside the data: half of what is free, the log's present size included, so that data can still
-/// grow. In powers of two, and back up only with a margin: a step is a reload. `before` is what fitted until now.
+/// Returns how much WAL fits on the volume, in MiB. This is half of the sum of the free space and
+/// the current WAL size, so that the data can still grow.
+///
+/// Each change causes a configuration reload. The result is therefore rounded down to a power of
+/// two, and rises above `previous` only with a margin.
 #[must_use]
 pub fn fits(free: u64, log: u64, before: Option<u64>) -> u64 {
     let step = |room: u64| {
@@ -47,36 +48,40 @@ impl VolumeRoom {
         self.bytes / MEGABYTE
     }
 
-    /// `max_wal_size` unless somebody says otherwise: an eighth of the volume. A load in one piece reaches it before anybody
-    /// could look again how much is left.
+    /// Returns the default `max_wal_size`: an eighth of the volume, between 32 MiB and 1 GiB. A
+    /// bulk load can reach this size before the free space is measured again.
     #[must_use]
     pub fn most(self) -> u64 {
         self.within((self.megabytes() / 8).clamp(LEAST, MOST))
     }
 
-    /// `min_wal_size` unless somebody says otherwise: files that are kept ready for use, a sixteenth of the volume, at least
-    /// PostgreSQL's own default. After a quiet week PostgreSQL would keep five, and with a spike every commit would wait, once in
-    /// 4 MiB, until primary and standbys have filled a new one with zeroes.
+    /// Returns the default `min_wal_size`: a sixteenth of the volume, at least PostgreSQL's own
+    /// default, and at most the default `max_wal_size`.
+    ///
+    /// After a quiet period PostgreSQL would keep only a few segments for reuse. In a load spike,
+    /// commits would then stall every 4 MiB while the primary and the standbys zero-fill a new
+    /// segment.
     #[must_use]
     pub fn ready(self) -> u64 {
         (self.megabytes() / 16).clamp(80, MOST).min(self.most())
     }
 
-    /// The most that somebody may ask for: a quarter of the volume.
+    /// Returns the upper limit for the user's WAL size parameters: a quarter of the volume.
     #[must_use]
     pub fn limit(self) -> u64 {
         self.within((self.megabytes() / 4).max(LEAST))
     }
 
-    /// How much the slots of absent standbys may hold back. Beyond it a standby is cloned anew, which is better than a full
-    /// volume, which stops the primary.
+    /// Returns how much WAL the slots of disconnected standbys may retain. A standby that needs
+    /// more is re-cloned, which is better than a full volume that stops the primary.
     #[must_use]
     pub fn held_back(self) -> u64 {
         self.within((self.megabytes() / 4).max(64))
     }
 
-    /// The default `temp_file_limit` in MiB: a quarter of the volume, and at most a quarter of the space that the data leaves. The limit
-    /// is per process, and a parallel query has three by default.
+    /// Returns the default `temp_file_limit`: a quarter of the volume, and at most a quarter of the
+    /// space that the data leaves. The limit is per process, and a parallel query has three by
+    /// default.
     #[must_use]
     pub fn temp_file_limit(self) -> u64 {
         let available = self.fits.map_or(u64::MAX, |fits| fits / 2);
@@ -85,7 +90,8 @@ impl VolumeRoom {
             .clamp(LEAST / 2, MAX_TEMP_FILE_LIMIT)
     }
 
-    /// Of the user's parameters those that are more than fits, with what they are instead, in MiB.
+    /// Returns the user's WAL size parameters that exceed the limit, with the values that replace
+    /// them.
     #[must_use]
     pub fn limited(self, user: &BTreeMap<String, String>) -> BTreeMap<&'static str, u64> {
         ["max_wal_size", "min_wal_size"]
@@ -99,7 +105,8 @@ impl VolumeRoom {
     }
 }
 
-/// A size as PostgreSQL reads these two, whose own unit is the megabyte. What isn't understood here, it refuses itself.
+/// Parses a `max_wal_size` or `min_wal_size` value, whose default unit is MB. Returns `None` for
+/// other syntax, which is left to PostgreSQL to reject.
 fn megabytes(value: &str) -> Option<u64> {
     let value = value.trim();
     let digits = value.find(|c: char| !c.is_ascii_digit() && c != '.');
@@ -113,7 +120,7 @@ fn megabytes(value: &str) -> Option<u64> {
         "TB" => 1024.0 * 1024.0,
         _ => return None,
     };
-    // Never negative, and far from where a float loses a megabyte.
+    // The value is never negative, and far too small to lose precision.
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
     Some((number * factor).ceil() as u64)
 }
@@ -179,14 +186,16 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the data does, the log's bound leaves it half of the room, and a little to and fro changes nothing.
+        /// The WAL takes at most half of the available space, and small fluctuations do not make
+        /// the limit flap.
         #[test]
         fn it_fits_and_stays(free in 0..100 * GIB, log in 0..2 * GIB, wobble in 0..20u64) {
             let now = fits(free, log, None);
             prop_assert!(now == LEAST || now * MEGABYTE <= (free + log) / 2);
             let less = fits(free - free / 1000 * wobble, log, Some(now));
             prop_assert!(less <= now);
-            // Back where it was, it is no more than before, and after a small dip the same as in the dip.
+            // When the space returns, the capacity does not exceed its initial value. After a small
+            // dip it stays at the lower value.
             let back = fits(free, log, Some(less));
             prop_assert!(back <= now && (back == less || fits(free - free / 16, log, None) > less));
         }

@@ -1,10 +1,9 @@
-//! PostgreSQL's log, line by line into the manager's.
+//! Forwards PostgreSQL's log output to the manager's log, without personal data.
 //!
-//! Owns the reading of PostgreSQL's standard error, and which of its words are passed on. An error's message
-//! can quote a value ("invalid input syntax for type date: …"), so what backends say on behalf of clients is
-//! passed on as its error code alone; what PostgreSQL's own processes say is passed on in full.
-//! Never: passes on a statement, a detail, or more than a bounded line; never lets PostgreSQL wait for it
-//! longer than a write to the manager's own output takes.
+//! Error messages can quote values ("invalid input syntax for type date: ..."), so errors of client
+//! backends are logged with their SQLSTATE only. Messages of PostgreSQL's own processes are logged
+//! in full. Statements and error details are never forwarded, and long lines are truncated. The
+//! forwarder blocks PostgreSQL no longer than a write to the manager's own output takes.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,17 +12,19 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 use tracing::{debug, error, info, warn};
 
-/// The longest line that is read; the rest of it is dropped.
+/// Longer lines are truncated.
 const LINE_MAX: usize = 8 << 10;
-/// How long the upstream's word that WAL is gone counts: it repeats it every few seconds while it lives. A copy is not
-/// given up on the word of a primary that may have died since.
+/// How long an upstream's error about removed WAL remains valid. A live upstream repeats the error
+/// every few seconds. The expiry prevents a re-clone because of an error from a primary that has
+/// since failed.
 const WAL_GONE_FRESH: Duration = Duration::from_secs(30);
-/// Clients' errors that are logged per second; the others are counted.
+/// The rate limit for logging client errors. Errors above it are only counted.
 const CLIENT_LINES_PER_SECOND: u32 = 10;
-/// What receivers say per second: one whose upstream refuses it tries again ten times in that.
+/// The rate limit for WAL receiver messages. A receiver that its upstream rejects retries ten times
+/// per second.
 const RECEIVER_LINES_PER_SECOND: u32 = 2;
 
-/// What the log told that the manager acts on.
+/// Conditions detected in PostgreSQL's log that the manager reacts to.
 #[derive(Debug, Default)]
 pub struct Signs {
     wal_gone: Mutex<Option<Instant>>,
@@ -34,28 +35,28 @@ pub struct Signs {
 }
 
 impl Signs {
-    /// Whether the upstream said that it no longer has the WAL this standby needs.
+    /// Returns whether the upstream recently reported that it has removed WAL that this standby
+    /// needs.
     pub fn wal_gone(&self) -> bool {
         let last = *self.wal_gone.lock().unwrap_or_else(PoisonError::into_inner);
         last.is_some_and(|at| at.elapsed() < WAL_GONE_FRESH)
     }
 
-    /// It streams (again).
     pub fn clear_wal_gone(&self) {
         *self.wal_gone.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// Whether PostgreSQL ran out of space since the last time this was asked.
+    /// Returns whether PostgreSQL has run out of disk space since the last call.
     pub fn take_disk_full(&self) -> bool {
         self.disk_full.swap(false, Ordering::Relaxed)
     }
 
-    /// How many errors clients have had.
+    /// Returns the total number of warnings and errors of client backends.
     pub fn client_errors(&self) -> u64 {
         self.client_errors.load(Ordering::Relaxed)
     }
 
-    /// The last fatal thing that PostgreSQL's own processes said.
+    /// Returns the last FATAL or PANIC message of PostgreSQL's own processes.
     pub fn last_fatal(&self) -> Option<String> {
         self.last
             .lock()
@@ -63,14 +64,15 @@ impl Signs {
             .clone()
     }
 
-    /// A new start: what was said before no longer explains anything.
+    /// Forgets the last fatal message once it is obsolete, for example at a new start.
     pub fn clear_fatal(&self) {
         *self.last.lock().unwrap_or_else(PoisonError::into_inner) = None;
         *self.reason.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     fn note(&self, record: &Record<'_>) {
-        // A client's own sort may fill its share, and SQL can raise any code: only what ends the server counts.
+        // A client's sort can exhaust its temporary space, and SQL can raise any SQLSTATE. Count
+        // only errors that stop the server.
         let matters = own_process(record.backend) || record.severity == "PANIC";
         if matters && (record.code == "53100" || record.text.contains("No space left on device")) {
             self.disk_full.store(true, Ordering::Relaxed);
@@ -78,7 +80,7 @@ impl Signs {
         if !own_process(record.backend) {
             return;
         }
-        // These words are the upstream's, passed on by the receiver; PostgreSQL has no code for them.
+        // The WAL receiver relays these messages from the upstream. They have no specific SQLSTATE.
         let gone = (record.text.contains("requested WAL segment")
             && record.text.contains("has already been removed"))
             || record
@@ -95,7 +97,8 @@ impl Signs {
             *self.wal_gone.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         }
         let text: String = record.text.chars().take(200).collect();
-        // "configuration file … contains errors" says what the line before it explains.
+        // A fatal error such as "configuration file ... contains errors" is explained by the LOG
+        // line before it.
         if record.severity == "LOG" && record.code != "00000" {
             *self.reason.lock().unwrap_or_else(PoisonError::into_inner) = Some(text);
         } else if matches!(record.severity, "FATAL" | "PANIC") {
@@ -113,7 +116,6 @@ impl Signs {
     }
 }
 
-/// One record of PostgreSQL's log.
 #[derive(Debug, PartialEq, Eq)]
 struct Record<'a> {
     pid: &'a str,
@@ -123,7 +125,7 @@ struct Record<'a> {
     text: &'a str,
 }
 
-/// Reads a line that begins with `settings::LOG_LINE_PREFIX`.
+/// Parses a line that starts with `settings::LOG_LINE_PREFIX`.
 fn parse(line: &str) -> Option<Record<'_>> {
     let rest = line.strip_prefix("domicile ")?;
     let (pid, rest) = rest.split_once(' ')?;
@@ -139,8 +141,8 @@ fn parse(line: &str) -> Option<Record<'_>> {
     })
 }
 
-/// Whether a process speaks for PostgreSQL, and not for a client's statement, a function in an index, or a
-/// decoding plug-in, any of which can put a row's values into words.
+/// Returns whether the backend type runs only PostgreSQL's own code. Client statements, index
+/// functions and decoding plugins can all put row values into a message.
 fn own_process(backend: &str) -> bool {
     matches!(
         backend,
@@ -159,16 +161,16 @@ fn own_process(backend: &str) -> bool {
     )
 }
 
-/// Reads to the end of PostgreSQL's standard error.
+/// Forwards PostgreSQL's output to the manager's log until the stream ends.
 pub async fn relay(from: impl AsyncRead + Unpin, signs: Arc<Signs>) {
     let mut reader = BufReader::with_capacity(4 << 10, from);
     let mut line = Vec::with_capacity(256);
     let mut budget = Budget::of(CLIENT_LINES_PER_SECOND);
     let mut receivers = Budget::of(RECEIVER_LINES_PER_SECOND);
-    // Whether lines that continue a record may be passed on.
+    // Whether continuation lines of the current record may be forwarded.
     let mut open = false;
-    // Until PostgreSQL's own log begins, what comes is the loader's. Later it can be a dump of memory
-    // contexts, which quotes statements.
+    // Unstructured output before the first log record comes from the dynamic loader and is safe to
+    // log. Later it can be a memory context dump, which quotes statements.
     let mut begun = false;
     while let Ok(true) = read_line(&mut reader, &mut line).await {
         let text = String::from_utf8_lossy(&line);
@@ -206,7 +208,8 @@ fn on_behalf_of_a_client(record: &Record<'_>, signs: &Signs, budget: &mut Budget
         return;
     }
     signs.client_errors.fetch_add(1, Ordering::Relaxed);
-    // A panic takes the server down; without its words nobody could say why. It speaks of files and pages.
+    // A panic stops the server, so its message is needed for diagnosis. It refers only to files and
+    // pages.
     if record.severity == "PANIC" {
         emit(record, record.text);
     } else if budget.take() {
@@ -225,7 +228,7 @@ fn emit(r: &Record<'_>, text: &str) {
             error!(target: "postgres", pid, code, backend, severity = r.severity, "{text}");
         }
         "WARNING" => warn!(target: "postgres", pid, code, backend, "{text}"),
-        // Again and again, as long as a standby has no upstream.
+        // PostgreSQL repeats this message for as long as a standby has no upstream.
         "LOG" if text.starts_with("waiting for WAL to become available") => {
             debug!(target: "postgres", pid, code, backend, "{text}");
         }
@@ -234,6 +237,7 @@ fn emit(r: &Record<'_>, text: &str) {
     }
 }
 
+/// A rate limiter with a fixed one-second window.
 struct Budget {
     per_second: u32,
     second: Option<Instant>,
@@ -265,8 +269,8 @@ impl Budget {
     }
 }
 
-/// Reads a line without its end into `line`; false at the end of the stream. What goes beyond the limit is
-/// read and dropped, so that a writer of endless lines costs no memory.
+/// Reads one line into `line`, without the newline. Returns `false` at the end of the stream. Bytes
+/// beyond [`MAX_LINE_BYTES`] are read and discarded, which bounds memory use.
 async fn read_line(
     reader: &mut (impl tokio::io::AsyncBufRead + Unpin),
     line: &mut Vec<u8>,

@@ -1,6 +1,7 @@
-//! PostgreSQL: its programs, processes, files, settings and roles.
+//! Low-level control of PostgreSQL: its binaries, processes, files, configuration and roles.
 //!
-//! Never: decides when it starts, stops or follows somebody; `manager` and `agent` do.
+//! These modules provide mechanisms only. `manager` and `agent` decide when PostgreSQL starts,
+//! stops or changes its upstream.
 
 pub mod conninfo;
 pub mod data_directory;

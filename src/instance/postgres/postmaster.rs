@@ -1,6 +1,7 @@
-//! PostgreSQL as a process.
+//! Spawns the postmaster, sends signals to it and waits for its exit.
 //!
-//! Owns its start, its signals and its end. Never: decides when; never starts a second one.
+//! A lock file is removed only if its process no longer runs in the data directory, so a second
+//! postmaster is never started on the same data.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -23,54 +24,54 @@ use super::reaper::{Children, Guard};
 use super::settings;
 use domicile_shared::files;
 
-/// The file in the data directory by which PostgreSQL says that it runs.
+/// The postmaster's lock file in the data directory.
 const PID_FILE: &str = "postmaster.pid";
 
-/// How far PostgreSQL's processes stand back for this one, which needs little, but at once: at a failover clients come by the dozen,
-/// and each has a process there. They have a third of its share, and between themselves as much as ever.
+/// The nice value of PostgreSQL's processes. The manager needs little CPU but needs it promptly,
+/// even when dozens of clients reconnect after a failover. Each PostgreSQL process gets a third of
+/// the manager's scheduling weight, and their shares relative to each other are unchanged.
 pub const NICENESS: i32 = 5;
 
-/// For how long what it said last is waited for once it has ended. A process of its own that lives on keeps the pipe open.
+/// How long to wait for remaining log output after the postmaster exits. A surviving child can keep
+/// the pipe open indefinitely.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
-/// As what PostgreSQL is run.
+/// The mode in which PostgreSQL runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunMode {
-    /// Was promoted: accepts writes. Never started as such.
+    /// Accepts writes after a promotion. PostgreSQL is never started in this mode.
     Primary,
-    /// Accepts writes, but is reached over the Unix socket only: a database cluster that was just made.
+    /// Accepts writes, but only on the Unix socket. Used for a newly initialized data directory.
     Founding,
-    /// Follows, started without an upstream.
+    /// Runs in recovery. PostgreSQL starts in this mode without an upstream.
     Standby,
 }
 
-/// A running PostgreSQL.
+/// A handle to the running postmaster process.
 pub struct Postmaster {
     child: Child,
     pid: u32,
     mode: RunMode,
     begun: Instant,
-    /// Reads what it says, until it has been told why it ended.
+    /// The task that forwards stderr. It is awaited after a failure, so that the cause has been
+    /// recorded.
     output: Option<JoinHandle<()>>,
-    /// Until when that is waited for, once it has ended.
+    /// The deadline for awaiting `log_task` after the exit.
     last_words_until: Option<Instant>,
     _guard: Guard,
 }
 
-/// How to stop.
+/// PostgreSQL's shutdown modes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// Sessions are ended, a checkpoint is written, standbys get all of it.
+    /// Terminates sessions, writes a checkpoint and sends all WAL to the standbys.
     Fast,
-    /// At once, as a crash: recovery follows.
+    /// Exits without a checkpoint. The next start runs crash recovery.
     Immediate,
 }
 
 impl Postmaster {
-    /// Starts PostgreSQL on `data` with the configuration under `run`.
-    ///
-    /// # Errors
-    /// As the operating system's.
+    /// Starts PostgreSQL on `data` with the configuration in `run_dir`.
     pub fn start(
         programs: &Programs,
         data: &Path,
@@ -80,8 +81,8 @@ impl Postmaster {
         children: &Children,
     ) -> anyhow::Result<Self> {
         use std::os::unix::fs::PermissionsExt as _;
-        // The kubelet opens the volume's directories to the pod's group when it mounts it; PostgreSQL
-        // refuses a data directory that others than its owner can write to.
+        // The kubelet makes the volume's directories group-writable when it mounts them, and
+        // PostgreSQL rejects such a data directory.
         let _ = std::fs::set_permissions(data, std::fs::Permissions::from_mode(0o700));
         forget_last(data, run);
         signs.clear_fatal();
@@ -94,14 +95,15 @@ impl Postmaster {
                 "config_file={}",
                 run.join("conf/postgresql.conf").display()
             ))
-            // Before the file is read: what is wrong with it is reported in this form.
+            // Set the prefix on the command line too, so that errors in the configuration file
+            // already use it.
             .arg("-c")
             .arg(format!("log_line_prefix={}", settings::LOG_LINE_PREFIX));
         let mut child = children.spawn(command)?;
         let guard = children.guard(&child);
         let id = child.id().and_then(|id| id.try_into().ok());
         if let Some(id) = id.and_then(rustix::process::Pid::from_raw) {
-            // It works without.
+            // The priority is only an optimization.
             let _ = setpriority_process(Some(id), NICENESS);
         }
         let stderr = child.stderr.take();
@@ -127,37 +129,34 @@ impl Postmaster {
         })
     }
 
-    /// Its process number.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.pid
     }
 
-    /// For how long it has been running.
     #[must_use]
     pub fn age(&self) -> Duration {
         self.begun.elapsed()
     }
 
-    /// As what it was started.
+    /// Returns the start mode, or `Primary` after a promotion.
     #[must_use]
     pub fn mode(&self) -> RunMode {
         self.mode
     }
 
-    /// It was a standby, and was promoted.
     pub fn promoted(&mut self) {
         self.mode = RunMode::Primary;
     }
 
-    /// Lets it read its configuration and certificates again.
+    /// Makes PostgreSQL reload its configuration and certificates.
     pub fn reload(&self) {
         if let Some(pid) = self.child.id().and_then(|p| i32::try_from(p).ok()) {
             proc::reload(pid);
         }
     }
 
-    /// Tells it to stop; [`Postmaster::ended`] says when it has.
+    /// Requests a shutdown. Use [`Postmaster::wait_for_exit`] to wait for it.
     pub fn stop(&self, how: Stop) {
         self.signal(match how {
             Stop::Fast => Signal::SIGINT,
@@ -165,22 +164,23 @@ impl Postmaster {
         });
     }
 
-    /// Ends it without asking. Its children notice and end too.
+    /// Sends SIGKILL to the postmaster. Its children notice this and exit too.
     pub fn kill(&self) {
         self.signal(Signal::SIGKILL);
     }
 
     fn signal(&self, signal: Signal) {
-        // Not after it was waited for: the number may be somebody else's by then.
+        // `id` returns `None` once the child is reaped, so a reused PID is never signaled.
         if let Some(pid) = self.child.id().and_then(|p| i32::try_from(p).ok()) {
             let _ = kill(Pid::from_raw(pid), signal);
         }
     }
 
-    /// Waits for its end, and for what it said last if it ended for a reason of its own. May be given up and called again.
+    /// Waits for the postmaster to exit and, after a nonzero exit code, for its remaining log
+    /// output. This method is cancel safe.
     pub async fn ended(&mut self) -> Option<ExitStatus> {
         let status = self.child.wait().await.ok()?;
-        // Whoever was killed has said nothing, and a failover can't wait.
+        // A killed process logs no cause, and waiting would delay a failover.
         let gave_reason = status.code().is_some_and(|code| code != 0);
         if gave_reason && let Some(output) = &mut self.output {
             let until = self
@@ -193,8 +193,8 @@ impl Postmaster {
     }
 }
 
-/// Removes the files by which a PostgreSQL that is gone still says that it runs. The next one only looks whether there is a process of
-/// that number, and in another pod that is anybody.
+/// Removes the lock files of a server that is no longer running. PostgreSQL only checks whether the
+/// PID in a lock file exists, and in a new pod that PID can belong to any process.
 fn forget_last(data: &Path, run: &Path) {
     let sockets = std::fs::read_dir(run).into_iter().flatten().flatten();
     let locks = sockets.map(|file| file.path()).filter(|path| {
@@ -211,7 +211,8 @@ fn forget_last(data: &Path, run: &Path) {
     }
 }
 
-/// The process number in the first line of such a file. A single user's has a minus before it.
+/// Reads the PID from the first line of a lock file. Single-user mode writes it as a negative
+/// number.
 fn number_in(file: &Path) -> Option<u32> {
     let bytes = files::read_bounded(file, 64 << 10).ok()??;
     let text = String::from_utf8_lossy(&bytes);
@@ -219,7 +220,7 @@ fn number_in(file: &Path) -> Option<u32> {
     first.trim_start_matches('-').parse().ok()
 }
 
-/// Whether a process works in this data directory, as all of PostgreSQL's do.
+/// Returns whether the working directory of `pid` is `data`, as it is for all PostgreSQL processes.
 fn runs_in(pid: u32, data: &Path) -> bool {
     let place = |path: &Path| {
         let meta = std::fs::metadata(path).ok()?;
@@ -229,12 +230,12 @@ fn runs_in(pid: u32, data: &Path) -> bool {
     at.is_some() && at == place(data)
 }
 
-/// Whether PostgreSQL says in its pid file that it accepts connections.
+/// Returns whether `postmaster.pid` shows that the server accepts connections.
 pub(crate) fn accepts_connections(data: &Path, pid: u32) -> bool {
     says(data, pid, &["ready", "standby"])
 }
 
-/// Whether it says that it is no standby (any more), and accepts connections.
+/// Returns whether `postmaster.pid` shows that the server accepts connections and is not a standby.
 pub(crate) fn accepts_writes(data: &Path, pid: u32) -> bool {
     says(data, pid, &["ready"])
 }
@@ -276,12 +277,12 @@ mod tests {
             files.iter().filter(|file| file.exists()).count()
         };
         let (mut itself, mut other) = (sleeper(data.path()), sleeper(elsewhere.path()));
-        assert_eq!(write(itself.id()), 2, "it runs");
-        assert_eq!(write(other.id()), 0, "its number is another's");
+        assert_eq!(write(itself.id()), 2, "the server is running");
+        assert_eq!(write(other.id()), 0, "the PID was reused");
         for process in [&mut itself, &mut other] {
             process.kill().unwrap();
             process.wait().unwrap();
         }
-        assert_eq!(write(itself.id()), 0, "nobody has it");
+        assert_eq!(write(itself.id()), 0, "the PID does not exist");
     }
 }

@@ -1,8 +1,7 @@
-//! Processes as `/proc` shows them.
+//! Reads process information from `/proc`.
 //!
-//! Owns how one is told from a later one of the same number, how a parent's children are found, and what they are
-//! connected to.
-//! Never: waits, or takes a zombie for a process that can still do something.
+//! A process is identified by its PID and start time, which guards against PID reuse. A zombie
+//! counts as exited. No function waits for a process.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -12,28 +11,28 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// A process, told apart from a later one of the same number by its start.
+/// A process, identified by its PID and start time so that a reused PID does not match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Proc {
-    /// Its number.
     pub pid: i32,
-    /// When it started, in the kernel's ticks since the machine did.
+    /// The start time, in clock ticks since boot.
     pub started: u64,
 }
 
-/// What `/proc/PID/stat` says of a process.
+/// Selected fields of `/proc/PID/stat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stat {
-    /// `R`, `S`, `D`, `T`, `Z`, …
+    /// The state code, such as `R`, `S`, `D`, `T` or `Z`.
     pub state: char,
-    /// Its parent's number.
+    /// The parent's PID.
     pub parent: i32,
-    /// When it started.
+    /// The start time, in clock ticks since boot.
     pub started: u64,
 }
 
 impl Stat {
-    /// Whether it has ended and only waits to be waited for: its memory and its sockets are gone.
+    /// Returns whether the process has exited and only remains to be reaped. Its memory and sockets
+    /// are already released.
     #[must_use]
     pub fn ended(&self) -> bool {
         matches!(self.state, 'Z' | 'X' | 'x')
@@ -41,7 +40,7 @@ impl Stat {
 }
 
 impl Proc {
-    /// The process that has this number now.
+    /// Identifies the process that currently has `pid`.
     #[must_use]
     pub fn of(pid: u32) -> Option<Self> {
         let pid = i32::try_from(pid).ok()?;
@@ -51,25 +50,24 @@ impl Proc {
         })
     }
 
-    /// What it's doing, if it is still there: a zombie is, another process under its number isn't.
+    /// Returns the process's status, even for a zombie. Returns `None` if it has been reaped or its
+    /// PID was reused.
     #[must_use]
     pub fn stat(&self) -> Option<Stat> {
         stat(self.pid).filter(|s| s.started == self.started)
     }
 
-    /// Whether it can still do something.
+    /// Returns whether the process exists and is not a zombie.
     #[must_use]
     pub fn alive(&self) -> bool {
         self.stat().is_some_and(|s| !s.ended())
     }
 
-    /// Sends it a signal, if it is still there.
-    ///
-    /// # Errors
-    /// If this process isn't allowed to.
+    /// Sends `signal` to the process. Does nothing if the process has exited.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
-        // Between the look and the signal the number could pass to another only if the kernel went through all
-        // its numbers in these microseconds. 0 and below would mean whole groups of processes.
+        // The PID could be reused between the check and the signal only if the kernel cycled
+        // through all PIDs within microseconds. A PID of 0 or less would signal whole process
+        // groups.
         if self.pid <= 0 || !self.alive() {
             return Ok(());
         }
@@ -80,15 +78,14 @@ impl Proc {
     }
 }
 
-/// Lets a postmaster read its configuration again. Not in its first moment, before it has a handler for that: it would
-/// end. It reads the configuration then anyway.
+/// Sends SIGHUP to the postmaster, unless it has not installed its handler yet. The signal would
+/// terminate it at that stage, and it is about to read its configuration anyway.
 pub fn reload(postmaster: i32) {
     if postmaster > 0 && catches(postmaster, Signal::SIGHUP) {
         let _ = kill(Pid::from_raw(postmaster), Signal::SIGHUP);
     }
 }
 
-/// Whether a process has a handler for a signal.
 fn catches(pid: i32, signal: Signal) -> bool {
     let Ok(status) = std::fs::read_to_string(format!("/proc/{pid}/status")) else {
         return false;
@@ -100,10 +97,10 @@ fn catches(pid: i32, signal: Signal) -> bool {
         .is_some_and(|mask| mask & (1 << (signal as i32 - 1)) != 0)
 }
 
-/// What `/proc/PID/stat` says.
+/// Reads `/proc/PID/stat`.
 #[must_use]
 pub fn stat(pid: i32) -> Option<Stat> {
-    // With room for all of it, which the kernel then gives at once: this is asked many times a second.
+    // Preallocate, so that one read returns the whole file. This runs many times per second.
     let mut text = Vec::with_capacity(1024);
     let file = File::open(format!("/proc/{pid}/stat")).ok()?;
     file.take(4096).read_to_end(&mut text).ok()?;
@@ -111,7 +108,7 @@ pub fn stat(pid: i32) -> Option<Stat> {
 }
 
 fn parse(text: &str) -> Option<Stat> {
-    // The name stands in parentheses and may itself contain some.
+    // The command name is in parentheses and may itself contain parentheses.
     let mut fields = text.rsplit_once(')')?.1.split_whitespace();
     Some(Stat {
         state: fields.next()?.chars().next()?,
@@ -120,11 +117,8 @@ fn parse(text: &str) -> Option<Stat> {
     })
 }
 
-/// Every process there is, zombies included. One that lives throughout the call is among them; one that begins
-/// during it may be missing.
-///
-/// # Errors
-/// If `/proc` can't be read.
+/// Lists all processes, including zombies. A process that exists throughout the call is always
+/// included. One that starts during the call may be missing.
 pub fn all() -> io::Result<Vec<(Proc, Stat)>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc")? {
@@ -132,7 +126,7 @@ pub fn all() -> io::Result<Vec<(Proc, Stat)>> {
         let Some(pid) = name.to_str().and_then(|n| n.parse::<i32>().ok()) else {
             continue;
         };
-        // One that is gone by now is none.
+        // Skip processes that have exited in the meantime.
         if let Some(stat) = stat(pid) {
             let started = stat.started;
             found.push((Proc { pid, started }, stat));
@@ -141,20 +135,18 @@ pub fn all() -> io::Result<Vec<(Proc, Stat)>> {
     Ok(found)
 }
 
-/// Its command line, or the title it gave itself; empty for a zombie.
+/// Returns the process's command line or the title that it has set. It is empty for a zombie.
 #[must_use]
 pub fn title(pid: i32) -> Option<Vec<u8>> {
     std::fs::read(format!("/proc/{pid}/cmdline")).ok()
 }
 
-/// The sockets that it has open, by the kernel's numbers.
-///
-/// # Errors
-/// If it has ended, or isn't this user's.
+/// Returns the inode numbers of the process's open sockets. Fails if the process has exited or
+/// belongs to another user.
 pub fn sockets(pid: i32) -> io::Result<BTreeSet<u64>> {
     let mut found = BTreeSet::new();
     for entry in std::fs::read_dir(format!("/proc/{pid}/fd"))? {
-        // One that is closed by now is none.
+        // Skip descriptors that have been closed in the meantime.
         let Ok(target) = std::fs::read_link(entry?.path()) else {
             continue;
         };
@@ -196,7 +188,7 @@ mod tests {
             ..me
         };
         assert_eq!(earlier.stat(), None);
-        // Would end this test otherwise.
+        // This would kill the test process if the start time were ignored.
         earlier.signal(Signal::SIGKILL).unwrap();
     }
 

@@ -1,31 +1,25 @@
-//! PostgreSQL's processes, by what they are.
-//!
-//! Owns what is read of their titles and sockets. Never: signals one.
+//! Classifies the postmaster's children by their process titles and sockets.
 
 use std::collections::BTreeSet;
 use std::io;
 
 use super::proc::{self, Proc};
 
-/// What a process of PostgreSQL's is.
+/// The type of a PostgreSQL child process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProcessKind {
-    /// It receives the log, or is about to.
+    /// The WAL receiver, which may still be starting.
     Receiver,
     /// The worker that copies failover slots from the primary (PostgreSQL 17 and later).
     SlotSync,
-    /// It was forked, and hasn't said yet what it is: of a client's, until the client has said who it is.
+    /// A forked child that has not set its title yet. A client backend stays in this state until
+    /// the client has identified itself.
     Unnamed,
-    /// Something else.
     Other,
-    /// It has ended.
     Gone,
 }
 
-/// The postmaster's children.
-///
-/// # Errors
-/// If `/proc` can't be read.
+/// Lists the postmaster's children.
 pub fn children(postmaster: i32) -> io::Result<BTreeSet<Proc>> {
     let all = proc::all()?.into_iter();
     Ok(all
@@ -34,27 +28,31 @@ pub fn children(postmaster: i32) -> io::Result<BTreeSet<Proc>> {
         .collect())
 }
 
-/// What a process is, by the title that PostgreSQL gives it; `own` is the postmaster's.
+/// Classifies a process by its title. A new child inherits `postmaster_title` until it sets its
+/// own.
 #[must_use]
 pub fn kind(of: Proc, own: &[u8]) -> ProcessKind {
     if of.stat().is_none() {
         return ProcessKind::Gone;
     }
     match proc::title(of.pid) {
-        // A zombie has no title; it acknowledges nothing any more.
+        // A zombie has no title and can no longer acknowledge WAL.
         Some(title) if !title.is_empty() => classify(&title, own),
         _ => ProcessKind::Gone,
     }
 }
 
-/// Whether a child without a name was begun for a client: it has a socket that its postmaster, which has `listening` ones
-/// only, hasn't. A receiver taken for one would go on acknowledging after the vote: but it has a connection only once it has
-/// its name. (The kernel's table of connections would tell as well, but the kernel looks through all of the machine's for
-/// it: longer than a cut takes.)
+/// Returns whether an untitled child is a client backend, that is, whether it has a socket other
+/// than the postmaster's `listening` sockets.
+///
+/// A WAL receiver that was mistaken for a backend could keep acknowledging WAL after this instance
+/// has voted. That cannot happen, because a receiver sets its title before it connects. The
+/// kernel's connection table would also give the answer, but scanning it for the whole machine
+/// takes longer than detaching from the upstream.
 #[must_use]
 pub fn has_client(of: Proc, own: &[u8], listening: &BTreeSet<u64>) -> bool {
-    // Without any it is about to end, and nothing can be told from it. Its name last: between the two it may have become a
-    // receiver.
+    // A postmaster without listening sockets is exiting, so the comparison proves nothing. Check
+    // the title last, because the child may have become a WAL receiver in the meantime.
     !listening.is_empty()
         && proc::sockets(of.pid).is_ok_and(|its| !its.is_subset(listening))
         && kind(of, own) == ProcessKind::Unnamed
@@ -63,10 +61,10 @@ pub fn has_client(of: Proc, own: &[u8], listening: &BTreeSet<u64>) -> bool {
 fn classify(title: &[u8], postmaster: &[u8]) -> ProcessKind {
     let text = String::from_utf8_lossy(title);
     if !text.starts_with("postgres:") || title == postmaster {
-        // Forked, and not yet told what it is.
+        // The child has been forked but has not set its title yet.
         return ProcessKind::Unnamed;
     }
-    // "postgres: CLUSTER: walreceiver …";
+    // The title has the form "postgres: CLUSTER: walreceiver ...".
     if text
         .split([' ', '\0'])
         .any(|word| word == "walreceiver" || word == "wal_receiver")
@@ -79,11 +77,8 @@ fn classify(title: &[u8], postmaster: &[u8]) -> ProcessKind {
     }
 }
 
-/// Whether the postmaster has children, and none with a name any more. Of one that stops cleanly, whoever writes, sends or
-/// archives has.
-///
-/// # Errors
-/// If `/proc` can't be read.
+/// Returns whether the postmaster has children and all of them are untitled. During a clean
+/// shutdown, every process that still writes, sends or archives WAL has a title.
 pub fn only_unnamed(postmaster: Proc) -> io::Result<bool> {
     let own = proc::title(postmaster.pid).unwrap_or_default();
     let children = children(postmaster.pid)?.into_iter();
@@ -120,7 +115,8 @@ mod tests {
         assert_eq!(of(postmaster), ProcessKind::Unnamed);
     }
 
-    /// Whoever isn't certainly a client's is waited for: it may be a receiver that hasn't said so yet.
+    /// A child that is not provably a client backend must be waited for, because it may be a WAL
+    /// receiver without a title yet.
     #[test]
     fn only_a_socket_of_its_own_tells_a_client() {
         let (ours, its) = std::os::unix::net::UnixStream::pair().unwrap();
@@ -128,7 +124,7 @@ mod tests {
             let child = Command::new("sleep").arg("100").stdin(stdin).spawn();
             let child = child.unwrap();
             let process = Proc::of(child.id()).unwrap();
-            // In its first moment it has no title, as if it had ended.
+            // Right after the spawn the title is empty, like that of an exited process.
             while kind(process, b"") == ProcessKind::Gone {
                 std::thread::yield_now();
             }

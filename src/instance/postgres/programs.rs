@@ -1,7 +1,7 @@
-//! PostgreSQL's programs in an arbitrary image: where they are, and how they are started.
+//! Locates PostgreSQL's binaries in an arbitrary image, and runs them in a controlled environment.
 //!
-//! Owns the search, the version, and the environment of every child. Never: passes a secret in an argument
-//! or a variable, and never lets a child outlive its deadline.
+//! Secrets are never passed in arguments or environment variables. A command that exceeds its
+//! timeout is killed.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,24 +14,22 @@ use super::reaper::Children;
 use super::wal;
 use domicile_failover::Lsn;
 
-/// Supported major versions.
 pub const SUPPORTED: std::ops::RangeInclusive<u32> = 15..=18;
 
-/// PostgreSQL's programs.
+/// A PostgreSQL installation in the image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Programs {
-    /// Where they are.
+    /// The directory that contains the binaries.
     pub dir: PathBuf,
-    /// Major version.
     pub major: u32,
-    /// Version in full, such as "17.6".
+    /// The full version, such as "17.6".
     pub version: String,
-    /// Where the libraries are that PostgreSQL can load.
+    /// The directory of PostgreSQL's loadable libraries, if it was found.
     libraries: Option<PathBuf>,
 }
 
 impl Programs {
-    /// Whether the image has a library that PostgreSQL could be started with.
+    /// Returns whether the image contains the loadable library `name`.
     #[must_use]
     pub fn have_library(&self, name: &str) -> bool {
         let file = format!("{name}.so");
@@ -40,10 +38,8 @@ impl Programs {
     }
 }
 
-/// Finds the programs: those of `wanted`'s major version if there are several, else of the newest.
-///
-/// # Errors
-/// In words, if there are none that are supported.
+/// Finds a supported PostgreSQL installation, preferring `preferred_major` and otherwise the newest
+/// version.
 pub async fn find(
     given: Option<&Path>,
     wanted: Option<u32>,
@@ -82,8 +78,8 @@ pub async fn find(
     })
 }
 
-/// The folder of PostgreSQL's libraries: where its `pg_config` says, else beside the programs. Each has the one of PL/pgSQL, without
-/// which there is no database cluster.
+/// Finds the library directory, using `pg_config` or else a path relative to the binaries. It is
+/// recognized by `plpgsql.so`, which every database cluster requires.
 async fn libraries(dir: &Path, children: &Children) -> Option<PathBuf> {
     let mut command = command(dir, "pg_config");
     command.arg("--pkglibdir");
@@ -112,7 +108,8 @@ fn candidates(given: Option<&Path>) -> Vec<PathBuf> {
     dirs
 }
 
-/// `postgres (PostgreSQL) 15.18 (Debian …)` → (15, "15.18"). Also `17beta1`, as (17, "17beta1").
+/// Parses the output of `postgres --version`. `postgres (PostgreSQL) 15.18 (Debian ...)` gives
+/// `(15, "15.18")`, and a version of `17beta1` gives `(17, "17beta1")`.
 fn parse_version(text: &str) -> Option<(u32, String)> {
     let version = text
         .split_once("(PostgreSQL) ")?
@@ -123,7 +120,8 @@ fn parse_version(text: &str) -> Option<(u32, String)> {
     Some((digits.parse().ok()?, version.chars().take(32).collect()))
 }
 
-/// A command of the image, with nothing inherited that would change what PostgreSQL does.
+/// Builds a command for a PostgreSQL binary, without the inherited environment variables that would
+/// change its behavior.
 #[must_use]
 pub fn command(dir: &Path, program: &str) -> Command {
     let mut command = Command::new(dir.join(program));
@@ -143,25 +141,25 @@ pub fn command(dir: &Path, program: &str) -> Command {
             command.env_remove(&name);
         }
     }
-    // Messages are read by `logs` and `jobs`: no translations.
+    // Disable translations, because `logs` and `jobs` parse the messages.
     command
         .env("LC_ALL", "C")
         .env("TZ", "UTC")
-        // The manager's own directory may be closed to PostgreSQL's user where it is started by hand.
+        // If the manager was started manually, PostgreSQL's user may have no access to its working
+        // directory.
         .current_dir("/")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        // A signal meant for one must not reach the other.
+        // Use a separate process group, so that signals to the manager's group do not reach the
+        // child, and vice versa.
         .process_group(0)
         .kill_on_drop(true);
     command
 }
 
-/// Runs a short command to its end and returns its standard output.
-///
-/// # Errors
-/// In words, with what it last said, if it fails or takes too long.
+/// Runs a short command and returns its stdout. If the command fails, the error includes the last
+/// line of its stderr.
 pub async fn output(
     command: Command,
     limit: Duration,
@@ -182,10 +180,7 @@ pub async fn output(
     Err(format!("the command failed ({}): {last}", out.status))
 }
 
-/// Runs a short command to its end, however it ends, and returns its standard output and its standard error.
-///
-/// # Errors
-/// In words, if it can't be run or takes too long.
+/// Runs a short command and returns its stdout and stderr, regardless of its exit status.
 pub async fn said(
     command: Command,
     limit: Duration,
@@ -214,7 +209,8 @@ async fn run(
         .map_err(|_| format!("the command timed out after {}s", limit.as_secs()))?
 }
 
-/// The values of `pg_controldata` that a standby has to honour, by its names for them.
+/// Reads the primary's settings that a standby must match or exceed, keyed by their names in
+/// `pg_controldata`.
 pub async fn control_settings(
     programs: &Programs,
     data: &Path,
@@ -224,7 +220,7 @@ pub async fn control_settings(
     Ok(parse_control_settings(&text))
 }
 
-/// Up to where a copy has to replay its log before it is whole: timeline and position, also from `pg_controldata`.
+/// Reads the timeline and LSN up to which the data directory must replay WAL to become consistent.
 pub async fn recovery_end(
     programs: &Programs,
     data: &Path,
@@ -235,7 +231,7 @@ pub async fn recovery_end(
         .ok_or_else(|| "failed to parse the output of pg_controldata".to_owned())
 }
 
-/// On which timeline a copy is that was stopped cleanly, from the same.
+/// Reads the timeline of a data directory that was shut down cleanly.
 pub async fn timeline(
     programs: &Programs,
     data: &Path,
@@ -268,7 +264,8 @@ fn parse_recovery_end(text: &str) -> Option<(u32, Lsn)> {
     Some((timeline.parse().ok()?, wal::parse_lsn(end)?))
 }
 
-/// A standby may be further than its last checkpoint.
+/// Returns the later of the recovery and checkpoint timelines, because a standby can be ahead of
+/// its last checkpoint.
 fn parse_timeline(text: &str) -> Option<u32> {
     let (recovered, _) = parse_recovery_end(text)?;
     let checkpoint = value(text, "Latest checkpoint's TimeLineID:")?;

@@ -1,7 +1,7 @@
-//! The duties of process 1: children that nobody waits for.
+//! Reaps orphaned processes, because the manager runs as PID 1.
 //!
-//! Owns the list of processes that the manager started and waits for itself. Never: reaps one of those, whose
-//! end would then be lost to the one who waits for it.
+//! Children that the manager spawned are registered and never reaped here, because their waiters
+//! would lose the exit status.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The processes that the manager started itself.
+/// The registry of child processes that the manager waits for itself.
 #[derive(Clone, Debug, Default)]
 pub struct Children(Arc<Mutex<BTreeSet<i32>>>);
 
@@ -21,12 +21,10 @@ impl Children {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts a process that the caller waits for.
-    ///
-    /// # Errors
-    /// As the operating system's.
+    /// Spawns and registers a child, which the caller must wait for.
     pub fn spawn(&self, mut command: Command) -> io::Result<Child> {
-        // Under the lock from before the fork: one that ends at once must not be taken for an orphan.
+        // Take the lock before the fork, so that a child that exits immediately is not reaped as an
+        // orphan.
         let mut pids = self.pids();
         let child = command.spawn()?;
         if let Some(pid) = child.id().and_then(|p| i32::try_from(p).ok()) {
@@ -35,24 +33,25 @@ impl Children {
         Ok(child)
     }
 
-    /// The caller has waited for it; the number may come again as an orphan's.
+    /// Unregisters a child after the caller has waited for it, because an orphan may reuse its PID.
     pub fn forget(&self, pid: Option<u32>) {
         if let Some(pid) = pid.and_then(|p| i32::try_from(p).ok()) {
             self.pids().remove(&pid);
         }
     }
 
-    /// As [`Children::forget`], whenever the guard goes: also when a caller gave up waiting.
+    /// Returns a guard that unregisters the child when dropped, even if the caller stops waiting
+    /// for it.
     #[must_use]
     pub fn guard(&self, child: &Child) -> Guard {
         Guard(self.clone(), child.id())
     }
 
-    /// Reaps what ended and is nobody's. Returns how many.
+    /// Reaps exited processes that are not registered, and returns their number.
     fn reap(&self) -> usize {
         let pids = self.pids();
         let mut reaped = 0;
-        // Bounded: an orphan per turn, and the list of zombies is finite, but nothing here may loop for ever.
+        // The number of zombies is finite, but bound the loop anyway.
         while reaped < 1024 {
             let peek = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
             let Ok(status) = waitid(Id::All, peek) else {
@@ -60,7 +59,8 @@ impl Children {
             };
             let Some(pid) = ended(&status) else { break };
             if pids.contains(&pid.as_raw()) {
-                // Somebody waits for it. It hides those behind it until then; the next turn sees them.
+                // A registered zombie hides the others until its waiter reaps it. The next run
+                // handles them.
                 break;
             }
             let take = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG;
@@ -73,7 +73,7 @@ impl Children {
     }
 }
 
-/// Forgets a child when it goes out of scope.
+/// Unregisters a child when dropped.
 #[derive(Debug)]
 pub struct Guard(Children, Option<u32>);
 
@@ -90,12 +90,12 @@ fn ended(status: &WaitStatus) -> Option<Pid> {
     }
 }
 
-/// Reaps orphans for as long as the process lives. Only for process 1.
+/// Reaps orphans for the life of the process. Run this only as PID 1.
 pub async fn run(children: Children) {
     let Ok(mut ended) = signal(SignalKind::child()) else {
         return;
     };
-    // Signals coalesce, and one of ours may have hidden an orphan: look again now and then.
+    // Also poll, because signals coalesce and a registered zombie may have hidden an orphan.
     let mut again = tokio::time::interval(std::time::Duration::from_secs(5));
     loop {
         tokio::select! {
@@ -115,7 +115,7 @@ mod tests {
         let children = Children::default();
         let mut own = children.spawn(Command::new("true")).unwrap();
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
-        // Peek until it is a zombie, without taking it.
+        // Wait until the child is a zombie, without reaping it.
         let pid = Pid::from_raw(i32::try_from(own.id().unwrap()).unwrap());
         let peek = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         while waitid(Id::Pid(pid), peek).is_ok_and(|s| ended(&s).is_none()) {

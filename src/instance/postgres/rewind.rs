@@ -1,24 +1,28 @@
-//! Rewinding a copy that has diverged, instead of making it anew.
+//! Rewinds a diverged data directory with `pg_rewind`, instead of re-cloning it.
 //!
-//! A primary that crashes may have written what no other instance has. PostgreSQL's `pg_rewind` takes that back: it fetches
-//! only what was changed since, in seconds, where a new copy takes as long as the store is large. Until one of the two is
-//! done, a store of two instances accepts no commit under `durability: Required`.
+//! A crashed primary may have WAL that no other instance received. `pg_rewind` fetches only the
+//! changed blocks and takes seconds, whereas a clone takes time proportional to the size of the
+//! store. Until either finishes, a two-instance store with `durability: Required` accepts no
+//! commits.
 //!
-//! Owns the way from a copy that was stopped cleanly to one that can be started as a standby. Whatever goes wrong on it,
-//! the next way is a new copy.
-//! Never: touches a copy before the volume says so ([`Rewind::Begun`]): half of it would pass for a whole one. Never keeps
-//! the old copy meanwhile, as a new copy does: it holds nothing that was acknowledged and the others don't have, and being
-//! without a second one for seconds is a smaller risk than for hours.
+//! The input is a cleanly shut down data directory, and the result can be started as a standby.
+//! After any failure, the manager falls back to a clone. A marker ([`Rewind::Begun`]) is written to
+//! the volume before the rewind starts, so that a partially rewound directory is never mistaken for
+//! a valid one. Unlike a clone, a rewind does not keep the old directory. It contains no
+//! acknowledged commit that the other instances lack, and seconds without redundancy are a smaller
+//! risk than hours.
 //!
-//! # What `pg_rewind` leaves to do
-//! - It takes two timelines with the same number and beginning for one. The eras of the failover protocol tell them apart,
-//!   and such a copy is made anew.
-//! - PostgreSQL 15's goes by control files that name the timeline before a promotion until the first checkpoint after it.
-//!   The primary's is waited for; a copy that crashed before its own is made anew.
-//! - What it leaves is whole only with the log up to where the primary was at the end, and it brings along only what there
-//!   was at the beginning. A standby is started without an upstream here, so the rest is fetched before.
-//! - It removes files of the log that the primary has no more, also those in which the copy has to begin (until
-//!   PostgreSQL 16). They are kept beside it, and put back.
+//! # Limitations of `pg_rewind`
+//! - It treats two timelines with the same ID and start LSN as identical. The eras of the failover
+//!   protocol distinguish them, and such a directory is re-cloned.
+//! - In PostgreSQL 15 it reads timelines from the control files, which are not updated until the
+//!   first checkpoint after a promotion. This module waits for the primary's checkpoint. A
+//!   directory that crashed before its own checkpoint is re-cloned.
+//! - The result is consistent only with the primary's WAL up to the end of the rewind, but it
+//!   copies only the WAL that existed at the start. Standbys start without an upstream, so this
+//!   module fetches the rest.
+//! - Up to PostgreSQL 16, it removes WAL segments that the primary no longer has, including those
+//!   in which replay must begin. This module preserves them outside PGDATA and restores them.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -45,24 +49,23 @@ use domicile_api::names::REPLICATION_ROLE;
 use domicile_failover::{Era, Lsn};
 use domicile_shared::{files, tls};
 
-/// How long one question to the primary may take.
 const ANSWER: Duration = Duration::from_secs(20);
-/// How long a checkpoint may.
 const CHECKPOINT: Duration = Duration::from_secs(600);
-/// Bytes of the log that are fetched at once.
+/// How much of a WAL segment is fetched per query.
 const CHUNK: u64 = 1 << 20;
-/// The database in which an instance may read the primary's files.
+/// The database in which the replication role may read the primary's files.
 pub const DATABASE: &str = "postgres";
-/// Nobody need wait for a standby because of such a session, and it lasts while `pg_rewind` works.
+/// The session must not wait for synchronous standbys, and must stay open while `pg_rewind` runs.
 const OPTIONS: &str = "-c search_path=pg_catalog -c synchronous_commit=local -c statement_timeout=0 \
     -c idle_session_timeout=0";
-/// What instances call such a session, behind their own name.
+/// Appended to the instance name to form the session's `application_name`.
 const NAME: &str = "rewind";
 
-/// Rewinds the volume's copy to the primary `from`.
+/// Rewinds the data directory to the primary in `source`.
 ///
 /// # Errors
-/// If it can't be, or needn't. If it was touched, the volume says so.
+/// Fails if a rewind is impossible or unnecessary. If the directory was modified, the rewind marker
+/// remains on the volume.
 pub async fn rewind(
     tools: &Tools,
     from: &CopyFrom,
@@ -72,7 +75,7 @@ pub async fn rewind(
     let data = tools.root.join(volume::DATA);
     jobs::clear(&tools.root).await.map_err(anyhow::Error::msg)?;
     let done = attempt(tools, &data, from, origin, certificate).await;
-    // The next process with this key is to be one that the manager allows.
+    // Remove the key, so that no later process can replicate unless the manager allows it.
     let _ = tls::remove_client_key(&tools.run);
     let _ = jobs::clear(&tools.root).await;
     done
@@ -111,7 +114,8 @@ async fn attempt(
         .arg("-D")
         .arg(data)
         .arg(format!("--source-server={conninfo}"))
-        // It would run PostgreSQL, with a configuration that isn't there.
+        // Otherwise `pg_rewind` would start PostgreSQL, whose configuration is not in the data
+        // directory.
         .arg("--no-ensure-shutdown");
     let label = data.join("backup_label");
     ensure!(
@@ -124,7 +128,8 @@ async fn attempt(
     let stall = Some(from.stall);
     let rewound = jobs::supervise(command, "pg_rewind", tools, stall, Duration::MAX).await;
     if let Err(e) = rewound {
-        // Most of what it refuses it refuses before: then this is still a whole copy, and kept until there is a new one.
+        // `pg_rewind` usually fails before it changes anything. The directory is then still valid,
+        // and is kept until the clone has finished.
         if trace(data).await? == before {
             volume::forget_rewind(&tools.root)?;
         }
@@ -163,7 +168,7 @@ async fn trace(data: &Path) -> anyhow::Result<u64> {
     Ok(tokio::task::spawn_blocking(move || data_directory::trace(&data)).await?)
 }
 
-/// A session with the primary's PostgreSQL, in the role by which instances replicate.
+/// A SQL connection to the primary as the replication role.
 struct Primary {
     client: Client,
     _driver: AbortOnDropHandle<()>,
@@ -193,7 +198,7 @@ impl Primary {
             .with_context(|| format!("timed out after {ANSWER:?} connecting to the primary"))?
             .context("failed to connect to the primary")?;
         let driver = tokio::spawn(async move {
-            // Its end shows as an error of the next question.
+            // A connection failure surfaces as an error of the next query.
             let _ = connection.await;
         });
         Ok(Self {
@@ -202,7 +207,7 @@ impl Primary {
         })
     }
 
-    /// Makes the control file name the present timeline.
+    /// Runs a checkpoint if the primary's control file does not have the current timeline yet.
     async fn checkpoint(&self) -> anyhow::Result<()> {
         const KNOWN: &str = "SELECT lpad(upper(to_hex(timeline_id)), 8, '0') = \
             left(pg_walfile_name(pg_current_wal_lsn()), 8) FROM pg_control_checkpoint()";
@@ -218,7 +223,8 @@ impl Primary {
         Ok(())
     }
 
-    /// Up to where its log is on its disk. The transaction makes PostgreSQL write what there is, also while nobody commits.
+    /// Returns the primary's flush LSN. The query assigns a transaction ID, so that PostgreSQL
+    /// flushes pending WAL even when no client commits.
     async fn end(&self) -> anyhow::Result<Lsn> {
         const END: &str = "SELECT pg_current_wal_flush_lsn(), pg_current_xact_id()::text";
         let row = tokio::time::timeout(ANSWER, self.client.query_one(END, &[]))
@@ -229,7 +235,8 @@ impl Primary {
         Ok(row.try_get::<_, PgLsn>(0)?.into())
     }
 
-    /// Waits until its log is on its disk up to `end`: what it could lose yet, this copy must not depend on.
+    /// Waits until the primary has flushed its WAL up to `lsn`. The rewound directory must not
+    /// depend on WAL that the primary could still lose.
     async fn flushed(&self, end: Lsn) -> anyhow::Result<()> {
         let begun = Instant::now();
         while self.end().await? < end {
@@ -242,7 +249,7 @@ impl Primary {
         Ok(())
     }
 
-    /// Fetches the file of the log that begins at `at`.
+    /// Downloads the WAL segment that starts at `segment_start` into `dir`.
     async fn fetch(&self, to: &Path, timeline: u32, at: Lsn, size: u64) -> anyhow::Result<()> {
         const READ: &str = "SELECT pg_read_binary_file($1, $2, $3, true)";
         let name = wal::segment_name(timeline, at, size);
@@ -272,11 +279,14 @@ impl Primary {
     }
 }
 
-/// Whether `pg_rewind` would take two timelines for one: it goes by their numbers and by where they began. If a primary dies
-/// before anybody has received something of its timeline, its successor begins another one with the same number at the same
-/// place, and this copy would keep what only the first of them did.
+/// Returns whether `pg_rewind` could confuse the local timeline with one of the primary's, because
+/// it compares only IDs and start LSNs.
+///
+/// If a primary fails before any standby has received WAL from its timeline, its successor starts a
+/// timeline with the same ID at the same LSN. A rewind would then keep the changes that only the
+/// failed primary made.
 fn mistakable(own: u32, left: &wal::Left, origin: &Origin) -> bool {
-    // An era whose primary died before it could say which timeline it had begun is numbered 0.
+    // An era has timeline 0 if its primary failed before announcing its timeline.
     let Some(shared) = origin.shared.filter(|shared| *shared > 0) else {
         return true;
     };
@@ -287,12 +297,13 @@ fn mistakable(own: u32, left: &wal::Left, origin: &Origin) -> bool {
     own > shared && (unknown || mine == next.map(|era| era.start))
 }
 
-/// Where the files of the log begin that hold what is from `start` until `end`.
+/// Returns the start LSNs of the WAL segments that cover `start..end`.
 fn segments(start: Lsn, end: Lsn, size: u64) -> impl Iterator<Item = Lsn> {
     (start - start % size..end).step_by(usize::try_from(size).unwrap_or(usize::MAX))
 }
 
-/// Makes the files of the log have a second name beside PGDATA, under which `pg_rewind` doesn't remove them.
+/// Hard-links the WAL segments into a directory next to PGDATA, where `pg_rewind` does not remove
+/// them.
 fn keep_log(root: &Path, pg_wal: &Path) -> anyhow::Result<PathBuf> {
     let kept = root.join(volume::FRESH);
     tls::make_private(&kept)?;
@@ -304,7 +315,7 @@ fn keep_log(root: &Path, pg_wal: &Path) -> anyhow::Result<PathBuf> {
     Ok(kept)
 }
 
-/// Those of the segments of which no timeline has a file.
+/// Returns the segments that have no file in `pg_wal` on any timeline.
 fn missing(
     pg_wal: &Path,
     segments: impl Iterator<Item = Lsn>,
@@ -322,7 +333,8 @@ fn missing(
     Ok(segments.filter(|at| !is_there(at)).collect())
 }
 
-/// Puts back what was kept of `timeline`, as far as `newest` has it in its history.
+/// Restores the `missing` segments of `timeline` from `preserved_dir`, provided that they belong to
+/// the history of `target_timeline`.
 fn put_back(
     pg_wal: &Path,
     kept: &Path,
@@ -339,7 +351,7 @@ fn put_back(
         .iter()
         .find(|(t, _)| *t == timeline)
         .map(|(_, at)| *at);
-    // What is behind is another history, whatever its file is called.
+    // WAL after the switch point belongs to the diverged history, regardless of its file name.
     ensure!(
         left.is_some_and(|left| last + size <= left),
         "the primary no longer has the WAL that the rewind needs"
@@ -347,14 +359,14 @@ fn put_back(
     for at in missing {
         let name = wal::segment_name(timeline, *at, size);
         let whole = std::fs::metadata(kept.join(&name)).is_ok_and(|m| m.len() == size);
-        // `pg_rewind` may have emptied it first, since the primary still had it then.
+        // `pg_rewind` may have truncated the file, if the primary still had it at that time.
         ensure!(whole, "WAL segment {name} is missing");
         std::fs::rename(kept.join(&name), pg_wal.join(&name))?;
     }
     Ok(())
 }
 
-/// Where a copy with this `backup_label` begins to replay: timeline and position.
+/// Returns the timeline and LSN at which replay starts, from the contents of `backup_label`.
 fn begins(label: &str) -> Option<(u32, Lsn)> {
     let line = label
         .lines()
@@ -399,15 +411,16 @@ mod tests {
             };
             mistakable(own, &left.to_vec(), &origin)
         };
-        // It was the primary of term 2, and 3 went on from somewhere before its end.
+        // The local instance was the primary in term 2, and term 3 branched off before the end of
+        // its WAL.
         let theirs = [era(1, 1, 0), era(2, 2, 100), era(3, 3, 200)];
         assert!(!mistaken(2, &[(1, 100)], Some(2), &theirs));
-        // It was promoted in term 3, and died; the primary of term 4 began where it had, and that of term 5 later.
+        // It was promoted in term 3 and failed. Term 4 started at the same LSN, and term 5 later.
         let theirs = [era(1, 1, 0), era(2, 2, 100), era(4, 3, 200), era(5, 4, 300)];
         assert!(mistaken(3, &[(1, 100), (2, 200)], Some(2), &theirs));
-        // Or somewhere else: then it's known where they parted.
+        // With a different start LSN, the point of divergence is unambiguous.
         assert!(!mistaken(3, &[(1, 100), (2, 190)], Some(2), &theirs));
-        // The primary of term 4 died, too, before anybody knew its timeline, and was elected once more.
+        // The primary of term 4 also failed before its timeline was known, and was reelected.
         let again = [era(1, 1, 0), era(2, 2, 100), era(4, 0, 200), era(5, 4, 300)];
         assert!(mistaken(3, &[(1, 100), (2, 200)], Some(2), &again));
         assert!(mistaken(
@@ -416,7 +429,7 @@ mod tests {
             Some(0),
             &again
         ));
-        assert!(mistaken(3, &[], Some(2), &theirs), "nothing is known");
+        assert!(mistaken(3, &[], Some(2), &theirs), "no local timeline history");
         assert!(mistaken(2, &[(1, 100)], None, &theirs));
     }
 
@@ -424,7 +437,7 @@ mod tests {
     fn the_segments_between_two_places() {
         let of = |start, end| segments(start, end, SIZE).collect::<Vec<_>>();
         assert_eq!(of(5, 6), [0]);
-        assert_eq!(of(SIZE - 1, SIZE), [0], "nothing of the next is needed");
+        assert_eq!(of(SIZE - 1, SIZE), [0], "the end LSN is exclusive");
         assert_eq!(of(SIZE, 2 * SIZE + 1), [SIZE, 2 * SIZE]);
     }
 
@@ -439,7 +452,8 @@ mod tests {
             file.set_len(SIZE).unwrap();
         }
         let kept = keep_log(dir.path(), &pg_wal).unwrap();
-        // The timelines part in segment 4; of the old one, the primary has only that.
+        // The timelines diverge in segment 4, which is the only segment of the old timeline that
+        // the primary has.
         for number in 1..=5 {
             std::fs::remove_file(pg_wal.join(name(1, number))).unwrap();
         }
@@ -455,8 +469,8 @@ mod tests {
         assert_eq!(gone(2, 6), [2 * SIZE, 3 * SIZE]);
         put_back(&pg_wal, &kept, 1, 2, &gone(2, 6), SIZE).unwrap();
         assert_eq!(gone(2, 6), [0; 0]);
-        assert!(!pg_wal.join(name(1, 1)).exists(), "nobody needs it");
-        // The primary has lost what is behind the parting, too.
+        assert!(!pg_wal.join(name(1, 1)).exists(), "segment 1 is not needed");
+        // The primary has also lost the WAL after the point of divergence.
         std::fs::remove_file(pg_wal.join(name(2, 5))).unwrap();
         let refused = put_back(&pg_wal, &kept, 1, 2, &gone(2, 6), SIZE);
         assert!(

@@ -1,8 +1,8 @@
-//! Roles and database: what is made in a new database cluster, and the application's password.
+//! Creates the replication role and the application's role and database, and reverts changes that
+//! users make to them in SQL.
 //!
-//! Owns the replication role, the application's role and its database, and that the roles stay so whatever somebody does by SQL.
-//! Never: grants anything else, sends a password in clear to PostgreSQL (its SCRAM verifier is made here), or changes a role of
-//! PostgreSQL's own.
+//! No other privileges are granted, and PostgreSQL's built-in roles are never changed. Passwords
+//! are not sent to PostgreSQL in clear text. Their SCRAM verifiers are computed here.
 
 use anyhow::{Context as _, bail};
 use postgres_protocol::escape::{escape_identifier, escape_literal};
@@ -15,7 +15,8 @@ use domicile_api::names::{REPLICATION_ROLE, SUPERUSER};
 use domicile_api::privacy_data_store::Database;
 use domicile_shared::tls::Credentials;
 
-/// What `pg_rewind` calls. It shows no more than the role can have by replicating: files of the database cluster.
+/// The functions that `pg_rewind` calls. They expose only files of the data directory, which the
+/// role can already read through replication.
 const REWIND: [&str; 4] = [
     "pg_ls_dir(text, boolean, boolean)",
     "pg_stat_file(text, boolean)",
@@ -23,11 +24,8 @@ const REWIND: [&str; 4] = [
     "pg_read_binary_file(text, bigint, bigint, boolean)",
 ];
 
-/// Makes the role by which standbys stream and rewind their copies, or gives it what it lacks. Writes nothing else: this
-/// is asked after each promotion, and every few seconds.
-///
-/// # Errors
-/// As PostgreSQL's.
+/// Ensures that the role that standbys use to stream and rewind exists and has its privileges. This
+/// runs after every promotion and every few seconds, so it writes only what is missing.
 pub async fn replication(session: &Session) -> anyhow::Result<()> {
     const ABLE: &str = "SELECT rolcanlogin AND rolreplication FROM pg_roles WHERE rolname = $1";
     let role = session.ask(ABLE, &[REPLICATION_ROLE]).await?;
@@ -45,14 +43,15 @@ pub async fn replication(session: &Session) -> anyhow::Result<()> {
             session.execute(&grant).await?;
         }
     }
-    // PostgreSQL 15 has to be asked for a checkpoint before (`rewind`).
+    // In PostgreSQL 15, a rewind must first request a checkpoint (see `rewind`).
     const LACKS: &str = "SELECT 1 WHERE current_setting('server_version_num')::int < 160000 \
         AND NOT pg_has_role($1::text::name, 'pg_checkpoint', 'MEMBER')";
     if session.any(LACKS, &[REPLICATION_ROLE]).await? {
         let grant = format!("GRANT pg_checkpoint TO {REPLICATION_ROLE}");
         session.execute(&grant).await?;
     }
-    // Sessions that an application has abandoned may have every other place. Since PostgreSQL 16.
+    // Abandoned application sessions can occupy all other connection slots. This role exists from
+    // PostgreSQL 16.
     const LACKS_PLACES: &str = "SELECT 1 FROM pg_roles WHERE rolname = 'pg_use_reserved_connections' \
         AND NOT pg_has_role($1::text::name, oid, 'MEMBER')";
     if session.any(LACKS_PLACES, &[REPLICATION_ROLE]).await? {
@@ -62,27 +61,25 @@ pub async fn replication(session: &Session) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What the application's role was last seen to have. All of it is secret: it has no words.
+/// The credentials last applied to the application's role. They are secret, so this type does not
+/// implement `Debug`.
 pub struct Login {
     credentials: Credentials,
-    /// What PostgreSQL keeps of the password.
+    /// The SCRAM verifier stored in `pg_authid`.
     verifier: String,
 }
 
-/// Whether a role can log in at all, and what is kept of its password.
+/// Selects whether a role can log in, and its password verifier.
 const KNOWN: &str = "SELECT rolcanlogin AND coalesce(rolvaliduntil > now(), true), rolpassword FROM pg_authid WHERE rolname = $1";
 
 impl Login {
-    /// Whether these are its credentials.
     #[must_use]
     pub fn is_by(&self, credentials: &Credentials) -> bool {
         self.credentials == *credentials
     }
 
-    /// Whether the role still has them. Costs one look at its row.
-    ///
-    /// # Errors
-    /// As PostgreSQL's.
+    /// Returns whether the role can still log in with these credentials. This reads one catalog
+    /// row.
     pub async fn stands(&self, session: &Session) -> anyhow::Result<bool> {
         let found = session.ask(KNOWN, &[&self.credentials.username]).await?;
         let Some(role) = found.first() else {
@@ -93,13 +90,16 @@ impl Login {
     }
 }
 
-/// Makes the application's role, if it isn't there, and gives it the Secret's password, if it can't log in with that. Whether it had to.
+/// Ensures that the application's role exists and can log in with the Secret's password. Also
+/// returns whether the role was changed.
 ///
-/// After a promotion it can: written once more, the password would get another salt, for which each client computes its keys anew
-/// while all of them connect, and the write would wait for a standby before theirs do.
+/// A valid password is left alone, which matters after a promotion. Setting it again would change
+/// the salt, so every reconnecting client would have to derive its keys again, and the write would
+/// wait for a standby ahead of theirs.
 ///
 /// # Errors
-/// As PostgreSQL's, or if the names can't be.
+/// Fails if the owner or database name is reserved, if the Secret's username is not the owner, or
+/// if a statement fails.
 pub async fn application(
     session: &Session,
     database: &Database,
@@ -121,11 +121,8 @@ pub async fn application(
     Ok((login(verifier), set))
 }
 
-/// Has a role log in by this password: makes it, if it isn't there, and gives it the password, if it can't log in with that. What
-/// PostgreSQL keeps of it, and whether it had to.
-///
-/// # Errors
-/// As PostgreSQL's.
+/// Ensures that `role` exists and can log in with `password`. Returns the stored verifier and
+/// whether the role was changed.
 pub async fn set_password(
     session: &Session,
     role: &str,
@@ -143,8 +140,8 @@ pub async fn set_password(
             "ALTER"
         }
     };
-    // As a parameter, and from there by name: a statement's text is shown in pg_stat_activity, and libraries
-    // log it when they are asked to.
+    // Pass the verifier through a session setting. Statement text is visible in `pg_stat_activity`,
+    // and libraries can be configured to log it.
     let verifier = scram_sha_256(password);
     session.set(VERIFIER, &verifier).await?;
     let body = format!(
@@ -158,13 +155,11 @@ pub async fn set_password(
     done.map(|()| (verifier, true))
 }
 
-/// The setting that carries a password's verifier from a parameter into a statement.
+/// The session setting that carries the verifier from a bind parameter into the `CREATE ROLE` or
+/// `ALTER ROLE` statement.
 const VERIFIER: &str = "domicile.verifier";
 
-/// Makes the application's database, if it isn't there.
-///
-/// # Errors
-/// As PostgreSQL's, or if the names can't be.
+/// Creates the application's database if it does not exist. Fails if its name or owner is reserved.
 pub async fn database(session: &Session, database: &Database) -> anyhow::Result<()> {
     check(database)?;
     if session
@@ -176,7 +171,7 @@ pub async fn database(session: &Session, database: &Database) -> anyhow::Result<
     {
         return Ok(());
     }
-    // It copies files, which can take longer than a statement may.
+    // `CREATE DATABASE` copies files and can exceed the normal statement timeout.
     session
         .execute_within(
             &format!(
@@ -189,11 +184,9 @@ pub async fn database(session: &Session, database: &Database) -> anyhow::Result<
         .await
 }
 
-/// Returns the application's database to `spec.database.owner`. `REASSIGN OWNED` moves every database of a role, in whichever database
-/// it is run, and the application then loses its privileges on the schema `public`.
-///
-/// # Errors
-/// If PostgreSQL rejects the change.
+/// Changes the owner of the application's database back to `spec.database.owner`. `REASSIGN OWNED`
+/// moves every database of a role, in whichever database it is run, and the application then loses
+/// its privileges on the schema `public`.
 pub async fn restore_database_owner(session: &Session, database: &Database) -> anyhow::Result<()> {
     const OWNER_DIFFERS: &str = "SELECT 1 FROM pg_database d, pg_roles r \
         WHERE d.datname = $1 AND r.rolname = $2 AND d.datdba <> r.oid";
@@ -212,8 +205,8 @@ pub async fn restore_database_owner(session: &Session, database: &Database) -> a
     altered.context("failed to restore the owner of the application's database")
 }
 
-/// The schema refuses these names, but an object may be older than its schema, and giving the superuser the
-/// application's password would hand the whole store over.
+/// Rejects reserved role and database names. The CRD schema does too, but an object can predate the
+/// schema, and giving the superuser the application's password would expose the whole store.
 fn check(database: &Database) -> anyhow::Result<()> {
     let own = [SUPERUSER, REPLICATION_ROLE];
     if own.contains(&database.owner.as_str())

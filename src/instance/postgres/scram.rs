@@ -1,7 +1,7 @@
-//! Whether a password is the one that PostgreSQL knows already.
+//! Checks a password against a SCRAM-SHA-256 verifier that PostgreSQL has stored.
 //!
-//! Owns reading a SCRAM-SHA-256 verifier as PostgreSQL stores it (`SCRAM-SHA-256$ROUNDS:SALT$STORED:SERVER`, keys as in
-//! RFC 5802, section 3). Never: makes one; `postgres-protocol` does, with a salt of its own each time.
+//! The format is `SCRAM-SHA-256$ITERATIONS:SALT$STORED_KEY:SERVER_KEY`, with keys as in RFC 5802,
+//! section 3. New verifiers come from `postgres-protocol`, which uses a random salt each time.
 
 use std::num::NonZeroU32;
 
@@ -9,11 +9,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ring::{digest, hmac, pbkdf2};
 
-/// More than anybody would set: `scram_iterations` goes to two thousand millions, which takes half an hour.
+/// Higher than any realistic setting. `scram_iterations` allows about two billion, which would take
+/// half an hour to compute.
 const ROUNDS_MAX: u32 = 100_000;
 
-/// Whether a client with this password can log in by this verifier. False also of what isn't worth finding out: another
-/// form, or more than 100,000 rounds.
+/// Returns whether `password` matches `verifier`. Returns `false` for a verifier in another format
+/// or with more than 100,000 iterations.
 #[must_use]
 pub fn fits(verifier: &str, password: &[u8]) -> bool {
     let Some((rounds, salt, stored)) = read(verifier) else {
@@ -22,7 +23,7 @@ pub fn fits(verifier: &str, password: &[u8]) -> bool {
     if rounds.get() > ROUNDS_MAX {
         return false;
     }
-    // As PostgreSQL and its clients do: what can't be normalised is taken as it is.
+    // Like PostgreSQL and its clients, use the raw bytes if SASLprep fails.
     let text = std::str::from_utf8(password).ok();
     let normal = text.and_then(|text| stringprep::saslprep(text).ok());
     let password = normal.as_ref().map_or(password, |text| text.as_bytes());
@@ -33,7 +34,7 @@ pub fn fits(verifier: &str, password: &[u8]) -> bool {
     digest::digest(&digest::SHA256, client.as_ref()).as_ref() == stored
 }
 
-/// Rounds, salt and stored key.
+/// Returns the iteration count, salt and stored key.
 fn read(verifier: &str) -> Option<(NonZeroU32, Vec<u8>, Vec<u8>)> {
     let (head, keys) = verifier.strip_prefix("SCRAM-SHA-256$")?.split_once('$')?;
     let (rounds, salt) = head.split_once(':')?;
@@ -50,14 +51,14 @@ mod tests {
     use super::*;
     use postgres_protocol::password::scram_sha_256;
 
-    /// Of the exchange in RFC 7677, section 3, whose password is "pencil".
+    /// The verifier for the example in RFC 7677, section 3, whose password is "pencil".
     const PENCIL: &str = "SCRAM-SHA-256$4096:W22ZaJ0SNY7soEsUEjb6gQ==$WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY=:wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU=";
 
     #[test]
     fn a_password_is_known_by_its_verifier() {
         assert!(fits(PENCIL, b"pencil"));
         assert!(!fits(PENCIL, b"pen"));
-        // Of one letter or two: an accent may stand for itself.
+        // Covers precomposed and combining accents, a control character and an empty password.
         for password in ["a word", "é", "e\u{301}", "\u{7}", ""] {
             let verifier = scram_sha_256(password.as_bytes());
             assert!(fits(&verifier, password.as_bytes()), "{password:?}");

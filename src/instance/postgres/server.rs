@@ -1,7 +1,8 @@
-//! PostgreSQL's process, as manager and agent share it.
+//! The state of the PostgreSQL process that the manager and the failover agent share.
 //!
-//! Owns which postmaster is the latest, whether it may accept writes, and whether the agent stops it.
-//! Never: starts or stops one; takes one for another.
+//! It records the most recently started postmaster, whether that may accept writes, and whether the
+//! agent is stopping it. The state of one postmaster is never attributed to another. This module
+//! does not start or stop processes.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,29 +11,30 @@ use crate::postgres::kill::Family;
 use crate::postgres::proc::Proc;
 use domicile_shared::clock::boottime_ms;
 
-/// PostgreSQL's process, as manager and agent share it.
+/// A handle to the shared state of the PostgreSQL process.
 #[derive(Clone, Debug, Default)]
 pub struct PostgresProcess(Arc<Mutex<ProcessState>>);
 
 #[derive(Debug, Default)]
 struct ProcessState {
     family: Option<Family>,
-    /// It accepts writes, or may in a moment: it was promoted, or started as a primary.
+    /// Whether the server accepts writes or is about to, because it is being promoted or was
+    /// started for bootstrap.
     leads: bool,
-    /// The agent stops it.
     stopped: bool,
-    /// When the watchdog ends it, by the boot-time clock in milliseconds.
+    /// When the lease expires and the watchdog kills the server, in milliseconds on the boot-time
+    /// clock.
     until: Option<u64>,
 }
 
-/// A PostgreSQL that ended.
+/// Describes the exit of a PostgreSQL server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EndedPostgres {
-    /// Which one.
+    /// The postmaster that exited.
     pub postmaster: Option<Proc>,
-    /// The agent had stopped it.
+    /// Whether the agent stopped it.
     pub by_agent: bool,
-    /// Its lease was over, so that the watchdog may have ended it.
+    /// Whether its lease had expired, in which case the watchdog may have killed it.
     pub lease_over: bool,
 }
 
@@ -41,7 +43,7 @@ impl PostgresProcess {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// It was started, on this data directory.
+    /// Records a newly started postmaster, replacing the state of the previous one.
     pub fn started(&self, pid: u32, data: &Path, leads: bool) {
         *self.state() = ProcessState {
             family: Proc::of(pid).map(|p| Family::on(p, data)),
@@ -51,43 +53,45 @@ impl PostgresProcess {
         };
     }
 
-    /// It may serve until then.
+    /// Sets the lease expiry, in milliseconds on the boot-time clock.
     pub(crate) fn may_serve(&self, until: u64) {
         self.state().until = Some(until);
     }
 
-    /// Until when a primary may serve.
+    /// Returns the lease expiry, if the server is writable.
     #[must_use]
     pub(crate) fn lease(&self) -> Option<u64> {
         let state = self.state();
         state.until.filter(|_| state.leads)
     }
 
-    /// The one that was started last, with all its processes.
+    /// Returns the process tree of the most recently started server.
     #[must_use]
     pub(crate) fn family(&self) -> Option<Family> {
         self.state().family.clone()
     }
 
-    /// It ended.
+    /// Records that the server has exited, and returns the circumstances.
     #[must_use]
     pub fn ended(&self) -> EndedPostgres {
         let mut state = self.state();
         EndedPostgres {
             postmaster: state.family.as_ref().map(Family::postmaster),
             by_agent: std::mem::take(&mut state.stopped),
-            // A promotion that was given up leaves a standby, and its deadline passes.
+            // An abandoned promotion leaves a standby with an expired deadline, which is not an
+            // expired lease.
             lease_over: state.leads && state.until.take().is_some_and(|t| t <= boottime_ms()),
         }
     }
 
-    /// The postmaster that was started last. It may be over; what it started may not.
+    /// Returns the most recently started postmaster. It may have exited, even while its children
+    /// are still running.
     #[must_use]
     pub fn latest(&self) -> Option<Proc> {
         self.state().family.as_ref().map(Family::postmaster)
     }
 
-    /// Its process, while it lives.
+    /// Returns the postmaster if it is alive.
     #[must_use]
     pub fn process(&self) -> Option<Proc> {
         let state = self.state();
@@ -95,16 +99,14 @@ impl PostgresProcess {
         process.alive().then_some(process)
     }
 
-    /// Whether nothing lives any more of the one that was started last, not even a process that outlived its postmaster.
-    ///
-    /// # Errors
-    /// If `/proc` can't be read.
+    /// Returns whether all processes of the most recently started server have exited, including
+    /// orphaned children.
     pub fn is_over(&self) -> std::io::Result<bool> {
         let family = self.state().family.clone();
         family.map_or(Ok(true), |mut family| Ok(family.living()?.is_empty()))
     }
 
-    /// Whether it accepts writes, or may in a moment.
+    /// Returns whether the server accepts writes or is about to.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.state().leads
@@ -114,8 +116,11 @@ impl PostgresProcess {
         self.state().leads = true;
     }
 
-    /// The agent stops it: only this one, or all there is. Who that is; nobody, if another was started meanwhile. In
-    /// one step: a mark that the next one bore would have its end taken for one that the agent knows of.
+    /// Marks the server as stopped by the agent and returns its process tree. If `expected` is set
+    /// and another postmaster has been started since, does nothing and returns `None`.
+    ///
+    /// The check and the mark are atomic. Marking the next postmaster by mistake would make its
+    /// crash look like a requested stop.
     pub(crate) fn stops(&self, only: Option<Proc>) -> Option<Family> {
         let mut state = self.state();
         let family = state.family.clone()?;
@@ -163,10 +168,10 @@ mod tests {
         assert_eq!(server.ended(), end(was, false, false));
         server.may_serve(boottime_ms());
 
-        // Its end begins to be made sure of after the next one was started.
+        // The agent tries to stop the first postmaster after the second one has started.
         server.started(second.id(), dir.path(), false);
         assert!(server.stops(Some(was)).is_none());
-        assert_eq!(server.ended(), end(is, false, false), "it ended by itself");
+        assert_eq!(server.ended(), end(is, false, false), "the agent did not stop it");
 
         let family = server.stops(Some(is)).unwrap();
         assert_eq!(family.postmaster(), is);

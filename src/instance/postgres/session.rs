@@ -1,7 +1,9 @@
-//! The manager's one SQL connection: over the Unix socket, as the superuser, by the operating system user.
+//! Superuser connections to the local server, over the Unix socket with peer authentication.
 //!
-//! Owns the connection and its settings. Never: waits without a limit, waits for a standby's acknowledgement,
-//! or resolves a name through anything but `pg_catalog` (an application could plant a function elsewhere).
+//! Every statement of a [`Session`] has a timeout, and its errors contain the SQLSTATE but not
+//! PostgreSQL's message, which could quote the statement. Commits do not wait for standbys. The
+//! search path is only `pg_catalog`, because an application could plant a function in another
+//! schema.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -15,38 +17,38 @@ use tokio_util::task::AbortOnDropHandle;
 
 use domicile_api::names::SUPERUSER;
 
-/// Settings of the manager's session. They stand in the startup packet, so no user's parameter precedes them.
+/// The settings of the manager's sessions. They are sent in the startup packet, so they override
+/// the user's parameters.
 const OPTIONS: &str = "-c search_path=pg_catalog -c synchronous_commit=local \
     -c default_transaction_read_only=off -c statement_timeout=0 -c lock_timeout=2s \
     -c idle_in_transaction_session_timeout=0 -c log_statement=none -c log_min_error_statement=panic \
     -c log_min_duration_statement=-1 -c client_min_messages=warning -c DateStyle=ISO \
     -c pg_stat_statements.track=none -c temp_file_limit=-1";
 
-/// How many of a session's questions stay prepared. There are about a dozen; one that is put together anew each time isn't
-/// to fill PostgreSQL's memory.
+/// The size of the prepared statement cache. There are about a dozen fixed queries. The limit keeps
+/// dynamically built SQL from filling PostgreSQL's memory.
 const PREPARED_MAX: usize = 32;
 
-/// A connection that is closed when this goes.
+/// A connection with a statement timeout and a prepared statement cache. It is closed on drop.
 pub struct Session {
     client: Client,
-    /// What was asked before: PostgreSQL plans it once, and answers in one way there and back instead of two.
+    /// Prepared statements by SQL text. A cached statement is planned once and needs one round trip
+    /// instead of two.
     prepared: Mutex<HashMap<String, Statement>>,
     _driver: AbortOnDropHandle<()>,
     limit: Duration,
 }
 
-/// A connection to any database, for work that has statements of its own. It is closed when this goes.
+/// A plain connection to any database, for tasks that run their own statements. It is closed on
+/// drop.
 pub struct Link {
-    /// To ask with.
     pub client: Client,
     driver: AbortOnDropHandle<()>,
 }
 
 impl Link {
-    /// Connects to `database` with these settings beside the manager's own.
-    ///
-    /// # Errors
-    /// If PostgreSQL doesn't accept it within `limit`.
+    /// Connects to `database` within `timeout`, with `options` in addition to the manager's session
+    /// settings.
     pub async fn connect(
         run: &Path,
         port: u16,
@@ -77,7 +79,7 @@ impl Link {
             .await
             .with_context(|| format!("timed out after {limit:?} connecting to PostgreSQL"))??;
         let driver = tokio::spawn(async move {
-            // The end of the connection shows as an error of the next statement.
+            // A connection failure surfaces as an error of the next statement.
             let _ = connection.await;
         });
         Ok(Self {
@@ -88,10 +90,8 @@ impl Link {
 }
 
 impl Session {
-    /// Connects to `database`.
-    ///
-    /// # Errors
-    /// If PostgreSQL doesn't accept it within `limit`.
+    /// Connects to `database`. `timeout` applies to the connection attempt and to each later
+    /// statement.
     pub async fn connect(
         run: &Path,
         port: u16,
@@ -107,30 +107,23 @@ impl Session {
         })
     }
 
-    /// Whether the connection is gone.
     #[must_use]
     pub fn closed(&self) -> bool {
         self.client.is_closed()
     }
 
-    /// How long a statement may take.
+    /// Returns the timeout of each statement.
     #[must_use]
     pub fn limit(&self) -> Duration {
         self.limit
     }
 
-    /// Runs statements that return nothing.
-    ///
-    /// # Errors
-    /// PostgreSQL's error code and nothing of its message, which could quote the statement; or the time's end.
+    /// Runs one or more statements that return no rows.
     pub async fn execute(&self, sql: &str) -> anyhow::Result<()> {
         self.execute_within(sql, self.limit).await
     }
 
-    /// As [`Session::execute`], with another limit.
-    ///
-    /// # Errors
-    /// As [`Session::execute`].
+    /// Like [`Session::execute`], but with a different timeout.
     pub async fn execute_within(&self, sql: &str, limit: Duration) -> anyhow::Result<()> {
         tokio::time::timeout(limit, self.client.batch_execute(sql))
             .await
@@ -138,10 +131,8 @@ impl Session {
             .map_err(|e| without_words(&e))
     }
 
-    /// Sets a setting of this session to a value that nobody may see.
-    ///
-    /// # Errors
-    /// As [`Session::execute`].
+    /// Sets a session setting to a secret value, which appears neither in the statement text nor in
+    /// logs.
     pub async fn set(&self, setting: &str, secret: &str) -> anyhow::Result<()> {
         let parameters: [&(dyn ToSql + Sync); 2] = [&setting, &Secret(secret)];
         let query = self
@@ -154,10 +145,7 @@ impl Session {
         Ok(())
     }
 
-    /// The one row of a query without parameters.
-    ///
-    /// # Errors
-    /// As [`Session::execute`], or if there isn't exactly one.
+    /// Runs a query without parameters that must return exactly one row.
     pub async fn row(&self, sql: &str) -> anyhow::Result<Row> {
         let mut rows = self.rows(sql).await?;
         match (rows.pop(), rows.is_empty()) {
@@ -166,26 +154,17 @@ impl Session {
         }
     }
 
-    /// The rows of a query without parameters.
-    ///
-    /// # Errors
-    /// As [`Session::execute`].
+    /// Runs a query without parameters.
     pub async fn rows(&self, sql: &str) -> anyhow::Result<Vec<Row>> {
         self.ask(sql, &[]).await
     }
 
-    /// Whether a query returns any row. Its parameters are text.
-    ///
-    /// # Errors
-    /// As [`Session::execute`].
+    /// Runs a query with text parameters, and returns whether it produced any rows.
     pub async fn any(&self, sql: &str, parameters: &[&str]) -> anyhow::Result<bool> {
         Ok(!self.ask(sql, parameters).await?.is_empty())
     }
 
-    /// The rows of a query whose parameters are text.
-    ///
-    /// # Errors
-    /// As [`Session::execute`].
+    /// Runs a query with text parameters.
     pub async fn ask(&self, sql: &str, parameters: &[&str]) -> anyhow::Result<Vec<Row>> {
         let parameters: Vec<&(dyn ToSql + Sync)> = parameters
             .iter()
@@ -215,7 +194,7 @@ impl Session {
     }
 }
 
-/// A text parameter that a log of parameters doesn't show.
+/// A text parameter that is redacted in debug logs.
 struct Secret<'a>(&'a str);
 
 impl std::fmt::Debug for Secret<'_> {
@@ -240,12 +219,12 @@ impl ToSql for Secret<'_> {
     tokio_postgres::types::to_sql_checked!();
 }
 
-/// The error message for a query that exceeded `timeout`.
+/// Returns the error message for a query that exceeded `timeout`.
 pub(super) fn query_timeout_message(timeout: Duration) -> String {
     format!("timed out after {timeout:?} waiting for PostgreSQL to respond")
 }
 
-/// An error without PostgreSQL's message.
+/// Converts the error to one without PostgreSQL's message, which could contain personal data.
 #[must_use]
 pub fn without_words(error: &tokio_postgres::Error) -> anyhow::Error {
     anyhow::Error::msg(domicile_shared::postgres::refusal(error))

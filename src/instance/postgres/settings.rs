@@ -1,9 +1,9 @@
-//! PostgreSQL's configuration: what Domicile fixes, what it suggests, and what the user adds.
+//! Renders `postgresql.conf` and `upstream.conf` from Domicile's defaults, the user's parameters
+//! and the fixed settings.
 //!
-//! Owns the content of `postgresql.conf` and of the small file with the upstream. Pure: the same input gives
-//! the same bytes, so that "did anything change?" is a comparison.
-//! Never: lets a user's parameter weaken durability, TLS, or the rule that no statement's text (and so no
-//! personal data) reaches a log.
+//! Rendering is deterministic, so changes are detected by comparing the output. User parameters
+//! cannot weaken durability or TLS, and cannot enable the logging of statement text, which may
+//! contain personal data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -18,7 +18,8 @@ use domicile_api::parameters::{self, LIBRARIES, LOGGING_LIBRARIES};
 
 pub use domicile_api::parameters::{RESERVED, is_reserved};
 
-/// Parameters that on a standby may not be smaller than on its primary, as `pg_controldata` names them.
+/// The parameters that a standby must set at least as high as its primary, named as in
+/// `pg_controldata`.
 pub const FLOORS: &[&str] = &[
     "max_connections",
     "max_worker_processes",
@@ -27,77 +28,82 @@ pub const FLOORS: &[&str] = &[
     "max_locks_per_xact",
 ];
 
-/// How each line of PostgreSQL's log begins; `logs` reads it back.
+/// PostgreSQL's `log_line_prefix`, which `logs` parses.
 pub const LOG_LINE_PREFIX: &str = "domicile %p %e [%b] ";
 
-/// The file with the upstream, beside `postgresql.conf`.
+/// The include file with `primary_conninfo`, next to `postgresql.conf`.
 pub const UPSTREAM_FILE: &str = "upstream.conf";
 
-/// A setting that every session can read: the public key for which workers seal whom they erase.
+/// The custom setting with the public key that workers use to encrypt erasure journal entries.
+/// Every session can read it.
 pub const SEALED_FOR: &str = "domicile.sealed_for";
-/// Another: after how many days no backup brings back who is erased today.
+/// The custom setting with the number of days after which no backup contains data that is erased
+/// today.
 pub const GONE_AFTER_DAYS: &str = "domicile.backups_gone_after_days";
 
-/// And another: on while nothing may be written to the bucket, so that nobody waits for it.
+/// The custom setting that is `on` while writing to the bucket is suspended, so that workers do not
+/// wait for it.
 pub const BACKUPS_REST: &str = "domicile.backups_rest";
 
-/// And one that tells one content of the configuration from another: who reads it knows what PostgreSQL has read.
+/// The custom setting with the fingerprint of the file, which shows which version PostgreSQL has
+/// loaded.
 const MARK: &str = "domicile.configuration";
 
-/// What workers have to know of backups.
+/// The backup settings that workers read from PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backups {
-    /// The public key for which they seal whom they erase.
+    /// The public key with which workers encrypt erasure journal entries.
     pub sealed_for: String,
-    /// After so many days no backup has them any more.
+    /// The number of days after which no backup contains erased data.
     pub gone_after_days: Option<u32>,
-    /// No others are made at present.
+    /// Whether new backups are suspended.
     pub rest: bool,
 }
 
-/// How many MiB of log are kept at most where workflows erase, while all instances are there.
+/// The maximum `wal_keep_size` for a store that workflows erase from, while all instances are
+/// available.
 pub const KEPT_WHERE_ERASED: u64 = 32;
 
-/// What to do about a synchronous rule that PostgreSQL doesn't go by. Not `ALTER SYSTEM RESET`, which PostgreSQL refuses from
-/// version 17 on, since [`render`] forbids it.
+/// The remedy for an overridden `synchronous_standby_names`. It avoids `ALTER SYSTEM RESET`, which
+/// [`render`] disables from PostgreSQL 17 on.
 pub const RULE_OVERRIDDEN: &str = "synchronous_standby_names is overridden; remove it from data/postgresql.auto.conf on the volume, \
     then run SELECT pg_reload_conf()";
 
-/// What the configuration depends on.
+/// The inputs of [`render`].
 #[derive(Clone, Debug)]
 pub struct ConfigurationInput<'a> {
     /// PostgreSQL's major version.
     pub major: u32,
-    /// This instance.
+    /// The name of this instance.
     pub instance: &'a str,
-    /// Addresses to listen on; empty for none.
+    /// The value of `listen_addresses`. Empty to disable TCP.
     pub listen: &'a str,
-    /// The port.
     pub port: u16,
-    /// Sockets and copies of the key.
+    /// The directory for sockets, keys and configuration files.
     pub run: &'a Path,
     /// `failover.detectionSeconds`.
     pub detection_seconds: u32,
-    /// What the log may take of the volume.
     pub volume: VolumeRoom,
-    /// Whether workflows erase from its tables, so that old files of the log are to go.
+    /// Whether workflows erase from the store's tables, in which case old WAL segments must be
+    /// removed.
     pub erases: bool,
-    /// Whether every instance is there, so that nobody will ask for an old part of the log.
+    /// Whether all instances are available, in which case none of them needs old WAL.
     pub complete: bool,
-    /// What workers have to know of backups, if there are any.
+    /// The backup settings for workers, if the store has backups.
     pub backups: Option<&'a Backups>,
-    /// The user's parameters that were tried and work.
+    /// The user's parameters that passed validation.
     pub user: &'a BTreeMap<String, String>,
-    /// What the primary had for [`FLOORS`], if this is a standby.
+    /// The primary's values of [`PRIMARY_MINIMUM_PARAMETERS`], if this instance was started as a
+    /// standby.
     pub floors: &'a BTreeMap<String, u64>,
-    /// Whether PostgreSQL counts statements.
+    /// Whether to load `pg_stat_statements`.
     pub counts_statements: bool,
     /// The physical slots that consumers of failover slots wait for. `None` disables slot synchronization.
     pub standby_slots: Option<&'a BTreeSet<String>>,
 }
 
-/// Seconds of silence after which a replication connection is given up: twice the detection, since it also
-/// has to bear a busy moment, and not under five.
+/// Returns the timeout of replication connections, in seconds. It is twice the failure detection
+/// time, to tolerate load spikes, and between 5 and 600.
 #[must_use]
 pub fn replication_timeout(detection_seconds: u32) -> u32 {
     detection_seconds.saturating_mul(2).clamp(5, 600)
@@ -105,7 +111,8 @@ pub fn replication_timeout(detection_seconds: u32) -> u32 {
 
 const MEGABYTE: u64 = 1024 * 1024;
 
-/// The user's parameters without the reserved ones, and the names of those left out.
+/// Splits the user's parameters into the allowed ones and the names of those that are reserved or
+/// malformed.
 #[must_use]
 pub fn split(user: &BTreeMap<String, String>) -> (BTreeMap<String, String>, Vec<String>) {
     let mut kept = BTreeMap::new();
@@ -122,7 +129,7 @@ pub fn split(user: &BTreeMap<String, String>) -> (BTreeMap<String, String>, Vec<
     (kept, ignored)
 }
 
-/// Whether it can be a parameter's name and nothing else.
+/// Returns whether `name` is a plain parameter name that cannot inject other syntax.
 fn well_formed(name: &str) -> bool {
     let part = |p: &str| {
         p.bytes()
@@ -134,7 +141,7 @@ fn well_formed(name: &str) -> bool {
     name.len() <= 63 && name.split('.').count() <= 2 && name.split('.').all(part)
 }
 
-/// `postgresql.conf`.
+/// Renders `postgresql.conf`.
 #[must_use]
 pub fn render(input: &ConfigurationInput<'_>) -> String {
     let mut out = String::from("# Written by Domicile; changes are overwritten.\n");
@@ -142,7 +149,7 @@ pub fn render(input: &ConfigurationInput<'_>) -> String {
         let _ = writeln!(out, "{name} = {}", quote(value));
     };
 
-    // Suggestions, which a user's parameter replaces.
+    // Defaults, which the user's parameters override.
     let most = format!("{}MB", input.volume.most());
     let ready = format!("{}MB", input.volume.ready());
     let temp_file_limit = format!("{}MB", input.volume.temp_file_limit());
@@ -153,7 +160,7 @@ pub fn render(input: &ConfigurationInput<'_>) -> String {
         ("tcp_keepalives_idle", "15"),
         ("tcp_keepalives_interval", "5"),
         ("tcp_keepalives_count", "3"),
-        // A client that vanished holds its connection no longer than this.
+        // Limits how long a dead client holds its connection.
         ("tcp_user_timeout", "30s"),
         ("max_wal_size", most.as_str()),
         ("min_wal_size", ready.as_str()),
@@ -194,7 +201,8 @@ pub fn render(input: &ConfigurationInput<'_>) -> String {
     out
 }
 
-/// A configuration with a line that tells it from every other, and what a session shows of that once it has read it.
+/// Appends a fingerprint setting to the configuration. Returns the new text and the fingerprint,
+/// which sessions can read once PostgreSQL has loaded the file.
 #[must_use]
 pub fn marked(mut text: String) -> (String, String) {
     let digest = Sha256::digest(text.as_bytes());
@@ -203,8 +211,8 @@ pub fn marked(mut text: String) -> (String, String) {
     (text, mark)
 }
 
-/// Those of [`FLOORS`] that must be higher than asked for: a standby refuses to start with less than its primary had,
-/// and every start is a standby's.
+/// Returns the parameters that must be raised above the user's or default value to match the
+/// primary. A standby refuses to start with a lower value, and every instance starts as a standby.
 #[must_use]
 pub fn floors(
     user: &BTreeMap<String, String>,
@@ -228,13 +236,15 @@ pub fn floors(
         .collect()
 }
 
-/// `reserved_connections` for the effective `max_connections`, which is never below its floor.
+/// Returns `reserved_connections` for the effective `max_connections`, which is never below the
+/// primary's value.
 fn reserved_connections(user: &BTreeMap<String, String>, floors: &BTreeMap<String, u64>) -> u64 {
     let floor = floors.get("max_connections").copied().unwrap_or(0);
     parameters::reserved_connections(parameters::max_connections(user).max(floor))
 }
 
-/// What PostgreSQL loads at its start. Those that the application needs come after the store's own, so that theirs is the last word.
+/// Returns `shared_preload_libraries`. The user's libraries load after Domicile's, so that they
+/// take precedence.
 fn libraries(input: &ConfigurationInput<'_>) -> String {
     let own = input.counts_statements.then_some(statements::LIBRARY);
     let asked = input.user.get(LIBRARIES).map_or("", String::as_str);
@@ -242,17 +252,20 @@ fn libraries(input: &ConfigurationInput<'_>) -> String {
     own.into_iter().chain(asked).collect::<Vec<_>>().join(", ")
 }
 
-/// The names in a list as PostgreSQL has it. Writers of statements into logs aren't among them, whatever the API server let pass.
+/// Parses a comma-separated library list. Libraries that log statements are dropped, even if the
+/// API server admitted them.
 pub fn listed(libraries: &str) -> impl Iterator<Item = &str> {
     let names = libraries.split(',').map(str::trim);
     names.filter(|name| !name.is_empty() && !LOGGING_LIBRARIES.contains(name))
 }
 
+/// Returns the settings that the user's parameters cannot override.
 fn fixed(input: &ConfigurationInput<'_>) -> Vec<(&'static str, String)> {
     let path = |name: &str| input.run.join(name).display().to_string();
     let timeout = format!("{}s", replication_timeout(input.detection_seconds));
-    // Slots keep what standbys need; this is for the moments without one, and for who was away during a failover. What was erased
-    // stays as long.
+    // Slots retain the WAL that standbys need. `wal_keep_size` covers the periods without a slot,
+    // and standbys that were down during a failover. Erased data remains in the WAL for just as
+    // long.
     let most = if input.erases && input.complete {
         KEPT_WHERE_ERASED
     } else {
@@ -284,12 +297,13 @@ fn fixed(input: &ConfigurationInput<'_>) -> Vec<(&'static str, String)> {
         ("full_page_writes", "on"),
         ("synchronous_commit", "on"),
         ("wal_receiver_status_interval", "1s"),
-        // A follower that came before its upstream was promoted waits so long before it asks for the new timeline.
+        // A standby that connects before its upstream is promoted waits this long before it
+        // requests the new timeline.
         ("wal_retrieve_retry_interval", "100ms"),
         ("recovery_target_timeline", "latest"),
-        // A crash ends the postmaster, so that the manager sees and counts it.
+        // A backend crash stops the postmaster, so that the manager detects and counts it.
         ("restart_after_crash", "off"),
-        // For the manager: clients must not be able to lock it out.
+        // Prevents clients from locking the manager out.
         (
             "superuser_reserved_connections",
             superuser_connections.as_str(),
@@ -298,8 +312,8 @@ fn fixed(input: &ConfigurationInput<'_>) -> Vec<(&'static str, String)> {
         ("log_destination", "stderr"),
         ("lc_messages", "C"),
         ("log_line_prefix", LOG_LINE_PREFIX),
-        // No statement, no parameter and no key value of a failing row may reach a log: they are personal
-        // data. Messages of clients' errors, which may quote a value, are kept back by the manager.
+        // Statements, parameters and the key values of failing rows are personal data and must not
+        // be logged. The manager redacts client error messages, which may quote a value.
         ("log_statement", "none"),
         ("log_duration", "off"),
         ("log_min_duration_statement", "-1"),
@@ -338,7 +352,8 @@ fn fixed(input: &ConfigurationInput<'_>) -> Vec<(&'static str, String)> {
         all.extend(own.map(|(name, value)| (*name, (*value).to_owned())));
     }
     if input.erases {
-        // A file that is used again keeps its old content until it is written over: on a quiet store for weeks.
+        // A recycled segment keeps its old content until it is overwritten, which can take weeks on
+        // a quiet store.
         all.push(("wal_recycle", "off".to_owned()));
     }
     if input.major >= 16 {
@@ -346,7 +361,7 @@ fn fixed(input: &ConfigurationInput<'_>) -> Vec<(&'static str, String)> {
         all.push(("reserved_connections", reserved.to_string()));
     }
     if input.major >= 17 {
-        // ALTER SYSTEM would win over this file, and stay when the manager changes its mind.
+        // ALTER SYSTEM would override this file and outlast the manager's later changes.
         all.push(("allow_alter_system", "off".to_owned()));
         if let Some(slots) = input.standby_slots {
             let slots: Vec<&str> = slots.iter().map(String::as_str).collect();
@@ -364,12 +379,13 @@ fn fixed(input: &ConfigurationInput<'_>) -> Vec<(&'static str, String)> {
     all
 }
 
-/// The file with the upstream. Without one it says so, rather than being empty, so that nothing that
-/// `postgresql.auto.conf` may hold from elsewhere connects.
+/// Renders `upstream.conf`. Without an upstream it sets `primary_conninfo` to an empty string
+/// explicitly, so that no value from another source makes the standby connect.
 #[must_use]
 pub fn upstream(conninfo: Option<&str>, slot: &str) -> String {
     let slot = if conninfo.is_some() { slot } else { "" };
-    // Cut off, a standby replays at once what it has: a vote waits for that, and a query must not hold it up.
+    // A detached standby must replay its WAL immediately. Its vote waits for the replay, and a
+    // query must not delay that.
     let hurry = if conninfo.is_some() {
         ""
     } else {
@@ -382,13 +398,13 @@ pub fn upstream(conninfo: Option<&str>, slot: &str) -> String {
     )
 }
 
-/// The slot of an instance, as PostgreSQL names it.
+/// Returns the name of an instance's replication slot.
 #[must_use]
 pub fn slot(instance: &str) -> String {
     names::replication_slot(instance)
 }
 
-/// A value in the configuration file's quotes: quotes are doubled, and a backslash begins an escape there.
+/// Quotes a value for `postgresql.conf`, escaping quotes, backslashes and line breaks.
 #[must_use]
 pub fn quote(value: &str) -> String {
     let mut out = String::with_capacity(value.len() + 2);

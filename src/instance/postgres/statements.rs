@@ -1,9 +1,10 @@
-//! How often each statement runs, and how long it takes: PostgreSQL's library `pg_stat_statements`.
+//! Manages `pg_stat_statements` so that its query texts do not retain personal data.
 //!
-//! It keeps a text of each statement, with `$1` in place of constants. Comments stay, and constants, too, where many statements come and
-//! go: so somebody may be in a text. Owns that the texts lie in memory and never on the volume or in a backup, that only the administrator
-//! reads them, and that they are forgotten, with the counts, when somebody was erased.
-//! Never: keeps PostgreSQL from starting or serving.
+//! The extension replaces constants with `$1`, but it keeps comments, and under heavy statement
+//! churn also constants. A query text can therefore identify a data subject. For that reason the
+//! texts are kept in memory (never on the volume or in a backup), only the administrator can read
+//! them, and texts and counters are reset after an erasure. A failure here must not prevent
+//! PostgreSQL from starting or serving.
 
 use std::io;
 use std::path::Path;
@@ -16,36 +17,36 @@ use super::session::{Session, without_words};
 use domicile_api::names::paths::STATEMENTS_FOLDER;
 use domicile_shared::tls;
 
-/// The library.
+/// The name of the extension and of its shared library.
 pub const LIBRARY: &str = "pg_stat_statements";
 
-/// What a user can't change of it. Constants of utility statements, such as passwords, would stay in the texts; and what is saved is
-/// saved on the volume.
+/// Settings that users cannot override. Utility statements would keep constants such as passwords
+/// in their texts, and saved statistics would be written to the volume.
 pub const SETTINGS: [(&str, &str); 2] = [
     ("pg_stat_statements.track_utility", "off"),
     ("pg_stat_statements.save", "off"),
 ];
 
-/// Where PostgreSQL writes the texts, in PGDATA. Nothing else uses it.
+/// The directory in PGDATA where PostgreSQL writes the query texts. Nothing else uses it.
 const TEXTS: &str = "pg_stat_tmp";
 
-/// Whether PostgreSQL counts statements, whether the administrator can ask for the counts, and when the primary last forgot them.
+/// Returns whether the library is preloaded, whether the extension is installed in schema
+/// `domicile`, and the extension's comment, which records the primary's last reset.
 const STATE: &str = "SELECT current_setting('shared_preload_libraries') LIKE '%pg_stat_statements%', e.oid IS NOT NULL, \
       obj_description(e.oid, 'pg_extension') \
     FROM (SELECT) always LEFT JOIN (pg_extension e JOIN pg_namespace n ON n.oid = e.extnamespace AND n.nspname = 'domicile') \
       ON e.extname = 'pg_stat_statements'";
 
-/// Of the database `postgres`. Who may not use the schema sees none of it.
+/// Runs in database `postgres`. Roles without `USAGE` on the schema cannot see the statistics.
 const MAKE: &str = "CREATE SCHEMA IF NOT EXISTS domicile; REVOKE ALL ON SCHEMA domicile FROM PUBLIC; \
     CREATE EXTENSION IF NOT EXISTS pg_stat_statements SCHEMA domicile; \
     ALTER EXTENSION pg_stat_statements SET SCHEMA domicile";
 
 const FORGET: &str = "SELECT domicile.pg_stat_statements_reset()";
 
-/// Has PostgreSQL write the texts into memory. Before it is started.
+/// Replaces the query text directory with a symlink into the in-memory run directory.
 ///
-/// # Errors
-/// As the file system's. It must not count statements then.
+/// Call this before starting PostgreSQL. If it fails, the library must not be preloaded.
 pub fn keep_in_memory(data: &Path, run: &Path) -> io::Result<()> {
     let (texts, memory) = (data.join(TEXTS), run.join(STATEMENTS_FOLDER).join(TEXTS));
     tls::make_private(&memory)?;
@@ -56,10 +57,8 @@ pub fn keep_in_memory(data: &Path, run: &Path) -> io::Result<()> {
     std::os::unix::fs::symlink(&memory, &texts)
 }
 
-/// Makes a folder of it again. `pg_rewind` takes no link where the primary seems to have a folder.
-///
-/// # Errors
-/// As the file system's.
+/// Replaces the symlink with an empty directory, because `pg_rewind` rejects a symlink where the
+/// primary appears to have a directory.
 pub fn end_in_memory(data: &Path) -> io::Result<()> {
     let texts = data.join(TEXTS);
     if texts.is_symlink() {
@@ -69,7 +68,7 @@ pub fn end_in_memory(data: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a link, or a folder with what is in it.
+/// Removes a symlink, or a directory and its contents.
 fn remove(texts: &Path) -> io::Result<()> {
     match std::fs::remove_dir_all(texts) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
@@ -77,10 +76,8 @@ fn remove(texts: &Path) -> io::Result<()> {
     }
 }
 
-/// Lets the administrator ask for the counts, if there are any.
-///
-/// # Errors
-/// As PostgreSQL's.
+/// Creates the extension if the library is preloaded, so that the administrator can query the
+/// statistics.
 pub async fn make_askable(session: &Session) -> anyhow::Result<()> {
     let row = session.row(STATE).await?;
     let (counts, askable): (bool, bool) = (row.try_get(0)?, row.try_get(1)?);
@@ -90,10 +87,10 @@ pub async fn make_askable(session: &Session) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Forgets all statements on a primary, and leaves a note for the standbys, which count their own.
+/// Resets the statistics on a primary, and records the reset in the extension's comment so that the
+/// standbys reset their own.
 ///
-/// # Errors
-/// PostgreSQL's code, or that they can't be.
+/// Fails if the library is preloaded but the extension is not installed.
 pub async fn forget(client: &Client) -> anyhow::Result<()> {
     let row = client.query_one(STATE, &[]).await;
     let row = row.map_err(|e| without_words(&e))?;
@@ -113,10 +110,8 @@ pub async fn forget(client: &Client) -> anyhow::Result<()> {
     done.map_err(|e| without_words(&e))
 }
 
-/// Forgets all statements on a standby, if the primary has since the note that is `known`. The present note.
-///
-/// # Errors
-/// PostgreSQL's code.
+/// Resets the statistics on a standby if the primary's reset marker differs from `last_marker`.
+/// Returns the current marker.
 pub async fn forget_as_primary(
     client: &Client,
     known: Option<&str>,

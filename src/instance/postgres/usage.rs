@@ -1,48 +1,53 @@
-//! What PostgreSQL uses up: connections, transaction numbers, time in transactions, log that is kept for others.
+//! Reads PostgreSQL's resource usage for monitoring: connections, XID age, long transactions and
+//! WAL retained by replication slots.
 //!
-//! Owns the one question, which is for monitoring alone. Never: reads who is connected or what they ask, or keeps a name that
-//! somebody else gave.
+//! The query does not read client identities or query texts, and user-chosen slot names are not
+//! kept.
 
 use std::collections::BTreeMap;
 
 use super::session::Session;
 
-/// As what the log is shown that slots of other names hold: a name that a person gives may be a person's.
+/// The label for all slots that Domicile does not manage. A user-chosen slot name could contain
+/// personal data.
 pub const OTHERS: &str = "others";
 
-/// What PostgreSQL uses up.
+/// A snapshot of PostgreSQL's resource usage.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Usage {
-    /// Clients that are connected.
+    /// Number of client connections.
     pub connections: i64,
-    /// How many there may be before applications are turned away.
+    /// `max_connections` minus the reserved connections.
     pub usable_connections: i64,
-    /// For how many seconds the oldest transaction of a client has been open. 0: none is.
+    /// Age of the oldest open client transaction, or 0 if there is none.
     pub oldest_transaction: f64,
-    /// Statements that began more than a second ago, and whose commit waits for a standby.
+    /// Number of statements that started more than a second ago and are waiting for synchronous
+    /// replication.
     pub waiting_commits: i64,
-    /// Transactions since the oldest number that some row still has. On a primary only.
+    /// Age of the oldest unfrozen XID or multixact ID. `None` on a standby.
     pub number_age: Option<i64>,
-    /// Deadlocks since PostgreSQL last began to count.
+    /// Number of deadlocks since the last statistics reset.
     pub deadlocks: u64,
-    /// Log that is kept for replication slots.
     pub slots: HeldLog,
 }
 
-/// Log that is kept for replication slots.
+/// WAL that replication slots retain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HeldLog {
-    /// Bytes, by the names of Domicile's own slots. Of all others it is the most that one of them holds.
+    /// Retained bytes by name of Domicile's own slots. [`OTHER_SLOTS_LABEL`] holds the maximum over
+    /// all other slots.
     pub bytes: BTreeMap<String, i64>,
-    /// Slots of others by which nobody reads.
+    /// Number of inactive slots that Domicile does not manage.
     pub unread: usize,
 }
 
-/// A slot as PostgreSQL shows it: its name, the log that it holds, whether somebody reads by it.
+/// A slot's name, the bytes of WAL that it retains, and whether it is active.
 type SlotRow = (String, i64, bool);
 
-/// The manager's own long work (vacuum after an erasure) holds nobody up, and is no client's. A prepared transaction belongs to
-/// no session any more. A slot that follows one on the primary (`synced`, from PostgreSQL 17 on) is read there.
+/// The instance manager's own long transactions (vacuum after an erasure) block no client and are
+/// excluded. Prepared transactions are read separately, because they belong to no session. A
+/// synchronized slot (`synced`, PostgreSQL 17 and later) counts as active, because it is consumed
+/// on the primary.
 const USAGE: &str = "SELECT clients.number, \
     current_setting('max_connections')::bigint - current_setting('superuser_reserved_connections')::bigint \
         - coalesce(current_setting('reserved_connections', true), '0')::bigint, \
@@ -63,10 +68,7 @@ const USAGE: &str = "SELECT clients.number, \
             THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) ELSE pg_current_wal_lsn() END AS upto) written \
         WHERE restart_lsn IS NOT NULL AND wal_status <> 'lost') slots";
 
-/// Asks PostgreSQL. `is_own` knows the names of Domicile's own slots.
-///
-/// # Errors
-/// If PostgreSQL doesn't answer within the session's limit.
+/// Queries the current usage. `is_own` identifies Domicile's own slots by name.
 pub async fn read_usage(session: &Session, is_own: impl Fn(&str) -> bool) -> anyhow::Result<Usage> {
     let row = session.row(USAGE).await?;
     let deadlocks: i64 = row.try_get(5)?;
@@ -93,7 +95,7 @@ fn held_log(slots: impl Iterator<Item = SlotRow>, is_own: impl Fn(&str) -> bool)
         let own = is_own(&name);
         held.unread += usize::from(!own && !read);
         let name = if own { name } else { OTHERS.to_owned() };
-        // Slots hold the same log: what two of them need is there once.
+        // Slots retain overlapping WAL, so take the maximum instead of the sum.
         let most = held.bytes.entry(name).or_default();
         *most = bytes.max(*most);
     }

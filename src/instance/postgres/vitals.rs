@@ -1,6 +1,6 @@
-//! What PostgreSQL says of itself when it is looked at.
+//! Polls PostgreSQL for its recovery, replication and configuration state.
 //!
-//! Owns the queries, which only read. Never: decides anything from the answers.
+//! All queries are read-only. The callers decide what to do with the results.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -15,37 +15,38 @@ use crate::replication::unknown_receivers::{ReplicationClient, common_name};
 use domicile_api::instance_status::Replica;
 use domicile_api::names::{ARCHIVE_SLOT, BASE_BACKUP, REPLICATION_ROLE};
 
-/// What PostgreSQL says of itself.
+/// The state of the PostgreSQL server at one poll.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Vitals {
-    /// Whether it follows.
     pub in_recovery: bool,
-    /// Timeline.
+    /// Timeline ID of the latest checkpoint.
     pub timeline: i32,
-    /// End of its WAL: written on a primary, replayed on a standby.
+    /// The current write LSN on a primary, or the last replayed LSN on a standby.
     pub position: String,
-    /// The synchronous rule that it enforces.
+    /// The effective value of `synchronous_standby_names`.
     pub sync_names: String,
-    /// Who streams from it; not who is only ready to.
+    /// Standbys that stream from this primary. Excludes idle replication connections.
     pub replicas: Vec<Replica>,
-    /// Databases of failover drills; on a primary only.
+    /// The databases of failover drills. Empty on a standby.
     pub drills: Vec<DrillDatabase>,
-    /// Whoever replicates from it or reads its files, by certificate.
+    /// All sessions of the replication role (WAL senders and `pg_rewind`), with their client
+    /// certificates.
     pub senders: Vec<ReplicationClient>,
-    /// Its physical slots.
+    /// Persistent physical replication slots.
     pub slots: Vec<ReplicationSlot>,
-    /// Its persistent logical slots.
+    /// Persistent logical replication slots.
     pub logical_slots: Vec<LogicalSlot>,
-    /// Its receiver.
+    /// The WAL receiver, if one is running.
     pub receiver: Option<ReceiverSeen>,
     /// Bytes received but not replayed.
     pub replay_lag_bytes: Option<i64>,
-    /// Whether replay stands still until a restart (a parameter is too small).
+    /// Whether WAL replay is paused until a restart, because a parameter is lower than on the
+    /// primary.
     pub replay_paused: bool,
 }
 
 impl Vitals {
-    /// Whether its receiver gets the log.
+    /// Returns whether the WAL receiver is streaming.
     #[must_use]
     pub fn streams(&self) -> bool {
         self.receiver
@@ -54,16 +55,15 @@ impl Vitals {
     }
 }
 
-/// A physical slot.
+/// A physical replication slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicationSlot {
-    /// Name.
     pub name: String,
-    /// Whether somebody uses it.
+    /// Whether a client is using the slot.
     pub active: bool,
-    /// Whether the WAL that it stood for is gone.
+    /// Whether WAL that the slot needs has been removed.
     pub lost: bool,
-    /// Whether it holds WAL back.
+    /// Whether the slot has a `restart_lsn`, and therefore retains WAL.
     pub reserves: bool,
     /// Whether hot standby feedback has set an `xmin` or `catalog_xmin` on it.
     pub holds_xmin: bool,
@@ -82,14 +82,15 @@ pub struct LogicalSlot {
     pub synced: bool,
 }
 
-/// A receiver.
+/// The state of the WAL receiver, from `pg_stat_wal_receiver`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ReceiverSeen {
-    /// PostgreSQL's word.
+    /// The `status` column, such as `streaming`.
     pub state: String,
-    /// The host it is connected to, as in the connection string, or by a relay.
+    /// The host from the connection string, or the upstream's name if the connection goes through
+    /// the relay.
     pub host: String,
-    /// Since it last heard from there.
+    /// Time since the last message from the upstream.
     pub silent: Duration,
     /// Whether it streams through a replication slot.
     pub uses_slot: bool,
@@ -103,13 +104,14 @@ const BASE: &str = "SELECT pg_is_in_recovery(), \
 
 const LOG: &str = "SELECT coalesce(sum(size), 0)::bigint FROM pg_ls_waldir()";
 
-/// PostgreSQL goes on saying that a parameter waits which was taken out of the file again before any restart: that one has its
-/// value from elsewhere, and no restart would change it.
+/// PostgreSQL keeps `pending_restart` set for a parameter that was removed from the file again
+/// before a restart. A restart would not change such a parameter, so the query excludes it.
 const CONFIGURATION: &str = "SELECT coalesce(current_setting('domicile.configuration', true), ''), \
     ARRAY(SELECT name::text FROM pg_settings s WHERE pending_restart AND (source = 'configuration file' \
         OR EXISTS (SELECT FROM pg_file_settings f WHERE lower(f.name) = lower(s.name))) ORDER BY 1)";
 
-/// Without the instance's own base backup, which leads to the bucket: whoever comes over the network can't pass for it.
+/// Excludes the instance's own base backup to the bucket. That backup uses the Unix socket, so a
+/// remote client cannot impersonate it.
 static REPLICAS: LazyLock<String> = LazyLock::new(|| {
     format!(
         "SELECT application_name, coalesce(state, 'startup'), coalesce(sync_state, ''), \
@@ -119,8 +121,8 @@ static REPLICAS: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// Beside walsenders the sessions of who rewinds a copy: they read the same files. Without a state one hasn't said yet
-/// who it is.
+/// Includes `pg_rewind` sessions as well as WAL senders, because they read the same files. A
+/// session without a state has not identified itself yet.
 static SENDERS: LazyLock<String> = LazyLock::new(|| {
     format!(
         "SELECT a.pid, coalesce(s.client_dn, ''), coalesce(a.application_name, ''), host(a.client_addr) \
@@ -129,7 +131,8 @@ static SENDERS: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// The archiver's own is in use while it is moved on, too. Only somebody who streams by it counts: a stranger.
+/// The archive slot is also active while the archiver advances it. It is reported as active only if
+/// a client streams from it, which can only be an unauthorized client.
 static SLOTS: LazyLock<String> = LazyLock::new(|| {
     format!(
         "SELECT slot_name::text, \
@@ -152,32 +155,22 @@ const RECEIVER: &str = "SELECT status, coalesce(sender_host, ''), \
 const REPLAY: &str = "SELECT pg_wal_lsn_diff(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())::bigint, \
     pg_get_wal_replay_pause_state() = 'paused'";
 
-/// Asks PostgreSQL for all of them.
-///
-/// # Errors
-/// If PostgreSQL doesn't answer within the session's limit.
+/// Queries the server's status. The session's query timeout applies to all queries together.
 pub async fn read_vitals(session: &Session) -> anyhow::Result<Vitals> {
     tokio::time::timeout(session.limit(), query_vitals(session))
         .await
         .with_context(|| super::session::query_timeout_message(session.limit()))?
 }
 
-/// How many bytes its log takes on the volume.
-///
-/// # Errors
-/// As [`read_vitals`].
+/// Returns the size of `pg_wal` in bytes.
 pub async fn log_bytes(session: &Session) -> anyhow::Result<u64> {
     let row = session.row(LOG).await?;
     let bytes: i64 = row.try_get(0)?;
     Ok(u64::try_from(bytes).unwrap_or(0))
 }
 
-/// Which configuration PostgreSQL has read ([`marked`]), and the names of the parameters that wait for a restart since, sorted.
-///
-/// # Errors
-/// As [`read_vitals`].
-///
-/// [`marked`]: super::settings::marked
+/// Returns the marker of the configuration that PostgreSQL has loaded (`domicile.configuration`),
+/// and the sorted names of the parameters that are pending a restart.
 pub async fn read_configuration(session: &Session) -> anyhow::Result<(String, Vec<String>)> {
     let row = session.row(CONFIGURATION).await?;
     Ok((row.try_get(0)?, row.try_get(1)?))

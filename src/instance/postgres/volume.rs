@@ -1,8 +1,10 @@
-//! The volume: PGDATA, what lies unfinished beside it, and the few facts the manager keeps.
+//! Manages the layout of the data volume: PGDATA, staging directories, the lock, and the instance
+//! manager's state files.
 //!
-//! Owns the layout, the one lock, and the rule that a database cluster appears as `data/` only when whole:
-//! initdb and base backups write `data.new/`, and a rename finishes them.
-//! Never: interprets what it keeps; and never removes `data/` except where `replace` says so.
+//! A database cluster appears as `data/` only when it is complete: `initdb` and base backups write
+//! to `data.new/`, and a rename publishes the result. Only [`publish_staged`] and
+//! [`discard_pgdata`] move an existing `data/` away. Callers define the meaning of their state
+//! files.
 
 use std::fs::File;
 use std::io;
@@ -19,23 +21,23 @@ use domicile_shared::files;
 
 pub(crate) const DATA: &str = "data";
 pub(crate) const FRESH: &str = "data.new";
-/// The copy that another took the place of, where the two couldn't be exchanged.
+/// Holds the replaced PGDATA on file systems that cannot exchange two directories atomically.
 pub(crate) const OLD: &str = "data.old";
 const STATE: &str = "state";
 
-/// How far rewinding PGDATA has come, as the volume says until the copy counts again.
+/// The progress of `pg_rewind`, recorded on the volume until the rewound instance has rejoined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rewind {
-    /// It is being changed: half of it is another's.
+    /// `pg_rewind` has started to modify PGDATA, which is a mix of two histories.
     Begun,
-    /// It was changed, and is whole as soon as PostgreSQL has replayed its log.
+    /// `pg_rewind` has finished. PGDATA is consistent once PostgreSQL has replayed its WAL.
     Done,
 }
 
-/// The fact that says so.
+/// The state file that holds the [`RewindState`].
 pub(crate) const REWIND: &str = "rewind.json";
 
-/// A volume that this process alone uses.
+/// The data volume, locked for exclusive use by this process.
 #[derive(Debug)]
 pub struct Volume {
     root: PathBuf,
@@ -46,15 +48,14 @@ pub struct Volume {
 /// The identity of a volume's content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeIdentity {
-    /// Random; another one means another volume in the same slot.
+    /// A random ID. A different ID under the same instance name means a different volume.
     pub id: String,
 }
 
 impl Volume {
-    /// Takes the volume.
+    /// Opens and locks the volume.
     ///
-    /// # Errors
-    /// If it can't be written, or another manager has it.
+    /// Fails if the volume is not writable, or if another instance manager holds the lock.
     pub fn open(root: &Path) -> anyhow::Result<Self> {
         let state = root.join(STATE);
         std::fs::create_dir_all(&state)
@@ -74,48 +75,45 @@ impl Volume {
         })
     }
 
-    /// PGDATA.
     #[must_use]
     pub fn data(&self) -> PathBuf {
         self.root.join(DATA)
     }
 
-    /// Where a database cluster is made.
+    /// Returns the directory in which a new database cluster is built.
     #[must_use]
     pub fn fresh(&self) -> PathBuf {
         self.root.join(FRESH)
     }
 
-    /// The volume itself.
+    /// Returns the volume's mount point.
     #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// Whether something unfinished lies beside PGDATA.
+    /// Returns whether an unfinished or replaced data directory exists next to PGDATA.
     #[must_use]
     pub fn leftover(&self) -> bool {
         self.fresh().exists() || self.root.join(OLD).exists()
     }
 
-    /// What PGDATA is.
+    /// Inspects PGDATA.
     #[must_use]
     pub fn content(&self) -> VolumeContent {
         read_content(&self.root)
     }
 
-    /// Free bytes and size of the volume.
-    ///
-    /// # Errors
-    /// As the file system's.
+    /// Returns the free and total size of the volume, in bytes.
     pub fn space(&self) -> io::Result<(u64, u64)> {
         let s = nix::sys::statvfs::statvfs(&self.root)?;
         let unit = s.fragment_size();
         Ok((s.blocks_available() * unit, s.blocks() * unit))
     }
 
-    /// As [`Volume::space`], but counts temporary files of queries and of logical decoding as free. `None` if the volume cannot be read,
-    /// or if so many of those files changed during the measurement that they would be mistaken for data.
+    /// Like [`Volume::space`], but counts temporary files of queries and of logical decoding as
+    /// free. Returns `None` if the volume cannot be read, or if so many of those files changed
+    /// during the measurement that they would be mistaken for data.
     #[must_use]
     pub fn space_without_temp_files(&self) -> Option<(u64, u64)> {
         let directories = ["base/pgsql_tmp", "pg_replslot"].map(|name| self.data().join(name));
@@ -131,15 +129,12 @@ impl Volume {
         stable.then(|| (free.saturating_add(before).min(size), size))
     }
 
-    /// The identity, made now if there is none yet.
-    ///
-    /// # Errors
-    /// As the file system's, or if what is there can't be read.
+    /// Returns the volume's identity, and generates and stores one if there is none.
     pub fn identity(&self) -> anyhow::Result<VolumeIdentity> {
         if let Some(identity) = self.recall("identity.json")? {
             return Ok(identity);
         }
-        // No vowels, so that no word comes out; nothing that looks like something else.
+        // No vowels, so that an ID never spells a word, and no easily confused characters.
         const LETTERS: &[u8] = b"23456789bcdfghjkmnpqrstvwxz";
         let mut rng = rand::rng();
         let identity = VolumeIdentity {
@@ -152,10 +147,8 @@ impl Volume {
         Ok(identity)
     }
 
-    /// What is there from now on is somebody else's copy.
-    ///
-    /// # Errors
-    /// As the file system's.
+    /// Removes the identity, so that the volume's content counts as a different data copy from now
+    /// on.
     pub fn forget_identity(&self) -> io::Result<()> {
         match std::fs::remove_file(self.root.join(STATE).join("identity.json")) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -163,24 +156,18 @@ impl Volume {
         }
     }
 
-    /// The identity, if there is one.
+    /// Returns the stored identity, or `None` if it is missing or unreadable.
     #[must_use]
     pub fn known_identity(&self) -> Option<VolumeIdentity> {
         self.recall("identity.json").ok().flatten()
     }
 
-    /// Keeps a fact in `state/`.
-    ///
-    /// # Errors
-    /// As the file system's.
+    /// Durably writes `value` as JSON to `state/{name}`.
     pub fn remember<T: Serialize>(&self, name: &str, fact: &T) -> anyhow::Result<()> {
         remember(&self.root, name, fact)
     }
 
-    /// A fact from `state/`, if it was ever kept.
-    ///
-    /// # Errors
-    /// As the file system's, or if it can't be understood.
+    /// Reads the JSON file `state/{name}`. Returns `None` if it does not exist.
     pub fn recall<T: DeserializeOwned>(&self, name: &str) -> anyhow::Result<Option<T>> {
         let path = self.root.join(STATE).join(name);
         let Some(bytes) = files::read_bounded(&path, 4 << 20)? else {
@@ -192,19 +179,14 @@ impl Volume {
     }
 }
 
-/// How far rewinding PGDATA has come, if it was begun. What can't be understood was begun, for all that is known.
-///
-/// # Errors
-/// As the file system's.
+/// Returns the state of a rewind, if one was started. An unparsable file is conservatively treated
+/// as [`RewindState::Started`].
 pub fn rewind(root: &Path) -> io::Result<Option<Rewind>> {
     let mark = files::read_bounded(&root.join(STATE).join(REWIND), 64)?;
     Ok(mark.map(|mark| serde_json::from_slice(&mark).unwrap_or(Rewind::Begun)))
 }
 
-/// PGDATA is a copy like any other.
-///
-/// # Errors
-/// As the file system's.
+/// Durably removes the rewind marker, so that PGDATA counts as an ordinary data directory.
 pub fn forget_rewind(root: &Path) -> io::Result<()> {
     let path = root.join(STATE).join(REWIND);
     match std::fs::remove_file(&path) {
@@ -214,17 +196,14 @@ pub fn forget_rewind(root: &Path) -> io::Result<()> {
     }
 }
 
-/// As [`Volume::remember`], for a thread that may wait for the disk.
-///
-/// # Errors
-/// As the file system's.
+/// Like [`Volume::write_state`], for use on a blocking thread.
 pub fn remember<T: Serialize>(root: &Path, name: &str, fact: &T) -> anyhow::Result<()> {
     let bytes = serde_json::to_vec(fact)?;
     files::replace_durably(&root.join(STATE).join(name), &bytes, 0o600)
         .with_context(|| format!("failed to write {STATE}/{name} on the volume"))
 }
 
-/// What a volume's PGDATA is.
+/// Inspects the PGDATA of the volume at `root`. An interrupted rewind makes it incomplete.
 #[must_use]
 pub fn read_content(root: &Path) -> VolumeContent {
     let content = data_directory::inspect(&root.join(DATA));
@@ -237,15 +216,14 @@ pub fn read_content(root: &Path) -> VolumeContent {
                 .to_owned(),
         ),
         Ok(_) => content,
-        // Not remains: those are told to the others, and can't become a copy again.
+        // Not `VolumeContent::Remains`: that state is reported to the other instances, and the data
+        // can never be used again afterwards.
         Err(e) => VolumeContent::Unusable(format!("failed to read the volume: {e}")),
     }
 }
 
-/// Removes what lies unfinished beside PGDATA. Long for a large one: call it where it may block.
-///
-/// # Errors
-/// As the file system's.
+/// Removes unfinished and replaced data directories. This can take long, so call it on a blocking
+/// thread.
 pub fn clear_leftover(root: &Path) -> io::Result<()> {
     for leftover in [FRESH, OLD] {
         match std::fs::remove_dir_all(root.join(leftover)) {
@@ -256,14 +234,12 @@ pub fn clear_leftover(root: &Path) -> io::Result<()> {
     files::sync_parent(&root.join(FRESH))
 }
 
-/// Makes the finished `data.new` PGDATA. A present PGDATA takes its place there in the same instant, and is
-/// a leftover from then on.
-///
-/// # Errors
-/// As the file system's.
+/// Makes the completed `data.new` the PGDATA. An existing PGDATA is atomically exchanged with it
+/// and becomes a leftover.
 pub fn finish(root: &Path) -> io::Result<()> {
     let (fresh, data) = (root.join(FRESH), root.join(DATA));
-    // What the tools wrote is already on disk (initdb and pg_basebackup sync); standby.signal's entry isn't.
+    // `initdb` and `pg_basebackup` have synced their files, but the directory entry of
+    // `standby.signal` is not synced yet.
     File::open(&fresh)?.sync_all()?;
     if data.exists() {
         let exchanged = nix::fcntl::renameat2(
@@ -274,7 +250,8 @@ pub fn finish(root: &Path) -> io::Result<()> {
             RenameFlags::RENAME_EXCHANGE,
         );
         match exchanged {
-            // A file system that can't: in two steps, each of which leaves whole directories.
+            // The file system cannot exchange directories. Use two renames, each of which leaves
+            // only complete directories.
             Err(Errno::EINVAL | Errno::ENOSYS | Errno::EOPNOTSUPP) => {
                 std::fs::rename(&data, root.join(OLD))?;
                 std::fs::rename(&fresh, &data)?;
@@ -287,10 +264,8 @@ pub fn finish(root: &Path) -> io::Result<()> {
     files::sync_parent(&data)
 }
 
-/// Turns a present PGDATA into a leftover, so that a crash while it's removed can't leave half of it as data.
-///
-/// # Errors
-/// As the file system's.
+/// Renames an existing PGDATA to a leftover, so that a crash during its removal cannot leave a
+/// partial `data/`.
 pub fn aside(root: &Path) -> io::Result<()> {
     let data = root.join(DATA);
     if data.exists() {
@@ -359,7 +334,7 @@ mod tests {
         );
         forget_rewind(dir.path()).unwrap();
         assert!(is_whole());
-        // A disk that can't be read takes nobody's copy away.
+        // A read error must not cause the data to be discarded.
         std::fs::create_dir(&mark).unwrap();
         assert!(matches!(volume.content(), VolumeContent::Unusable(_)));
     }

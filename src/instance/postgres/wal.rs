@@ -1,8 +1,9 @@
-//! Where a database cluster's log ends after a clean stop, read from its files.
+//! Reads WAL positions, segment names and timeline histories from the files in PGDATA.
 //!
-//! Owns the few bytes of PostgreSQL's control file and log that say so; their layout is the same in PostgreSQL 15
-//! to 18 (src/include/catalog/pg_control.h, access/xlogrecord.h, access/xlog_internal.h).
-//! Never: trusts them after a crash, when the end is known only once PostgreSQL has recovered.
+//! The offsets into the control file and the WAL are the same in PostgreSQL 15 to 18
+//! (src/include/catalog/pg_control.h, access/xlogrecord.h, access/xlog_internal.h). The end of the
+//! WAL is reported only after a clean shutdown. After a crash, it is known only once PostgreSQL has
+//! recovered.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -15,7 +16,7 @@ const SHUT_DOWN: u32 = 1;
 const SHUT_DOWN_IN_RECOVERY: u32 = 2;
 const PAGE: u64 = 8192;
 
-/// Whether the database cluster was stopped cleanly, as a primary or as a standby.
+/// Returns whether the database cluster was shut down cleanly, as a primary or as a standby.
 #[must_use]
 pub fn stopped(data: &Path) -> bool {
     let control = files::read_bounded(&data.join("global/pg_control"), 64 << 10);
@@ -26,7 +27,8 @@ pub fn stopped(data: &Path) -> bool {
     matches!(state, Some(SHUT_DOWN | SHUT_DOWN_IN_RECOVERY))
 }
 
-/// The end of the log, if the database cluster was stopped cleanly as a primary: right behind its last checkpoint.
+/// Returns the end of the shutdown checkpoint record, which is the end of the WAL, if the database
+/// cluster was shut down cleanly as a primary.
 #[must_use]
 pub fn clean_end(data: &Path) -> Option<Lsn> {
     let control = files::read_bounded(&data.join("global/pg_control"), 64 << 10).ok()??;
@@ -51,7 +53,7 @@ pub fn clean_end(data: &Path) -> Option<Lsn> {
     ))
 }
 
-/// The name of the log's file that holds `at`.
+/// Returns the file name of the WAL segment that contains `lsn`.
 #[must_use]
 pub fn segment_name(timeline: u32, at: Lsn, segment: u64) -> String {
     let number = at / segment;
@@ -63,7 +65,7 @@ pub fn segment_name(timeline: u32, at: Lsn, segment: u64) -> String {
     )
 }
 
-/// Every file of the log has the same size: that of the first that is found.
+/// Returns the size of the first WAL segment found. All segments have the same size.
 #[must_use]
 pub fn segment_size(wal: &Path) -> Option<u64> {
     std::fs::read_dir(wal)
@@ -80,7 +82,8 @@ pub fn segment_size(wal: &Path) -> Option<u64> {
         .filter(|size| size.is_power_of_two() && *size >= PAGE)
 }
 
-/// Where a record of this length that begins at `start` ends: pages begin with a header, records are aligned.
+/// Returns the end LSN of a record of `length` bytes at `start`, allowing for page headers and
+/// alignment.
 fn record_end(start: Lsn, length: u64, segment: u64) -> Lsn {
     let mut at = start;
     let mut left = length;
@@ -95,7 +98,8 @@ fn record_end(start: Lsn, length: u64, segment: u64) -> Lsn {
     }
 }
 
-/// Whether these bytes, which begin with a page, are what they should be at `at`: each page says where it is.
+/// Returns whether every page header in `bytes` has the address that it should have if `bytes`
+/// starts at `lsn`, which must be a page boundary.
 #[must_use]
 pub fn in_place(bytes: &[u8], at: Lsn) -> bool {
     at.is_multiple_of(PAGE)
@@ -104,18 +108,18 @@ pub fn in_place(bytes: &[u8], at: Lsn) -> bool {
             .zip((at..).step_by(usize::try_from(PAGE).unwrap_or(usize::MAX)))
             .all(|(page, at)| {
                 let said = page.get(8..16).and_then(|b| b.first_chunk::<8>());
-                // A page of which only the first bytes belong to the log has its header, too.
+                // A partial last page still starts with its header.
                 said.is_none_or(|said| u64::from_ne_bytes(*said) == at)
             })
 }
 
-/// A position as PostgreSQL writes it.
+/// Formats an LSN in PostgreSQL's `X/X` notation.
 #[must_use]
 pub fn show_lsn(at: Lsn) -> String {
     format!("{:X}/{:X}", at >> 32, at & 0xFFFF_FFFF)
 }
 
-/// Reads a position that PostgreSQL wrote.
+/// Parses an LSN in PostgreSQL's `X/X` notation.
 #[must_use]
 pub fn parse_lsn(text: &str) -> Option<Lsn> {
     let (high, low) = text.split_once('/')?;
@@ -124,20 +128,20 @@ pub fn parse_lsn(text: &str) -> Option<Lsn> {
     (low <= 0xFFFF_FFFF && high <= 0xFFFF_FFFF).then_some((high << 32) | low)
 }
 
-/// The timelines before a timeline, each with where it was left for the next one; oldest first.
+/// The ancestors of a timeline, oldest first, each with its switch point to the next timeline.
 pub type Left = Vec<(u32, Lsn)>;
 
-/// What a timeline's history file says. None if there is none, or not all of it can be understood: of a history with a
-/// gap, nothing may be concluded.
+/// Reads a timeline's history file. Returns `None` if the file is missing or any line is malformed,
+/// because an incomplete history must not be used.
 #[must_use]
 pub fn history(wal: &Path, timeline: u32) -> Option<Left> {
     let path = wal.join(format!("{timeline:08X}.history"));
     let bytes = files::read_bounded(&path, 1 << 20).ok()??;
-    // Why a timeline was begun is in a person's words, in whatever encoding; only the positions matter.
+    // The reason column is free text in an unknown encoding. Only the LSNs matter.
     parse_history(&String::from_utf8_lossy(&bytes))
 }
 
-/// The same of its text.
+/// Parses the content of a timeline history file. Returns `None` if any line is malformed.
 #[must_use]
 pub fn parse_history(text: &str) -> Option<Left> {
     let lines = text.lines().map(str::trim);
@@ -150,7 +154,7 @@ pub fn parse_history(text: &str) -> Option<Left> {
         .collect()
 }
 
-/// The newest timeline of which there is a history file.
+/// Returns the highest timeline that has a history file.
 #[must_use]
 pub fn newest_history(data: &Path) -> Option<u32> {
     let files = std::fs::read_dir(data.join("pg_wal")).ok()?.flatten();
@@ -162,7 +166,7 @@ pub fn newest_history(data: &Path) -> Option<u32> {
         .max()
 }
 
-/// Where `timeline` forked, from its history file.
+/// Returns the LSN at which `timeline` forked from its parent.
 #[must_use]
 pub fn fork(data: &Path, timeline: u32) -> Option<Lsn> {
     let (_, at) = history(&data.join("pg_wal"), timeline)?.pop()?;
@@ -220,7 +224,7 @@ mod tests {
     fn a_record_ends_behind_the_headers_it_crosses() {
         let segment = 16 << 20;
         assert_eq!(record_end(0x300_0028, 114, segment), 0x300_00A0);
-        // Eight bytes of room, then a page's header.
+        // Eight bytes fit on the page, and the next page's header follows.
         assert_eq!(record_end(0x300_1FF8, 114, segment), 0x300_2000 + 24 + 112);
         assert_eq!(record_end(0x3FF_FFF8, 114, segment), 0x400_0000 + 40 + 112);
     }

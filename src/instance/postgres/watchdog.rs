@@ -1,14 +1,20 @@
-//! A second, tiny process that ends PostgreSQL if the manager doesn't say in time that it may go on.
+//! The instance manager's handle to the watchdog, a separate process that kills the primary unless
+//! its deadline is extended in time.
 //!
-//! Owns the manager's side: its start, the messages to it, and what it says. The process itself is [`process`].
-//! Never: decides until when; waits for the watchdog.
+//! This module starts the watchdog, sends it commands and reads its events. The process itself is
+//! in [`process`]. The caller chooses the deadlines. Sending a command never blocks.
 //!
-//! # Messages
-//! The manager writes records of [`RECORD`] bytes, text padded with spaces, into the watchdog's standard input:
-//! `serve PID STARTED DEADLINE` (this postmaster may run as a primary until this instant of the boot-time clock, in
-//! milliseconds) and `release` (there is no primary to guard). The watchdog answers with lines: `killed N` (all N
-//! processes of it are gone) or `left N`. Records are that large so that the pipe holds eight: a watchdog that has
-//! missed as many is noticed because the next doesn't fit.
+//! # Protocol
+//! The instance manager writes space-padded text records of [`RECORD_SIZE`] bytes to the watchdog's
+//! standard input:
+//!
+//! - `serve PID STARTED DEADLINE`: this postmaster may run as a primary until `DEADLINE`, in
+//!   milliseconds of the boot-time clock.
+//! - `release`: there is no primary to guard.
+//!
+//! The watchdog writes lines to its standard output: `killed N` (all N PostgreSQL processes are
+//! gone) or `left N` (N are still alive). Records are sized so that the pipe holds eight. A
+//! watchdog that has missed that many is detected because the next write would block.
 
 pub mod process;
 
@@ -27,23 +33,24 @@ use super::reaper::{Children, Guard};
 
 /// Name of the subcommand.
 pub const SUBCOMMAND: &str = "watchdog";
-/// Size of a record, in bytes.
+/// Size of a command record, in bytes.
 pub const RECORD: usize = 512;
-/// Size of the pipe, in bytes; the kernel may take a larger page.
+/// Requested pipe capacity, in bytes. The kernel may round it up to its page size.
 const PIPE: i32 = 4096;
 
-/// What the watchdog did, or what became of it.
+/// A report from the watchdog, or its exit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchdogEvent {
     /// The deadline passed: this many processes were killed, and none is left.
     Killed(u32),
-    /// The deadline passed, and this many processes can't be killed yet. It goes on trying.
+    /// The deadline passed, and this many processes are still alive. The watchdog keeps trying to
+    /// kill them.
     Left(u32),
-    /// The watchdog itself ended. Nobody guards until [`Watchdog::restart`].
+    /// The watchdog process exited. The primary is unguarded until [`Watchdog::restart`].
     Ended(String),
 }
 
-/// The watchdog as its manager has it. When this is dropped while it guards, the watchdog kills.
+/// A handle to the watchdog process. Dropping it while the watchdog is armed kills PostgreSQL.
 #[derive(Debug)]
 pub struct Watchdog {
     children: Children,
@@ -56,15 +63,12 @@ pub struct Watchdog {
 }
 
 impl Watchdog {
-    /// Starts it: `program` is this program itself.
-    ///
-    /// # Errors
-    /// As the operating system's.
+    /// Spawns the watchdog. `binary` is the path of the current executable.
     pub fn start(children: &Children, program: &Path) -> io::Result<Self> {
         let (reader, writer) = io::pipe()?;
-        // Without it, a hung watchdog is noticed later: no reason not to have one.
+        // Best effort: a larger pipe only delays the detection of a hung watchdog.
         let _ = fcntl(writer.as_fd(), FcntlArg::F_SETPIPE_SZ(PIPE));
-        // This end only; the other is the watchdog's own.
+        // Only the write end. The watchdog configures the read end itself.
         fcntl(writer.as_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         let mut command = Command::new(program);
         command
@@ -74,9 +78,10 @@ impl Watchdog {
             .stdin(Stdio::from(OwnedFd::from(reader)))
             .stdout(Stdio::piped())
             .stderr(Stdio::inherit())
-            // A signal meant for the manager's group must not reach it.
+            // Signals sent to the instance manager's process group must not reach the watchdog.
             .process_group(0);
-        // Not killed on drop: the end of its input is what tells it that the manager is gone.
+        // Not killed on drop: EOF on its input is how the watchdog detects that the instance
+        // manager is gone.
         let mut child = children.spawn(command)?;
         let guard = children.guard(&child);
         let output = child.stdout.take().ok_or_else(|| {
@@ -93,18 +98,18 @@ impl Watchdog {
         })
     }
 
-    /// Its process number, while it runs.
+    /// Returns the watchdog's PID while it is running.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
         self.child.id()
     }
 
-    /// The postmaster may run as a primary until `deadline_ms` of the boot-time clock. Takes the place of whatever
-    /// was said before.
+    /// Allows the postmaster to run as a primary until `deadline_ms` on the boot-time clock.
+    /// Replaces any earlier deadline.
     ///
     /// # Errors
-    /// `WouldBlock` if the watchdog doesn't read (it hangs), another if it's gone. It can't be relied upon then:
-    /// [`Watchdog::restart`].
+    /// Returns `WouldBlock` if the watchdog hangs, and another error if it has exited. In both
+    /// cases the caller must [`Watchdog::restart`] it.
     pub fn guard(&mut self, postmaster: Proc, deadline_ms: u64) -> io::Result<()> {
         let Proc { pid, started } = postmaster;
         let text = format!("serve {pid} {started} {deadline_ms}");
@@ -113,17 +118,18 @@ impl Watchdog {
         self.send(&record)
     }
 
-    /// There is no primary any more.
+    /// Disarms the watchdog, because there is no primary to guard any more.
     ///
     /// # Errors
-    /// As [`Watchdog::guard`]; it may then kill at the deadline it knows.
+    /// Fails like [`Watchdog::arm`]. The watchdog may then still kill PostgreSQL at its previous
+    /// deadline.
     pub fn release(&mut self) -> io::Result<()> {
         self.last = None;
         self.send(&process::record("release"))
     }
 
     fn send(&self, record: &[u8; RECORD]) -> io::Result<()> {
-        // A pipe takes so few bytes whole or not at all.
+        // A pipe write of at most `PIPE_BUF` bytes is atomic.
         match (&self.input).write(record) {
             Ok(RECORD) => Ok(()),
             Ok(_) => Err(io::Error::other(
@@ -133,25 +139,26 @@ impl Watchdog {
         }
     }
 
-    /// Ends this watchdog, which may hang, and starts another that is told what this one was told last.
+    /// Kills the watchdog process, which may be hung, and starts a new one with the same deadline.
     ///
     /// # Errors
-    /// As [`Watchdog::start`] and [`Watchdog::guard`]. The old one is gone in any case; with its end nobody guards.
+    /// Fails like [`Watchdog::start`] and [`Watchdog::arm`]. The old process is killed in any case,
+    /// so the primary is then unguarded.
     pub fn restart(&mut self) -> io::Result<()> {
-        // Before its input ends: that would make it kill what it guards.
+        // Kill it before its input is closed, because EOF would make it kill PostgreSQL.
         let killed = self.child.start_kill();
         let mut next = Self::start(&self.children, &self.program)?;
         next.last = self.last;
         if let Some(record) = next.last {
             next.send(&record)?;
         }
-        // It has ended already, mostly; a zombie of it is reaped like any other.
+        // Usually the old process has already exited. Its zombie is reaped like any other.
         drop(killed);
         *self = next;
         Ok(())
     }
 
-    /// Waits for the next thing to know. May be given up and called again.
+    /// Waits for the next event. Cancel safe.
     pub async fn event(&mut self) -> WatchdogEvent {
         while let Ok(Some(line)) = self.output.next_line().await {
             let number = |prefix: &str| line.strip_prefix(prefix)?.parse().ok();

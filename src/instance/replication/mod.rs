@@ -1,4 +1,5 @@
-//! How a standby follows its upstream, and whose acknowledgement a commit waits for.
+//! Streaming replication: a standby's connection to its upstream, and the primary's synchronous
+//! standby configuration.
 
 pub mod overlapping_wal;
 pub mod receiver;

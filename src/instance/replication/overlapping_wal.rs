@@ -1,15 +1,19 @@
-//! Files of several timelines for the same stretch of the log, of which PostgreSQL would read one that is too short.
+//! Removes a short WAL segment of a newer timeline that would shadow a longer segment of an older
+//! timeline.
 //!
-//! A standby that goes over to a new timeline streams the segment in which the timelines part from that segment's
-//! beginning, into a file of the new timeline, although the old one's file has the same bytes. If it stops before it has
-//! caught up with itself, PostgreSQL prefers the new file when it starts again, finds less log in it than it has
-//! replayed, and never answers; or answers, and has forgotten the end of what it acknowledged. (How a standby chooses:
-//! `XLogFileReadAnyTLI`, and where it streams from: `RequestXLogStreaming`, in PostgreSQL's source.)
+//! When a standby switches to a new timeline, it streams the segment that contains the switch point
+//! from the start into a new file, although the old timeline's file holds the same bytes. If it
+//! stops before the new file has caught up, PostgreSQL prefers the new file at the next start and
+//! finds less WAL than it has replayed. It then either never accepts connections, or loses the end
+//! of the WAL that it acknowledged. See `XLogFileReadAnyTLI` and `RequestXLogStreaming` in
+//! PostgreSQL's source.
 //!
-//! Owns taking such a file away before PostgreSQL starts. Never takes one away unless an older file of the same segment
-//! holds more of the same history: one that goes on behind the place where the timelines part holds another history.
-//! Never makes sure that nothing of the last PostgreSQL lives, which its caller must: a receiver that hung would go on
-//! writing, and acknowledging, what is in no folder any more.
+//! Such a file is removed before PostgreSQL starts, and only if an older timeline's file of the
+//! same segment holds more of the same history. A file that continues past the switch point holds a
+//! diverged history.
+//!
+//! The caller must ensure that no process of the previous PostgreSQL is alive. A hung WAL receiver
+//! would keep writing to the unlinked file and acknowledging those writes.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -21,38 +25,38 @@ use crate::postgres::wal;
 use domicile_failover::Lsn;
 use domicile_shared::files;
 
-/// How long reading one file of the log may take.
+/// Timeout for running `pg_waldump` on one segment.
 const LIMIT: Duration = Duration::from_secs(60);
-/// In how many segments partings are looked at, the newest first: a standby that was away for several failovers goes over
-/// to one timeline after the other.
+/// How many segments with a switch point are examined, newest first. A standby that missed several
+/// failovers switches through each of their timelines.
 const PARTINGS: usize = 4;
 
-/// A file of a segment.
+/// One timeline's file of a WAL segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Piece {
     timeline: u32,
-    /// Where its timeline is left for the next one of the history; none for the newest.
+    /// The LSN at which the next timeline forked from this one. `None` for the latest timeline.
     left: Option<Lsn>,
-    /// Behind its last whole record.
+    /// The end of the last complete record.
     end: Lsn,
 }
 
-/// Which files are to go, of pieces from the newest timeline to the oldest.
+/// Returns the timelines whose file must be removed. `segments` is ordered from the newest timeline
+/// to the oldest.
 fn too_short(pieces: &[Piece]) -> Vec<u32> {
     let foreign = |p: &Piece| p.left.is_some_and(|left| p.end > left);
     let best = pieces.iter().map(|p| p.end).max();
     let Some(best) = best.filter(|_| !pieces.iter().any(foreign)) else {
         return Vec::new();
     };
-    // PostgreSQL reads the newest that is there.
+    // PostgreSQL reads the file of the newest timeline that exists.
     let shorter = pieces.iter().take_while(|p| p.end < best);
     shorter.map(|p| p.timeline).collect()
 }
 
-/// Takes away what would be read instead of a longer file. The timelines whose file went.
+/// Removes the segment files that would shadow a longer file, and returns their timelines.
 ///
-/// # Errors
-/// In words, if the log can't be read or a file can't be removed; nothing that matters is lost then.
+/// Fails if the WAL cannot be read or a file cannot be removed. A failure loses no needed WAL.
 pub async fn clear(
     programs: &Programs,
     data: &Path,
@@ -78,12 +82,12 @@ pub async fn clear(
         }
         let mut pieces: Vec<Piece> = Vec::new();
         for (timeline, left) in there {
-            // What was left before the end of a newer file has nothing to add to it.
+            // A timeline that was left before the end of a newer file cannot add anything to it.
             let longest = pieces.iter().map(|p| p.end).max();
             if left.is_some_and(|left| longest.is_some_and(|end| left <= end)) {
                 break;
             }
-            // A record that begins before the place where the timeline was left may end in the next file.
+            // A record that starts before the switch point may end in the next segment.
             let further = Some(next(timeline)).filter(|f| left.is_some() && f.exists());
             let files = [Some(path(timeline)), further];
             let Some(end) = end(programs, files.iter().flatten(), start, children).await? else {
@@ -110,7 +114,7 @@ pub async fn clear(
     Ok(gone)
 }
 
-/// The newest timeline, and those before it.
+/// Returns the latest timeline and its history.
 fn newest(folder: &Path) -> Result<Option<(u32, wal::Left)>, String> {
     let entries = std::fs::read_dir(folder).map_err(|e| format!("failed to read pg_wal: {e}"))?;
     let names = entries
@@ -128,7 +132,8 @@ fn newest(folder: &Path) -> Result<Option<(u32, wal::Left)>, String> {
     Ok(Some((newest, history)))
 }
 
-/// Behind the last whole record of files of which the first begins at `start`; none if that can't be told.
+/// Returns the end of the last complete record in `files`, the first of which starts at `start`.
+/// Returns `None` if the output of `pg_waldump` is inconclusive.
 async fn end(
     programs: &Programs,
     files: impl Iterator<Item = &PathBuf>,
@@ -137,7 +142,7 @@ async fn end(
 ) -> Result<Option<Lsn>, String> {
     let mut command = programs::command(&programs.dir, "pg_waldump");
     command.arg("--stats").args(files);
-    // It ends with an error wherever the log ends within the file.
+    // Ignore the exit status: `pg_waldump` fails whenever the WAL ends inside the file.
     let said = programs::said(command, LIMIT, children)
         .await
         .map_err(|e| format!("pg_waldump: {e}"))?;
@@ -145,7 +150,7 @@ async fn end(
         return Ok(Some(end));
     }
     let nothing = said.1.contains("could not find a valid record")
-        // Of a file of zeroes.
+        // The error for a zero-filled file.
         || said.1.contains("WAL segment size");
     Ok(nothing.then_some(start))
 }
@@ -172,21 +177,21 @@ mod tests {
 
     #[test]
     fn a_file_goes_only_if_an_older_one_has_more_of_the_same_history() {
-        // The usual: the new timeline's file reaches beyond the parting.
+        // The usual case: the new timeline's file extends past the switch point.
         assert!(too_short(&[piece(3, None, 120), piece(2, Some(100), 100)]).is_empty());
-        // Stopped while it was copied.
+        // The standby stopped while streaming the new file.
         for end in [100, 90] {
             let both = [piece(3, None, 40), piece(2, Some(100), end)];
             assert_eq!(too_short(&both), [3]);
         }
-        // Twice in a row.
+        // The same for two consecutive timeline switches.
         let twice = [
             piece(4, None, 40),
             piece(3, Some(100), 60),
             piece(2, Some(100), 100),
         ];
         assert_eq!(too_short(&twice), [4, 3]);
-        // The older one went on where the newer timeline didn't: another history.
+        // The older timeline continued past the switch point, so it has diverged.
         assert!(too_short(&[piece(3, None, 40), piece(2, Some(100), 110)]).is_empty());
         assert!(too_short(&[]).is_empty());
         assert!(too_short(&[piece(3, None, 40)]).is_empty());
@@ -200,7 +205,8 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// Whatever is there: what PostgreSQL reads then reaches as far as anything of its own history did.
+        /// For any set of files, the file that PostgreSQL reads afterwards is longer than every
+        /// removed file, and has not diverged.
         #[test]
         fn nothing_is_shortened(ends in proptest::collection::vec((0u64..50, 0u64..50), 1..5)) {
             let count = u32::try_from(ends.len()).unwrap();

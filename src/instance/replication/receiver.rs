@@ -1,29 +1,36 @@
-//! The standby's connection to its upstream: set by a file and a reload, and cut for certain.
+//! Attaches a standby's WAL receiver to its upstream, and reliably detaches it.
 //!
-//! Owns `upstream.conf`, the client's key, and the receiver process's end.
-//! Never: believes `pg_stat_wal_receiver`, which doesn't show a receiver that is just connecting; nor a
-//! cleared `primary_conninfo`, which a recovery conflict keeps from being read for as long as it lasts.
+//! The upstream is configured through `upstream.conf` and a reload. Detaching relies neither on
+//! `pg_stat_wal_receiver`, which omits a receiver that is still connecting, nor on clearing
+//! `primary_conninfo` alone, because PostgreSQL does not read the change during a recovery
+//! conflict.
 //!
-//! # Why replication is direct, and cut by the manager
-//! Standbys stream from PostgreSQL to PostgreSQL, over TLS with certificates on both sides, and not through a
-//! tunnel between the managers. A tunnel would put two more hops and the managers' own liveness on the path
-//! of every commit (6 to 17 % of the commit rate in a rough measurement), while what it would give is no
-//! better: a receiver *process* that is gone acknowledges nothing, as surely as a closed socket. Only where the way itself
-//! takes much longer than that do they go by a session that the manager has ready ([`super::relay`]).
+//! # Why replication is direct
+//! Standbys stream from PostgreSQL to PostgreSQL over mutual TLS, not through a tunnel between the
+//! instance managers. A tunnel would add two hops and the managers' liveness to the path of every
+//! commit (6 to 17% of the commit rate in a rough measurement). It would not be safer: a receiver
+//! *process* that has exited can acknowledge as little as a closed socket. Only where the network
+//! latency is much higher than those hops does a standby use a pre-opened session
+//! ([`super::relay`]).
 //!
-//! # How [`cut`] is certain
-//! 1. `primary_conninfo` is emptied, so that no new receiver is asked for once that is read.
-//! 2. The client's key is removed, and a relay's way is closed (by the caller, before). A receiver that begins after this
-//!    can't authenticate, or finds nobody, also if step 1 is read late. libpq reads the key when it connects.
-//! 3. Every receiver alive at that moment is ended and waited for, as a *process*; so is every child of the
-//!    postmaster that hasn't said yet what it is, since it may be a receiver in its first microseconds. Unless it has a
-//!    client: PostgreSQL names the process of one only when it has said who it is, which over a long way takes a while, and
-//!    of one that says nothing a minute.
-//! 4. All children of that moment are looked at once more: a name is written in place, and may have been read in half.
+//! # Why [`detach`] is reliable
+//! 1. `primary_conninfo` is cleared, so PostgreSQL starts no new receiver once it has read the
+//!    change.
+//! 2. The client key is removed, and the caller has already closed the relay route. A receiver that
+//!    starts later cannot authenticate or connect, even if step 1 takes effect late, because libpq
+//!    reads the key when it connects.
+//! 3. Every receiver process that is alive at that moment is terminated and awaited. Children of
+//!    the postmaster that have not set their process title are awaited too, because they may be
+//!    receivers that are just starting. Those with a client connection are exempt: a backend sets
+//!    its title only after the startup packet, which takes a while over a slow link and up to a
+//!    minute for a silent client.
+//! 4. All of these children are checked a second time, because a process title is overwritten in
+//!    place and the first read may have been torn.
 //!
-//! If the postmaster ends while they are listed, one of them may be missing: then nothing is cut.
+//! If the postmaster exits while its children are listed, the list may be incomplete, and detaching
+//! fails.
 //!
-//! After that nothing of this standby can acknowledge anything to anybody, until [`follow`].
+//! Afterwards the standby cannot acknowledge WAL to any upstream until [`set_upstream`] is called.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -40,10 +47,8 @@ use crate::postgres::processes::{ProcessKind, children, has_client, kind};
 use crate::postgres::settings;
 use domicile_shared::{files, tls};
 
-/// Lets the standby stream from `to`. Takes effect with the next reload. `major` is the database cluster's version.
-///
-/// # Errors
-/// As the file system's.
+/// Configures the standby to stream from `upstream`. Takes effect at the next reload. `major` is
+/// the database cluster's major version.
 pub fn follow(
     run: &Path,
     certificate: &tls::Certificate,
@@ -56,7 +61,8 @@ pub fn follow(
     certificate.install_client(run)?;
     let dir = tls::client_dir(run);
     let down = Downstream {
-        // The volume, not the slot: a copy made anew must not acknowledge under the name of the one before it.
+        // The voter name identifies the volume, not just the instance. A re-cloned standby must not
+        // acknowledge under its predecessor's name.
         application_name: voter.to_owned(),
         ca: dir.join("ca.crt"),
         cert: dir.join("tls.crt"),
@@ -67,11 +73,8 @@ pub fn follow(
     set(run, &conninfo::render(to, &down), instance).map(drop)
 }
 
-/// As [`follow`], by the relay whose socket is in `folder`. The receiver has no key, and needs none. False: PostgreSQL was
-/// told so before.
-///
-/// # Errors
-/// As the file system's.
+/// Like [`set_upstream`], but through the relay socket in `socket_dir`, which needs no client key.
+/// Returns whether the configuration changed.
 pub fn follow_by(
     run: &Path,
     folder: &Path,
@@ -100,10 +103,8 @@ fn says(run: &Path, text: &str) -> io::Result<bool> {
     Ok(now.as_deref() == Some(text.as_bytes()))
 }
 
-/// Makes sure that PostgreSQL, when started, has no upstream.
-///
-/// # Errors
-/// As the file system's.
+/// Clears `primary_conninfo` and removes the client key, so that PostgreSQL starts without an
+/// upstream.
 pub fn forsake(run: &Path) -> io::Result<()> {
     let text = settings::upstream(None, "");
     files::replace(
@@ -114,26 +115,25 @@ pub fn forsake(run: &Path) -> io::Result<()> {
     tls::remove_client_key(run)
 }
 
-/// Whether [`forsake`] was the last word.
-///
-/// # Errors
-/// As the file system's.
+/// Returns whether `upstream.conf` is as [`clear_upstream`] writes it.
 pub fn forsaken(run: &Path) -> io::Result<bool> {
     says(run, &settings::upstream(None, ""))
 }
 
-/// Cuts the standby off its upstream for certain: see the module's text. Returns how long it took.
+/// Detaches the standby from its upstream, as described in the module documentation. Returns the
+/// elapsed time.
 ///
 /// # Errors
-/// If a receiver is still there after `limit`, or the postmaster ended meanwhile. The caller must then stop PostgreSQL at
-/// once; until that is done, nothing is cut.
+/// Fails if a WAL receiver is still alive after `timeout`, or if the postmaster exited in the
+/// meantime. The caller must then stop PostgreSQL immediately. Until it has, the standby does not
+/// count as detached.
 pub async fn cut(run: &Path, postmaster: Proc, limit: Duration) -> anyhow::Result<Duration> {
     let begun = Instant::now();
     forsake(run).context("failed to clear primary_conninfo")?;
     proc::reload(postmaster.pid);
 
     let children = children(postmaster.pid).context("failed to list the PostgreSQL processes")?;
-    // Whoever it left behind then has another parent, and isn't in the list.
+    // The children of a dead postmaster are reparented, and would be missing from the list.
     if !postmaster.alive() {
         bail!("PostgreSQL exited while it was being detached from its upstream");
     }
@@ -156,13 +156,15 @@ pub async fn cut(run: &Path, postmaster: Proc, limit: Duration) -> anyhow::Resul
                 limit.as_millis()
             );
         }
-        // A process that isn't our child has no event to wait for but its end, which is near.
+        // Poll, because the receivers are not children of this process and cannot be waited for.
+        // They exit quickly.
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(Duration::from_millis(20));
     }
 }
 
-/// Tells those that are receivers to end. Those that are, and those that may be.
+/// Sends `SIGTERM` to the WAL receivers among `candidates`. Returns the processes that are, or may
+/// turn out to be, receivers.
 fn end_receivers(of: BTreeSet<Proc>, postmaster: i32) -> BTreeSet<Proc> {
     let own = proc::title(postmaster).unwrap_or_default();
     let listening = proc::sockets(postmaster).unwrap_or_default();
@@ -182,7 +184,7 @@ fn end_receivers(of: BTreeSet<Proc>, postmaster: i32) -> BTreeSet<Proc> {
     of.into_iter().filter(open).collect()
 }
 
-/// The number of the receiver process, if there is one. For tests and for saying what is.
+/// Returns the PID of the WAL receiver, if one is running. For tests and diagnostics.
 #[must_use]
 pub fn process(postmaster: u32) -> Option<i32> {
     let postmaster = i32::try_from(postmaster).ok()?;

@@ -1,7 +1,7 @@
-//! The synchronous rule as PostgreSQL has it: whose acknowledgement a commit waits for.
+//! Renders `synchronous_standby_names` and writes the file that sets it.
 //!
-//! Owns `synchronous_standby_names` and the small file that sets it. Which rule it is, the failover protocol says.
-//! Never: leaves a standby without a rule: promoted by whatever accident, it would acknowledge commits alone.
+//! The failover protocol chooses the quorum. A standby must always have this setting too: if it
+//! were promoted by accident without it, it would acknowledge commits on its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -13,13 +13,13 @@ use domicile_api::names;
 use domicile_failover::{Configuration, Rule};
 use domicile_shared::files;
 
-/// The file with the rule, beside `postgresql.conf`.
+/// The file that sets `synchronous_standby_names`, next to `postgresql.conf`.
 pub const SYNC_FILE: &str = "sync.conf";
 
-/// A rule that nobody satisfies: no voter has this name.
+/// A value that blocks all commits, because no voter has this name.
 pub const NOBODY: &str = "ANY 1 (\"-\")";
 
-/// As PostgreSQL's `synchronous_standby_names`.
+/// Renders a quorum as a value of `synchronous_standby_names`.
 #[must_use]
 pub fn render(rule: &Rule<String>) -> String {
     if rule.acks == 0 {
@@ -37,10 +37,7 @@ pub fn render(rule: &Rule<String>) -> String {
     out
 }
 
-/// Writes the file. True if it changed.
-///
-/// # Errors
-/// As the file system's.
+/// Writes [`SYNC_FILE`]. Returns whether its content changed.
 pub fn write(run: &Path, rule: &str) -> io::Result<bool> {
     let path = run.join("conf").join(SYNC_FILE);
     let text = format!(
@@ -54,8 +51,8 @@ pub fn write(run: &Path, rule: &str) -> io::Result<bool> {
     Ok(true)
 }
 
-/// The names of the other instances: those listed in the store's status, or, as long as nobody else is
-/// listed, those its placement will bring.
+/// Returns the names of the other instances in the store's status. If none is listed yet, returns
+/// the names that the `desired` number of instances will get.
 #[must_use]
 pub fn others(
     store: &str,
@@ -74,8 +71,9 @@ pub fn others(
         .collect()
 }
 
-/// Whether a commit now waits for enough standbys that are there: the rule is in force, asks for half of the copies
-/// (at least one), whatever durability lets it do with, and that many of its members stream.
+/// Returns whether commits are durable: the quorum is applied, requires acknowledgments from half
+/// of the instances (at least one) regardless of the durability setting, and enough of its members
+/// are streaming.
 #[must_use]
 pub fn durable<T>(
     configuration: &Configuration<String>,
@@ -111,7 +109,7 @@ mod tests {
         );
         assert_eq!(render(&rule(&[], 1)), NOBODY);
         assert_eq!(render(&rule(&[], 0)), "");
-        // More than there are: commits wait.
+        // More acknowledgments than members: commits block.
         assert_eq!(render(&rule(&["s-1/a"], 2)), r#"ANY 2 ("s-1/a")"#);
     }
 

@@ -1,9 +1,12 @@
-//! Who takes the store's log or files from here and isn't one of its instances.
+//! Detects replication clients that are not instances of the store.
 //!
-//! Owns the comparison of what PostgreSQL's walsenders say of their clients (certificate, name, address) with who the
-//! store's instances are. A stranger has the key of an instance: nobody else gets this far (`hba`).
-//! Pure. Never calls one of the store's own a stranger for an address alone, as long as nobody else shows the same
-//! certificate: between clusters and behind some networks an instance is seen at another address than it knows.
+//! The certificate, `application_name` and address of each client are compared with the store's
+//! instances. An unauthorized client necessarily holds an instance's private key, because
+//! `pg_hba.conf` rejects all others.
+//!
+//! An unexpected address alone does not make a client unauthorized, unless another client presents
+//! the same certificate. Between Kubernetes clusters and on some networks, an instance appears
+//! under a different address than its own. This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,48 +14,50 @@ use std::time::{Duration, Instant};
 
 use crate::agent::voter_names::instance_of;
 
-/// A client that replicates, as PostgreSQL sees it.
+/// A replication client, as PostgreSQL reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicationClient {
-    /// The walsender's process.
+    /// The PID of the WAL sender.
     pub pid: i32,
-    /// The common name of its certificate.
+    /// The common name of the client certificate.
     pub certificate: String,
-    /// What it calls itself (`application_name`).
     pub name: String,
-    /// Where it comes from.
+    /// `None` for a Unix socket connection.
     pub address: Option<IpAddr>,
 }
 
-/// A client that replicates and isn't one of the store's.
+/// A replication client that is not an instance of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnknownReceiver {
-    /// The walsender's process.
+    /// The PID of the WAL sender.
     pub pid: i32,
-    /// Who it pretends to be, from where, and why it isn't.
+    /// Describes the client's claimed identity, its address, and why it was rejected.
     pub words: String,
 }
 
-/// How long somebody who is told of is remembered, so that one who comes back every second doesn't make the status
-/// change every second.
+/// How long a client stays in the report, so that one that reconnects every second does not change
+/// the status every second.
 const REMEMBER: Duration = Duration::from_secs(60);
-/// The most that are told of.
 const MOST: usize = 4;
 
-/// What is remembered from one search to the next.
+/// Finds unauthorized clients, and keeps the state that this needs between checks.
 #[derive(Debug, Default)]
 pub struct UnknownReceivers {
-    /// Of two that show the same certificate, those that aren't where the instance is; and since when.
+    /// When each client was first seen with a duplicate certificate at an unexpected address, by
+    /// PID.
     elsewhere: BTreeMap<i32, Instant>,
-    /// Who was to be cut off at the last search.
+    /// The PIDs that the previous check returned for termination.
     cut: BTreeSet<i32>,
-    /// Who was reported, in words, and when last.
+    /// The reported messages, and when each was last seen.
     reported: BTreeMap<String, Instant>,
 }
 
 impl UnknownReceivers {
-    /// Who is to be cut off now. `others` are the store's other instances, `addresses` where they are known to be;
-    /// `patience` is how long an instance that has moved may take to be known there, and its old walsender to end.
+    /// Returns the clients to terminate now.
+    ///
+    /// `other_instances` are the store's other instances, and `addresses` their known addresses.
+    /// `grace_period` is the time that a moved instance gets for its new address to become known
+    /// and its old WAL sender to exit.
     pub fn find(
         &mut self,
         senders: &[ReplicationClient],
@@ -101,25 +106,26 @@ impl UnknownReceivers {
         }
         self.reported
             .retain(|_, at| now.duration_since(*at) < REMEMBER);
-        // One that is just ending is not a second one.
+        // A client that is still exiting must not be counted twice.
         found.retain(|stranger| !self.cut.contains(&stranger.pid));
         self.cut = found.iter().map(|stranger| stranger.pid).collect();
         found
     }
 
-    /// Who was found within the last minute, in words.
+    /// Returns the messages about the clients found within the last minute.
     #[must_use]
     pub fn recent(&self) -> Vec<String> {
         self.reported.keys().cloned().collect()
     }
 }
 
-/// Whether an instance calls its stream, or its copying, by this name.
+/// Returns whether `instance` uses this `application_name` for streaming or cloning.
 fn calls_itself(name: &str, instance: &str) -> bool {
     name.contains('/') && instance_of(name) == instance
 }
 
-/// Whether another with the same certificate comes from where that instance is known to be, and this one doesn't.
+/// Returns whether `client` is not at its instance's known address, while another client with the
+/// same certificate is.
 fn double(
     sender: &ReplicationClient,
     senders: &[ReplicationClient],
@@ -135,7 +141,8 @@ fn double(
             .any(|s| s.certificate == sender.certificate && there(s))
 }
 
-/// The common name in a distinguished name as PostgreSQL writes it (`/O=x/CN=consumers-2`).
+/// Extracts the common name from a distinguished name in PostgreSQL's format
+/// (`/O=x/CN=consumers-2`).
 #[must_use]
 pub fn common_name(dn: &str) -> &str {
     dn.split('/')
@@ -179,7 +186,8 @@ mod tests {
             sender(3, "s-3", "s-3/aaaa", "192.0.2.7"),
         ];
         assert_eq!(find(&mut strangers, &ours, now), [0; 0]);
-        // Seen at another address than it is known at, and alone: it may be the network, or it has moved.
+        // The only client with its certificate, at an unexpected address: the network may translate
+        // addresses, or the instance has moved.
         let moved = [sender(1, "s-2", "s-2/k3x9", "192.0.2.2")];
         for seconds in [0, 60, 600] {
             let at = now + Duration::from_secs(seconds);
@@ -206,9 +214,9 @@ mod tests {
         assert_eq!(
             find(&mut strangers, &all[1..2], now),
             [0; 0],
-            "it is ending"
+            "still exiting"
         );
-        assert_eq!(find(&mut strangers, &all[1..2], now), [2], "it didn't");
+        assert_eq!(find(&mut strangers, &all[1..2], now), [2], "did not exit");
         assert!(strangers.recent().contains(
             &"unauthorized replication client at 10.0.0.9 with the certificate of s-2 and application_name \"pg_receivewal\": the \
                 application_name does not match the certificate".to_owned()
@@ -227,7 +235,7 @@ mod tests {
         ];
         assert_eq!(find(&mut strangers, &both, now), [0; 0]);
         assert_eq!(find(&mut strangers, &both, now + PATIENCE), [2]);
-        // One that was only seen once in between begins anew.
+        // The grace period restarts if the duplicate was absent from one check.
         find(&mut strangers, &both[..1], now + PATIENCE);
         assert_eq!(find(&mut strangers, &both, now + PATIENCE), [0; 0]);
     }

@@ -1,9 +1,13 @@
-//! Cleaning a table that workers have erased from.
+//! Runs the statements that remove erased rows from a table's files and planner statistics.
 //!
-//! Owns the SQL and its limits. A small table is rewritten, if it can be had at once; a larger one is vacuumed beside everybody's
-//! work. Statistics, which hold values of columns, are made anew, and materialized views that a workflow lists are refreshed, beside
-//! their readers if they have a unique index. What takes long gives way to others.
-//! Never: waits long for a lock, since others queue behind whoever waits; keeps others out for more than seconds; or reads a row.
+//! A small table is rewritten with `VACUUM FULL` if its lock is available immediately. A larger one
+//! gets a plain `VACUUM`. Planner statistics contain column values, so they are rebuilt.
+//! Materialized views that a workflow lists are refreshed, concurrently if they have a unique
+//! index.
+//!
+//! Lock waits are short, because other sessions queue behind a waiting lock request. Exclusive
+//! locks are held for seconds at most, and long statements are canceled when they block other
+//! sessions. No row content is read.
 
 use std::time::{Duration, Instant};
 
@@ -19,26 +23,28 @@ use super::{connect, log};
 use crate::postgres::session::without_words;
 use crate::workflows::PostgresSocket;
 
-/// Statistics up to this size are rewritten: nothing is planned meanwhile.
+/// Statistics catalogs up to this size, in bytes, are rewritten. No query can be planned during the
+/// rewrite.
 const STATISTICS_UP_TO: i64 = 8 << 20;
-/// For a lock that keeps everybody else out, and for the work under it.
+/// Timeouts for statements that take an exclusive lock.
 const BRIEFLY: &str = "SET lock_timeout = '100ms'; SET statement_timeout = '10s'";
-/// For vacuum beside others, which may take hours and loses what it did if it is ended.
+/// Timeouts for a plain `VACUUM`, which may take hours and loses its progress if it is canceled.
 const BESIDE: &str = "SET lock_timeout = '2s'; SET statement_timeout = 0";
-/// For what holds old rows back everywhere while it runs.
+/// Timeouts for statements that hold back the xmin horizon while they run.
 const BOUNDED: &str = "SET lock_timeout = '2s'; SET statement_timeout = '1h'";
 
-/// How a step goes.
+/// The SQL for one stage of a cleanup job.
 struct CleaningStep {
     limits: String,
     sql: String,
-    /// Whether it keeps everybody else out.
+    /// Whether the statement takes an exclusive lock.
     alone: bool,
     next: Option<CleaningStage>,
 }
 
 impl CleaningStep {
-    /// `only`: whether PostgreSQL would do the table's heirs as well, which have jobs of their own.
+    /// Set `only` if PostgreSQL would otherwise also process the table's children, which have their
+    /// own jobs.
     fn of(job: &CleaningJob, stage: CleaningStage, only: bool) -> Self {
         let name = &job.table.name;
         let name = &if only {
@@ -51,7 +57,7 @@ impl CleaningStep {
                 let sql = format!("REFRESH MATERIALIZED VIEW CONCURRENTLY {name}");
                 (BOUNDED, sql, false, CleaningStage::Rows)
             }
-            // Its readers wait for as long as its query takes.
+            // This blocks readers for as long as the view's query runs.
             CleaningStage::Refresh => {
                 let sql = format!("REFRESH MATERIALIZED VIEW {name}");
                 (BRIEFLY, sql, true, CleaningStage::Statistics)
@@ -60,13 +66,15 @@ impl CleaningStep {
                 let sql = format!("VACUUM FULL {name}");
                 (BRIEFLY, sql, true, CleaningStage::Statistics)
             }
-            // Without the word, entries of a few rows stay in the indexes.
+            // Without `INDEX_CLEANUP ON`, PostgreSQL skips the indexes if there are only a few dead
+            // rows.
             CleaningStage::Rows => {
                 let sql = format!("VACUUM (INDEX_CLEANUP ON) {name}");
                 (BESIDE, sql, false, CleaningStage::Statistics)
             }
             CleaningStage::Statistics => {
-                // Of a parent with many heirs it may take long: each time it has twice as long.
+                // A parent with many children can take long, so the timeout doubles after each
+                // failure.
                 let minutes = 1 << job.failures.min(6);
                 return Self {
                     limits: format!(
@@ -87,10 +95,7 @@ impl CleaningStep {
     }
 }
 
-/// As [`clean`], with a connection of its own.
-///
-/// # Errors
-/// As [`clean`].
+/// Like [`clean_table`], on a new connection.
 pub async fn clean_beside(
     socket: PostgresSocket,
     database: String,
@@ -100,10 +105,10 @@ pub async fn clean_beside(
     clean(&link.client, &socket, &job).await
 }
 
-/// Cleans a table, as far as that goes now.
+/// Runs as many stages of `job` as are possible now.
 ///
-/// # Errors
-/// If the connection is lost, or has to be closed.
+/// A failed statement is reported in the returned progress. An error means that the connection was
+/// lost or must be closed.
 pub async fn clean(
     client: &Client,
     socket: &PostgresSocket,
@@ -134,7 +139,7 @@ pub async fn clean(
         }
         came.left = step.next;
         came.next = next_transaction(client).await?;
-        // Whoever read the view meanwhile may still see its old rows.
+        // Transactions that read the view during the refresh may still see its old rows.
         if stage == CleaningStage::Refresh
             && step.next == Some(CleaningStage::Rows)
             && (job.small || reader(client, came.next, false).await?.is_some())
@@ -177,7 +182,8 @@ async fn run(
     Ok(EndedStatement { done, gave_way })
 }
 
-/// Whether this PostgreSQL cleans the heirs of a table with it, as it does from version 18 on.
+/// Returns whether `VACUUM` and `ANALYZE` also process a table's inheritance children, as they do
+/// from PostgreSQL 18 on.
 async fn does_heirs(client: &Client) -> anyhow::Result<bool> {
     let sql = "SELECT current_setting('server_version_num')::int >= 180000";
     let row = client.query_one(sql, &[]).await;
@@ -190,8 +196,8 @@ async fn next_transaction(client: &Client) -> anyhow::Result<i64> {
     Ok(row.map_err(|e| without_words(&e))?.try_get(0)?)
 }
 
-/// Makes the statistics of a table anew, in one transaction. ANALYZE alone leaves those of a table that has become empty as they
-/// were, with its values.
+/// Returns the SQL that rebuilds a table's statistics in one transaction. `ANALYZE` alone keeps the
+/// old statistics, including column values, of a table that has become empty.
 fn fresh_statistics(oid: u32, name: &str) -> String {
     format!(
         "DELETE FROM pg_statistic WHERE starelid = {oid} \
@@ -201,10 +207,7 @@ fn fresh_statistics(oid: u32, name: &str) -> String {
     )
 }
 
-/// Takes the old rows out of the statistics, when nobody can see them any more.
-///
-/// # Errors
-/// PostgreSQL's code.
+/// Removes dead rows from the statistics catalogs, once no transaction can see them.
 pub async fn clean_statistics(
     client: &Client,
     socket: &PostgresSocket,
@@ -266,7 +269,7 @@ fn is_busy(error: &tokio_postgres::Error) -> bool {
     .any(|code| error.code() == Some(code))
 }
 
-/// Why a table couldn't be cleaned.
+/// Describes why a stage failed, and the remedy.
 fn hindrance(
     error: &tokio_postgres::Error,
     job: &CleaningJob,
@@ -327,7 +330,7 @@ mod tests {
             sql(&job, CleaningStage::Rows, true),
             "VACUUM FULL ONLY public.visit"
         );
-        // Older ones don't know the word there.
+        // Versions before PostgreSQL 18 do not accept `ONLY` here.
         assert_eq!(
             sql(&job, CleaningStage::Rows, false),
             "VACUUM FULL public.visit"

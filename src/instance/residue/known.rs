@@ -1,6 +1,6 @@
-//! What is known of each table that workers erase from, and which of them is cleaned next.
+//! Tracks which tables hold erased data, and decides which to clean next.
 //!
-//! Owns the decisions. Pure: what was seen, and when, is given.
+//! This module does no I/O. The caller passes in the observations and the time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -9,90 +9,88 @@ use super::pace::{CleaningPace, Took};
 use super::statistics::Statistics;
 use domicile_api::privacy_data_store::REWRITTEN_UP_TO;
 
-/// A table that can't be rewritten so often in a row is vacuumed from then on.
+/// After this many consecutive failures to rewrite a table, it only gets a plain `VACUUM`.
 const TRIES: u32 = 3;
 
-/// What is said of it.
+/// The message for a table that could not be rewritten.
 const LEFT: &str = "the table is in use, so only a plain VACUUM could run, which does not remove all erased bytes; run VACUUM FULL \
     during a maintenance window";
 
-/// Sessions write their counts down so much later at most.
+/// The longest delay with which sessions flush their cumulative statistics.
 pub const COUNTS_LATE: Duration = Duration::from_secs(60);
 
-/// What kind of table it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TableKind {
-    /// It has rows of its own.
+    /// A table that stores rows itself.
     Rows,
-    /// It has partitions, which are tables themselves.
+    /// A partitioned table. Its partitions are tracked as separate tables.
     Partitions,
-    /// A materialized view.
     View,
 }
 
-/// A table as PostgreSQL describes it now.
+/// A table's current state in the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DescribedTable {
-    /// PostgreSQL's number for it.
     pub oid: u32,
-    /// Its name with its schema, quoted where that is needed.
+    /// The schema-qualified name, quoted where necessary.
     pub name: String,
-    /// What it is.
     pub kind: TableKind,
-    /// Whether its statistics speak of other tables' rows, too: those of partitions, or of heirs.
+    /// Whether the table has partitions or inheritance children, whose rows its statistics also
+    /// cover.
     pub has_heirs: bool,
-    /// With indexes and long values.
+    /// Total size, including indexes and TOAST.
     pub bytes: u64,
-    /// How many rows were ever deleted or changed. It begins anew after a crash.
+    /// Cumulative number of deleted and updated rows. A crash resets it.
     pub changes: i64,
-    /// The workflows that reach it.
+    /// The workflows whose erasures reach this table.
     pub workflows: BTreeSet<String>,
-    /// PostgreSQL's number for its file, which is another one once it was rewritten.
+    /// Changes when the table is rewritten.
     pub file: u32,
-    /// Whether it has an index by which a materialized view can be refreshed beside its readers.
+    /// Whether it has a unique index that allows `REFRESH MATERIALIZED VIEW CONCURRENTLY`.
     pub unique: bool,
 }
 
-/// What is to be done next for a table. The order is that of the work.
+/// The stages of a table's cleanup, in the order in which they run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CleaningStage {
-    /// A materialized view still shows people.
+    /// Refresh a materialized view that still contains erased data subjects.
     Refresh,
-    /// Its files hold old rows.
+    /// Remove dead rows from the table's files.
     Rows,
-    /// Its statistics hold their values.
+    /// Rebuild the planner statistics, which contain values of the erased rows.
     Statistics,
 }
 
-/// A table whose turn it is.
+/// A table that is due for cleanup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CleaningJob {
-    /// The table.
     pub table: DescribedTable,
-    /// What comes next.
+    /// The stage to start with.
     pub stage: CleaningStage,
-    /// Every transaction that erased something there is older than this one.
+    /// All transactions that erased from the table have a lower XID.
     pub before: i64,
-    /// Whether it is so small that it is rewritten rather than vacuumed.
+    /// Whether the table is rewritten instead of vacuumed, because it is small and rewriting has
+    /// not been given up.
     pub small: bool,
-    /// How often it has failed in a row.
+    /// Number of consecutive failures.
     pub failures: u32,
 }
 
 impl CleaningJob {
-    /// Whether a table is written anew for its old rows' sake, with everybody else kept out.
+    /// Returns whether the job rewrites the table under an exclusive lock (`VACUUM FULL`).
     #[must_use]
     pub fn rewrites(&self) -> bool {
         self.stage == CleaningStage::Rows && self.small
     }
 
-    /// Whether all of its content is written once more.
+    /// Returns whether the job writes a new copy of the whole relation.
     #[must_use]
     pub fn copies(&self) -> bool {
         self.stage == CleaningStage::Refresh || self.rewrites()
     }
 
-    /// Whether it takes a moment. Other work has to go on beside the rest: whoever looks at a parent's rows looks at its heirs'.
+    /// Returns whether the job is short enough to run inline. Other jobs run in the background,
+    /// including those for parent tables, which also scan the children.
     #[must_use]
     pub fn is_brief(&self) -> bool {
         let alone = self.table.kind != TableKind::Partitions && !self.table.has_heirs;
@@ -100,23 +98,23 @@ impl CleaningJob {
     }
 }
 
-/// What came of a job.
+/// The outcome of running a [`CleanupJob`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CleaningProgress {
-    /// What is still to be done; none: the table is clean.
+    /// The next stage to run, or `None` if the table is clean.
     pub left: Option<CleaningStage>,
-    /// Why it didn't go on, in words that follow the table's name, and whether the time was up.
+    /// Why the job stopped (a message to append to the table's name), and whether it timed out.
     pub failed: Option<(String, bool)>,
-    /// What it took.
     pub took: Took,
-    /// The next transaction's number afterwards.
+    /// The next XID after the last completed stage.
     pub next: i64,
-    /// The end of the log afterwards.
+    /// The end of the WAL after the job.
     pub end: u64,
 }
 
 impl CleaningProgress {
-    /// Of a job whose connection was lost: somebody may have ended it because it was in the way.
+    /// Returns the outcome of a job whose connection was lost. It counts as a timeout, because an
+    /// administrator may have terminated the session for blocking others.
     #[must_use]
     pub fn lost(job: &CleaningJob) -> Self {
         Self {
@@ -127,12 +125,13 @@ impl CleaningProgress {
     }
 }
 
-/// A table in which something was erased, as it was then.
+/// A table's pending cleanup, with the state at the time the erasure was detected.
 #[derive(Clone, Debug)]
 struct Erased {
     at: Instant,
-    /// Every transaction that erased something by then is older than this one.
+    /// All transactions that had erased from the table by then have a lower XID.
     before: i64,
+    /// The erasure count and the table's changed-row count.
     state: (i64, i64),
     stage: CleaningStage,
 }
@@ -141,42 +140,44 @@ struct Erased {
 struct KnownTable {
     name: String,
     workflows: BTreeSet<String>,
-    /// How many erasures and changes there had been when it was last clean.
+    /// The erasure count and changed-row count up to which the table is clean.
     clean: Option<(i64, i64)>,
     erased: Option<Erased>,
     pace: CleaningPace,
     trouble: Option<String>,
     is_view: bool,
-    /// It can't be rewritten beside its use.
+    /// Set once the table has proved too busy to rewrite.
     only_vacuumed: bool,
-    /// The file in which vacuum may have left something, and since when.
+    /// The relfilenode in which a plain `VACUUM` may have left erased bytes, and since when.
     remains: Option<(u32, Instant)>,
 }
 
-/// What is known of all tables.
+/// The cleanup state of all tables that workflows erase from.
 #[derive(Debug, Default)]
 pub struct CleaningMemory {
     tables: BTreeMap<u32, KnownTable>,
-    /// Where the log was when a table had last been cleaned.
+    /// The end of the WAL after the most recent cleanup.
     cleaned_at: u64,
-    /// Statistics hold values of columns, and are to be cleaned, too.
+    /// The cleanup state of the planner statistics, which contain column values.
     pub statistics: Statistics,
-    /// How many erasures there had been at the last look.
+    /// The erasure count at the last poll.
     erasures: Option<i64>,
-    /// How many when PostgreSQL last forgot its texts of statements.
+    /// The erasure count at the last reset of `pg_stat_statements`.
     forgotten: Option<i64>,
-    /// When that last changed, or a table was cleaned, in which more may have been erased since.
+    /// When the erasure count last changed or a table was last cleaned. Further erasures may not
+    /// show in the table's counters yet.
     stirred: Option<Instant>,
 }
 
 impl CleaningMemory {
-    /// Whether a look has something to do though nothing was written since.
+    /// Returns whether any cleanup is pending, so that a poll is needed even without new WAL.
     #[must_use]
     pub fn has_work(&self) -> bool {
         self.statistics.are_waiting() || self.tables.values().any(|t| t.erased.is_some())
     }
 
-    /// Counts erasures. Whether any may have left something that isn't known of.
+    /// Records the current erasure count. Returns whether the tables must be inspected, because
+    /// work is pending or their counters may still change.
     pub fn count(&mut self, erasures: i64, now: Instant) -> bool {
         if self.erasures != Some(erasures) {
             self.erasures = Some(erasures);
@@ -186,24 +187,27 @@ impl CleaningMemory {
         self.has_work() || self.stirred.is_some_and(late)
     }
 
-    /// Whether PostgreSQL may have texts of statements that name somebody who was erased.
+    /// Returns whether `pg_stat_statements` may hold query texts that identify an erased data
+    /// subject.
     #[must_use]
     pub fn has_statements(&self) -> bool {
         self.forgotten != self.erasures
     }
 
-    /// It has forgotten them, of whoever was erased until the last look.
+    /// Records a reset of `pg_stat_statements`, which covers all erasures up to the last poll.
     pub fn forgot_statements(&mut self) {
         self.forgotten = self.erasures;
     }
 
-    /// Where the log was when a table had last been cleaned: what comes before may hold what was erased.
+    /// Returns the end of the WAL after the most recent cleanup. Earlier WAL may contain erased
+    /// data.
     #[must_use]
     pub fn cleaned_at(&self) -> u64 {
         self.cleaned_at
     }
 
-    /// Takes note of what there is now. `before` is the next transaction's number.
+    /// Updates the tracker from the current `tables`, and schedules a cleanup for those affected by
+    /// an erasure. `xid_horizon` is the next XID.
     pub fn note(&mut self, seen: &[DescribedTable], erasures: i64, before: i64, now: Instant) {
         self.tables
             .retain(|oid, _| seen.iter().any(|t| t.oid == *oid));
@@ -217,11 +221,12 @@ impl CleaningMemory {
             let stage = match table.kind {
                 TableKind::View => CleaningStage::Refresh,
                 TableKind::Rows => CleaningStage::Rows,
-                // Its partitions are cleaned for themselves.
+                // The partitions are vacuumed as separate tables.
                 TableKind::Partitions => CleaningStage::Statistics,
             };
             if let Some(erased) = &mut known.erased {
-                // Steps wait until it no longer shows whoever was erased meanwhile.
+                // Erasure steps wait until the view no longer contains the data subjects erased in
+                // the meantime, so refresh it again.
                 if known.is_view && erased.state.0 != erasures {
                     *erased = Erased {
                         before,
@@ -232,8 +237,9 @@ impl CleaningMemory {
                 }
                 continue;
             }
-            // An application deletes and changes rows, too; that alone is no erasure. Where rows of other tables are seen, their
-            // counts would have to be known.
+            // The application also deletes and updates rows, so a change alone does not indicate an
+            // erasure. The counters of a view or parent do not reflect the tables that it derives
+            // from, so any erasure counts for those.
             let borrows = table.kind != TableKind::Rows || table.has_heirs;
             let changed = known.clean.is_none_or(|(then, changes)| {
                 then != erasures && (borrows || changes != table.changes)
@@ -249,8 +255,10 @@ impl CleaningMemory {
         }
     }
 
-    /// Whose turn it is: where something was erased at least a look ago, so that many erasures are cleaned up after together.
-    /// A materialized view comes at once, since its step waits for that.
+    /// Returns the jobs that are due, view refreshes first and then by table size.
+    ///
+    /// A table waits for at least one poll interval, so that one cleanup covers many erasures. A
+    /// materialized view does not wait, because an erasure step depends on its refresh.
     #[must_use]
     pub fn due(&self, seen: &[DescribedTable], look: Duration, now: Instant) -> Vec<CleaningJob> {
         let mut due: Vec<CleaningJob> = seen
@@ -274,7 +282,7 @@ impl CleaningMemory {
         due
     }
 
-    /// A job has ended, well or not.
+    /// Records the outcome of a job, whether or not it succeeded.
     pub fn worked(
         &mut self,
         job: &CleaningJob,
@@ -297,11 +305,12 @@ impl CleaningMemory {
         if vacuumed && known.only_vacuumed {
             known.remains = known.remains.or(Some((job.table.file, now)));
         }
-        // Of who was erased while a view was refreshed, nothing is known yet.
+        // A job does not cover erasures that were detected while the view was being refreshed.
         let same = |e: &Erased| e.before == job.before;
         if known.erased.as_ref().is_some_and(same) {
             match came.left {
-                // Who was erased meanwhile has changed the counts since.
+                // Erasures in the meantime have changed the counters, so the next poll detects
+                // them.
                 None => known.clean = known.erased.take().map(|e| e.state),
                 Some(stage) => {
                     if let Some(erased) = known.erased.as_mut().filter(|e| e.stage != stage) {
@@ -323,19 +332,20 @@ impl CleaningMemory {
         }
     }
 
-    /// The log went on since, with what may hold values of those who were erased.
+    /// Records that the WAL up to `lsn` may contain erased values.
     pub fn moved(&mut self, at: u64) {
         self.cleaned_at = self.cleaned_at.max(at);
     }
 
-    /// A table can't be cleaned now, and nothing was tried. What is in the way, in words that follow its name.
+    /// Records why a table's cleanup cannot start. `blocker` is a message to append to the table's
+    /// name.
     pub fn waits(&mut self, table: &DescribedTable, by: String) {
         if let Some(known) = self.tables.get_mut(&table.oid) {
             known.trouble = Some(by);
         }
     }
 
-    /// The workflows that reach any of the tables.
+    /// Returns the workflows whose erasures reach any tracked table.
     pub fn workflows(&self) -> impl Iterator<Item = &str> {
         let all: BTreeSet<&str> = self
             .tables
@@ -345,12 +355,14 @@ impl CleaningMemory {
         all.into_iter()
     }
 
-    /// Workflows, and what keeps the bytes of people in one of their tables. One table of each.
+    /// Returns `(workflow, message)` pairs for erased data that is overdue for removal, at most one
+    /// per workflow.
     #[must_use]
     pub fn late(&self, late: impl Fn(Instant) -> bool) -> Vec<(String, String)> {
         let mut all = BTreeMap::new();
         for known in self.tables.values() {
-            // A step waits for a view, so that it is told as soon as that isn't a mere moment's matter.
+            // An erasure step waits for the view, so report a refresh as soon as it has failed
+            // twice.
             let shown = |e: &Erased| e.stage == CleaningStage::Refresh && known.pace.failures() > 1;
             let waits = known
                 .erased

@@ -1,3 +1,5 @@
+//! Tests for the scheduling decisions of the cleanup tracker.
+
 use super::*;
 
 const LOOK: Duration = Duration::from_secs(60);
@@ -23,13 +25,13 @@ fn alone(took: Duration) -> Took {
     }
 }
 
-/// The work that there is for a table, whenever its turn comes.
+/// Returns the pending job for a table, ignoring when it is due.
 fn job(memory: &CleaningMemory, seen: &[DescribedTable], oid: u32, now: Instant) -> CleaningJob {
     let all = memory.due(seen, Duration::ZERO, now + LOOK * 1000);
     all.into_iter().find(|job| job.table.oid == oid).unwrap()
 }
 
-/// A table is clean; that took so long, with others kept out.
+/// Completes a table's cleanup, which held an exclusive lock for `duration`.
 fn cleaned(
     memory: &mut CleaningMemory,
     seen: &[DescribedTable],
@@ -57,7 +59,7 @@ fn due(memory: &CleaningMemory, seen: &[DescribedTable], now: Instant) -> Vec<u3
     due.iter().map(|job| job.table.oid).collect()
 }
 
-/// One that is clean, after the first look of its life.
+/// Returns a tracker that has finished its initial cleanup of `tables`.
 fn clean(seen: &[DescribedTable], now: Instant) -> CleaningMemory {
     let mut memory = CleaningMemory::default();
     memory.note(seen, 0, 100, now);
@@ -75,7 +77,7 @@ fn who_knows_nothing_cleans_everything_once() {
     let mut memory = CleaningMemory::default();
     memory.note(&seen, 0, 100, begin);
     assert!(memory.has_work());
-    assert_eq!(due(&memory, &seen, begin), [0; 0], "not at once");
+    assert_eq!(due(&memory, &seen, begin), [0; 0], "not due immediately");
     assert_eq!(due(&memory, &seen, begin + LOOK), [1, 2]);
 }
 
@@ -84,15 +86,15 @@ fn only_where_workers_erased_is_there_work() {
     let begin = Instant::now();
     let mut memory = clean(&[table(1, 0), table(2, 0)], begin);
     assert!(!memory.has_work());
-    // The application deletes.
+    // The application deletes rows.
     let seen = [table(1, 5), table(2, 0)];
     memory.note(&seen, 0, 200, begin + LOOK);
     assert!(!memory.has_work());
-    // A worker has erased; in the second table nothing changed.
+    // A worker erases a data subject. The second table is unchanged.
     let later = begin + LOOK * 10;
     memory.note(&seen, 1, 300, later);
     assert_eq!(due(&memory, &seen, later + LOOK), [1]);
-    // More is erased before it is cleaned, and is cleaned after the table's rest.
+    // Another erasure arrives before the cleanup, and is handled after the table's cooldown.
     let more = [table(1, 6), table(2, 0)];
     memory.note(&more, 2, 400, later + LOOK);
     assert_eq!(memory.due(&more, LOOK, later + LOOK)[0].before, 300);
@@ -111,8 +113,8 @@ fn counts_that_come_late_are_waited_for() {
     let mut memory = clean(&seen, begin);
     let later = begin + COUNTS_LATE * 2;
     assert!(memory.count(0, begin));
-    assert!(!memory.count(0, later), "nobody was erased");
-    // The erasure is counted before the rows are.
+    assert!(!memory.count(0, later), "no new erasure");
+    // The erasure count changes before the table's row counters do.
     assert!(memory.count(1, later));
     memory.note(&seen, 1, 200, later);
     assert!(!memory.has_work());
@@ -120,7 +122,7 @@ fn counts_that_come_late_are_waited_for() {
     let changed = [table(1, 1)];
     memory.note(&changed, 1, 200, later + LOOK);
     assert!(memory.has_work());
-    // What was erased while it was being cleaned is looked for as well.
+    // Polling continues after a cleanup, to detect erasures made during it.
     let then = later + LOOK * 20;
     cleaned(&mut memory, &changed, 1, Duration::ZERO, 1, then);
     forget_statistics(&mut memory);
@@ -191,12 +193,12 @@ fn a_rewrite_that_takes_too_long_is_no_rewrite_the_next_time() {
         ..CleaningProgress::default()
     };
     memory.worked(&first, late, LOOK, begin);
-    // Ten seconds without the table are paid for.
+    // Ten seconds of exclusive locking cost a cooldown of 100 intervals.
     assert_eq!(due(&memory, &seen, begin + LOOK * 99), [0; 0]);
     assert_eq!(due(&memory, &seen, begin + LOOK * 100), [1]);
     let then = job(&memory, &seen, 1, begin);
     assert!(!then.rewrites() && !then.is_brief() && then.stage == CleaningStage::Rows);
-    // What vacuum leaves is told, until somebody has rewritten it.
+    // The residue of a plain `VACUUM` is reported until the table is rewritten.
     cleaned(&mut memory, &seen, 1, Duration::ZERO, 1, begin);
     assert!(memory.late(|_| true)[0].1.ends_with(LEFT));
     assert_eq!(memory.late(|_| false), []);
@@ -254,7 +256,7 @@ fn who_is_erased_while_a_view_is_refreshed_is_not_forgotten() {
     let rows = job(&memory, &seen, 9, begin);
     assert_eq!((rows.stage, rows.before), (CleaningStage::Rows, 300));
     assert!(rows.rewrites());
-    // Somebody waits for a view, and soon learns why it can't be refreshed.
+    // An erasure step waits for the view, so a failing refresh is reported early.
     memory.note(&seen, 2, 400, begin);
     for times in 1..=2 {
         let refresh = job(&memory, &seen, 9, begin);

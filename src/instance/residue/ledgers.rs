@@ -1,8 +1,9 @@
-//! Vacuuming the ledgers of workflows that this store keeps.
+//! Periodically vacuums the workflow ledgers in this store.
 //!
-//! A request that has ended loses its ciphertext, and a day's key goes with the last request of that day. PostgreSQL's own vacuum
-//! comes after thousands of rows, which a ledger of few requests has after years. Owns that it comes within hours.
-//! Never: rewrites a table, which would keep requests waiting, or works faster than PostgreSQL's own vacuum may there.
+//! A closed request loses its ciphertext, and a day's key is deleted with that day's last request.
+//! Autovacuum starts only after thousands of dead rows, which can take years in a small ledger, so
+//! this module vacuums within hours. It never rewrites a table, which would block requests, and is
+//! throttled like the ledger's autovacuum.
 
 use tracing::warn;
 
@@ -11,17 +12,18 @@ use crate::postgres::session::{Link, without_words};
 use crate::workflows::{PostgresSocket, WantedRights};
 use domicile_api::names::rights::database;
 
-/// The time between two vacuums, in looks.
+/// Number of poll intervals between two vacuum runs.
 pub const EVERY: u32 = 480;
 
-/// As the ledger's own tables have it: requests come first.
+/// The same vacuum cost limits as on the ledger's tables, so that requests take priority.
 const OPTIONS: &str =
     "-c client_connection_check_interval=1s -c vacuum_cost_delay=10ms -c vacuum_cost_limit=200";
 
 const DIRTY: &str = "SELECT format('VACUUM (INDEX_CLEANUP ON) %I.%I', schemaname, relname) FROM pg_stat_user_tables \
     WHERE n_dead_tup > 0 ORDER BY n_dead_tup";
 
-/// Vacuums what has dead rows, in each ledger. What fails is said, and comes again with the next time.
+/// Vacuums the tables with dead rows in every ledger. Failures are logged, and retried in the next
+/// run.
 pub async fn vacuum(wanted: WantedRights, socket: PostgresSocket) {
     for workflow in wanted.workflows.iter().filter(|w| w.ledger) {
         if let Err(e) = vacuum_one(&socket, &database(&workflow.workflow)).await {

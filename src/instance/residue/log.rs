@@ -1,9 +1,12 @@
-//! Getting rid of the log that still holds what was erased.
+//! Rotates out the WAL segments that still contain erased data.
 //!
-//! PostgreSQL removes files of its log when a checkpoint no longer needs them; a quiet store writes so little that this may take
-//! weeks. Owns that the log goes on: by messages that nobody reads, in pieces so small that no commit waits for them, and by
-//! checkpoints where one costs little. More than one, since standbys let go of their copies only with the second.
-//! Never: removes or writes a file of the log itself, or writes while a slot holds it back, which would only fill the volume.
+//! PostgreSQL removes a segment when a checkpoint no longer needs it, which can take weeks in a
+//! quiet store. This module advances the WAL with padding messages, small enough not to delay
+//! commits, and requests checkpoints when they are cheap. It needs several, because standbys remove
+//! their segments only after the second.
+//!
+//! It never removes or writes a segment directly. It writes no padding while a replication slot
+//! retains the WAL, because that would only fill the volume.
 
 use std::time::Duration;
 
@@ -14,56 +17,58 @@ use crate::postgres::session::without_words;
 use crate::postgres::settings;
 use crate::workflows::PostgresSocket;
 
-/// Bytes of one message.
+/// Size of one padding message.
 const PIECE: i32 = 256 << 10;
-/// Of the time between two looks, the part that passes between two messages: 2.5 MB/s.
+/// Padding messages per poll interval. This limits the write rate to 5 MiB/s at the default
+/// interval of 30 seconds.
 const PAUSES: u32 = 600;
-/// With more than this written since the last checkpoint, PostgreSQL makes its own when it suits everybody.
+/// If other sessions have written more WAL than this since the last checkpoint, wait for
+/// PostgreSQL's own checkpoint instead of forcing one.
 const CHEAP: u64 = 128 << 20;
-/// So many looks PostgreSQL has for that.
+/// Number of poll intervals to wait for that checkpoint.
 const PATIENCE: u32 = 30;
-/// So often the log goes on: until slots have followed, until no file is kept any more, and once more for a standby that is late.
+/// Rounds of padding and checkpoint: one for the slots to advance, one to pass `wal_keep_size`, and
+/// one for a lagging standby.
 const TIMES: u32 = 3;
 
-/// With more than this kept for whoever may ask, the log isn't had to go on: it would take as much writing.
+/// The WAL is not rotated while `wal_keep_size` exceeds this, because it would take as much
+/// padding.
 const KEPT_MAX: u64 = settings::KEPT_WHERE_ERASED << 20;
 
-/// Whether the log from before is gone.
+/// The result of [`rotate`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum OldLog {
-    /// The files are gone.
+    /// The old segments have been removed.
     Gone {
-        /// So many bytes were written for it.
+        /// Bytes of padding written.
         written: u64,
     },
-    /// Somebody needs them; in words.
+    /// The old segments are still needed, for the given reason.
     Held(String),
 }
 
-/// The log as it is.
+/// The current extent of the WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct LogPositions {
-    /// Its end.
     end: u64,
-    /// From where on a crash would need it.
+    /// The redo point of the last checkpoint.
     redo: u64,
-    /// How large a file is.
     file: u64,
-    /// How much is kept for whoever may ask.
+    /// `wal_keep_size`, in bytes.
     kept: u64,
-    /// Where its oldest file begins.
+    /// The start LSN of the oldest segment.
     oldest: u64,
-    /// Where the last one begins that is ready for use, with old content.
+    /// The start LSN of the newest segment, which may be a recycled one with old content.
     newest: u64,
 }
 
 impl LogPositions {
-    /// From where on a checkpoint lets go of what came before `upto`.
+    /// Returns the LSN from which a checkpoint removes the WAL before `cutoff_lsn`.
     fn enough(&self, upto: u64) -> u64 {
         upto + self.kept + 2 * self.file
     }
 
-    /// Whether no file has anything from before.
+    /// Returns whether all segments start after `cutoff_lsn`.
     fn is_gone(&self, upto: u64) -> bool {
         self.oldest > upto
     }
@@ -77,8 +82,8 @@ const POSITIONS: &str = "SELECT pg_wal_lsn_diff(pg_current_wal_insert_lsn(), '0/
       FROM pg_ls_waldir() w, (SELECT bytes_per_wal_segment::bigint AS size FROM pg_control_init()) s \
       WHERE w.name ~ '^[0-9A-F]{24}$') f GROUP BY c.redo_lsn, f.size";
 
-/// Slots that hold the log back to before this place. One in use (`$2`) follows by itself, if its user does; so does that of the bucket
-/// of backups.
+/// Describes the oldest slot that retains WAL at or before `$1`. Active slots and the archive slot
+/// normally advance by themselves, so they are included only if `$2` is true.
 const SLOTS: &str = "SELECT format(CASE WHEN slot_name = 'domicile_archive' THEN 'replication slot %s retains the WAL until it \
         is archived; check the store''s BackedUp condition' \
       WHEN active THEN 'replication slot %s retains the WAL because its consumer is connected but not advancing; \
@@ -91,10 +96,7 @@ fn unsigned(number: i64) -> u64 {
     u64::try_from(number).unwrap_or(0)
 }
 
-/// The end of the log.
-///
-/// # Errors
-/// PostgreSQL's code.
+/// Returns the current WAL insert position.
 pub async fn end(client: &Client) -> anyhow::Result<u64> {
     let sql = "SELECT pg_wal_lsn_diff(pg_current_wal_insert_lsn(), '0/0')::bigint";
     let row = client
@@ -127,11 +129,10 @@ async fn held(client: &Client, upto: u64, in_use: bool) -> anyhow::Result<Option
     Ok(row.map(|r| r.try_get(0)).transpose()?)
 }
 
-/// Has the log go on until no file has anything from before `upto`. Where it was held back the last time (`again`), nothing is
-/// written before that is over.
+/// Advances the WAL until no segment contains data from before `cutoff_lsn`.
 ///
-/// # Errors
-/// PostgreSQL's code, or no checkpoint in time.
+/// If the previous attempt found the WAL retained (`was_retained`), no padding is written until the
+/// slot has advanced. Fails if no checkpoint completes in time.
 pub async fn turn_over(
     socket: PostgresSocket,
     upto: u64,
@@ -147,7 +148,8 @@ pub async fn turn_over(
             let by = "the WAL is retained for an instance that was recently unavailable";
             return Ok(OldLog::Held(by.to_owned()));
         }
-        // Slots of standbys that stream without them follow with a checkpoint, those in use once the log has gone on.
+        // The slots of standbys that stream without a slot advance after a checkpoint. Active slots
+        // advance once more WAL has been written.
         if now.redo > upto
             && let Some(by) = held(client, upto, again || time > 0).await?
         {
@@ -159,12 +161,13 @@ pub async fn turn_over(
         }
         written += go_on(client, to, look).await?;
         checkpoint(client, to - now.file, written, look).await?;
-        // By then standbys have made a restartpoint, and their slots have followed.
+        // Give the standbys time to create a restartpoint, and their slots time to advance.
         tokio::time::sleep(look * 2 + look / 2).await;
     }
     let now = positions(client).await?;
     if now.newest > now.end + now.file {
-        // Files that were made ready before workflows erased here have old content until they are used.
+        // Segments that were recycled before workflows started to erase here keep their old content
+        // until they are overwritten.
         written += go_on(client, now.newest + 2 * now.file, look).await?;
     }
     if positions(client).await?.is_gone(upto) {
@@ -176,7 +179,8 @@ pub async fn turn_over(
     })))
 }
 
-/// Writes messages until the log is there, whoever else writes. How much that was.
+/// Writes padding messages until the WAL reaches `target_lsn`, including the writes of other
+/// sessions. Returns the bytes of padding written.
 async fn go_on(client: &Client, to: u64, look: Duration) -> anyhow::Result<u64> {
     let message = client
         .prepare(
@@ -195,7 +199,7 @@ async fn go_on(client: &Client, to: u64, look: Duration) -> anyhow::Result<u64> 
     Ok(written)
 }
 
-/// Until a checkpoint no longer needs what is before `from`.
+/// Waits until the redo point has reached `min_redo_lsn`, and forces a checkpoint if that is cheap.
 async fn checkpoint(
     client: &Client,
     from: u64,

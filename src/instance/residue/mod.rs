@@ -1,12 +1,21 @@
-//! What erased rows leave in the files of a store, and how it gets out of them.
+//! Removes the residue of erased rows (data remanence) from a store's files.
 //!
-//! PostgreSQL hides a deleted row at once and keeps its bytes: in the table and its indexes, in statistics, and in the log. It may name
-//! somebody in its texts of statements, too. Owns that they go soon after workers have erased somebody: the primary finds the tables
-//! (`tables`), cleans them (`clean`), when there is `room` and nobody can see the old rows any more (`readers`), gives `way` to who waits
-//! meanwhile, and has the log go on until its old files are gone (`log`); standbys follow, with restartpoints of their own (`standby`).
-//! Ledgers are cleaned, too (`ledgers`). All of it beside the loop: a turn only begins work, or takes its result.
-//! Never: touches a file of PostgreSQL itself, looks at a row, holds up the loop, a commit or a failover, or does anything in a
-//! store without workflows, or while nothing is written.
+//! PostgreSQL hides a deleted row immediately, but its bytes remain in the table, its indexes, the
+//! planner statistics and the WAL. Query texts in `pg_stat_statements` can identify a data subject
+//! too. Soon after workers have erased data:
+//!
+//! - The primary finds the affected tables (`poll`, `tracker`).
+//! - It cleans them (`cleanup`) once there is enough headroom (`headroom`) and no transaction can
+//!   see the old rows (`xmin_horizon`). Long statements yield to blocked sessions (`yielding`).
+//! - It rotates out the old WAL segments (`wal_rotation`), and the standbys follow with
+//!   restartpoints (`standby`).
+//!
+//! Workflow ledgers are vacuumed as well (`ledger_vacuum`).
+//!
+//! All work runs in background tasks. A tick only starts tasks and collects their results, so it
+//! never delays the control loop, a commit or a failover. This module does not modify PostgreSQL's
+//! files directly or read row content. It is idle in a store without workflows, and while nothing
+//! is written.
 
 mod clean;
 mod known;
@@ -36,21 +45,23 @@ use known::{CleaningJob, CleaningMemory, CleaningProgress, CleaningStage};
 pub use room::Room;
 pub use standby::RestartpointMaker;
 
-/// The longest that a connection may take.
 const CONNECT: Duration = Duration::from_secs(5);
-/// The longest message of a trouble, in characters; the store's schema says so.
+/// The CRD schema's limit for a status message.
 const MESSAGE_MAX: usize = 512;
-/// So many looks after an erasure its workflow is told what holds the bytes.
+/// Number of poll intervals after an erasure until remaining residue is reported to its workflow.
 const TOLD_AFTER: u32 = 240;
-/// The least pause between two times that the log is had to go on, in looks: each writes some of it.
+/// Minimum number of poll intervals between two WAL rotations, each of which writes padding.
 const LOG_REST: u32 = 5;
-/// So many looks it waits for old statistics to be cleaned, so that one time does for both.
+/// Number of poll intervals for which a WAL rotation waits for the statistics cleanup, so that one
+/// rotation covers both.
 const LOG_PATIENCE: u32 = 10;
-/// Settings of these sessions. What was given up here ends there, too; a vacuum leaves the disk to others.
+/// Makes PostgreSQL cancel a statement whose connection was dropped, and throttles the I/O of
+/// `VACUUM`.
 const OPTIONS: &str =
     "-c client_connection_check_interval=1s -c vacuum_cost_delay=2ms -c vacuum_cost_limit=400";
 
-/// Whether a workflow erases from this store's tables, so that its log may not keep old files for later use.
+/// Returns whether a workflow erases from this store's tables. If so, WAL segments must not be kept
+/// for recycling.
 #[must_use]
 pub fn matters(store: &PrivacyDataStore) -> bool {
     let status = store.status.as_ref();
@@ -62,46 +73,49 @@ async fn connect(socket: &PostgresSocket, database: &str) -> anyhow::Result<Link
     Link::connect(&socket.run, socket.port, database, OPTIONS, CONNECT).await
 }
 
-/// Work that ends with whoever waits for it.
+/// A background task that is aborted when its handle is dropped.
 type Working<T> = AbortOnDropHandle<T>;
 
 fn begin<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> Working<T> {
     AbortOnDropHandle::new(tokio::spawn(work))
 }
 
-/// What a primary remembers of it; forgotten when PostgreSQL ends, so that a new one cleans everything once: it can't know what
-/// its predecessor had done.
+/// Drives the residue cleanup on a primary.
+///
+/// The state is discarded when PostgreSQL stops. A new primary cannot know what its predecessor has
+/// cleaned, so it cleans every table once.
 #[derive(Debug, Default)]
 pub struct ResidueKeeper {
     memory: CleaningMemory,
     looking: Option<Working<(CleaningMemory, anyhow::Result<Vec<CleaningJob>>)>>,
-    /// What takes long: one view and one table at a time, so that neither waits for the other.
+    /// Long-running jobs: at most one view refresh and one other job, so that neither waits for the
+    /// other.
     beside: Vec<(CleaningJob, Working<anyhow::Result<CleaningProgress>>)>,
     ledgers: Option<(Instant, Working<()>)>,
     looked: Option<Instant>,
-    /// The end of the log at the last look, and when it had moved.
+    /// The end of the WAL at the last poll. `lsn_changed_at` is when it last differed.
     position: String,
     moved: Option<Instant>,
     turning: Option<(u64, Working<anyhow::Result<log::OldLog>>)>,
-    /// The log is gone up to here.
+    /// The WAL up to this LSN has been removed.
     gone: u64,
-    /// Since when there is more that should go.
+    /// Since when more WAL has been waiting for removal.
     stale: Option<Instant>,
     turned: Option<Instant>,
-    /// What holds the log back, and since when it should be gone.
+    /// Why the WAL cannot be removed, and since when.
     held: Option<(String, Instant)>,
     complained: String,
     troubles: Vec<RightsTrouble>,
 }
 
 impl ResidueKeeper {
-    /// What the workflows should know, each of its own.
+    /// Returns the problems to report, by workflow.
     #[must_use]
     pub fn troubles(&self) -> &[RightsTrouble] {
         &self.troubles
     }
 
-    /// One turn. `position` is the end of the log, `look` the time between two looks.
+    /// Collects finished tasks and starts those that are due. `lsn` is the current end of the WAL.
     pub fn turn(
         &mut self,
         wanted: &WantedRights,
@@ -112,12 +126,13 @@ impl ResidueKeeper {
         now: Instant,
     ) {
         self.collect(wanted, socket, look, now);
-        // Not right after a failover, when others need the disk.
+        // The first poll waits a full interval, because other work needs the disk right after a
+        // failover.
         let looked = *self.looked.get_or_insert(now);
         if self.looking.is_none() && now.saturating_duration_since(looked) >= look {
             self.looked = Some(now);
             self.begin_ledgers(wanted, socket, look, now);
-            // Whoever erases writes into the log.
+            // Every erasure writes WAL, so an unchanged LSN means no new erasures.
             if self.position != position {
                 position.clone_into(&mut self.position);
                 self.moved = Some(now);
@@ -169,7 +184,7 @@ impl ResidueKeeper {
             return;
         }
         if let Some(name) = &room.away {
-            // It will need the log, which is kept for it.
+            // The WAL is retained for the unavailable instance, which will need it.
             self.hold(format!("instance {name} is unavailable and still needs the WAL; bring the instance back online"), now);
             self.turned = Some(now);
             self.tell(look * TOLD_AFTER, now);
@@ -184,7 +199,8 @@ impl ResidueKeeper {
         self.held = Some((by, since));
     }
 
-    /// Begins what takes long, unless something of its kind is under way: it comes again with the next look.
+    /// Starts each job unless one of the same kind is running. The next poll returns skipped jobs
+    /// again.
     fn begin_beside(
         &mut self,
         jobs: Vec<CleaningJob>,
@@ -221,7 +237,7 @@ impl ResidueKeeper {
                         Err(e) => wrong = Some(Some(e)),
                     }
                 }
-                // Then everything is cleaned once more.
+                // The tracker is lost with the task, so every table is cleaned again.
                 _ => {
                     wrong = Some(Some(anyhow::anyhow!(
                         "the cleanup task exited unexpectedly"
@@ -229,7 +245,7 @@ impl ResidueKeeper {
                 }
             }
         }
-        // While a look is under way, it has the memory.
+        // A running poll task owns the tracker.
         while self.looking.is_none()
             && let Some(at) = self.beside.iter().position(|(_, work)| work.is_finished())
         {
@@ -271,10 +287,11 @@ impl ResidueKeeper {
         self.tell(look * TOLD_AFTER, now);
     }
 
-    /// Whoever waits for long is told why.
+    /// Rebuilds the list of problems from the cleanups that have been blocked for at least
+    /// `report_after`.
     fn tell(&mut self, patience: Duration, now: Instant) {
         if self.looking.is_some() {
-            // It has the memory, and this is called when it ends.
+            // The poll task owns the tracker. This method is called again when the task finishes.
             return;
         }
         let late = |since: Instant| now.saturating_duration_since(since) >= patience;

@@ -1,28 +1,30 @@
-//! How long work rests before it is done again.
+//! Computes the cooldown between two cleanups of the same object.
 //!
-//! Owns that what costs others much comes seldom, whether it succeeds or not. Pure.
+//! The more a cleanup has disturbed other sessions, the longer the cooldown, whether or not it
+//! succeeded.
 
 use std::time::{Duration, Instant};
 
-/// Work beside others that takes so long costs a pause of one look.
+/// This much concurrent work costs one poll interval of cooldown.
 const BESIDE: Duration = Duration::from_secs(3);
-/// The same of work that keeps everybody else out of a table.
+/// This much work under an exclusive lock costs one poll interval of cooldown.
 const ALONE: Duration = Duration::from_millis(100);
-/// The least pause, in looks.
+/// The shortest cooldown, in poll intervals.
 const REST: u32 = 5;
-/// The longest: whoever was erased in between is gone within a day.
+/// The longest cooldown, in poll intervals. It ensures that data erased in the meantime is removed
+/// within a day.
 pub const REST_MAX: u32 = 240;
 
-/// What work took.
+/// The time that a cleanup took, by its effect on other sessions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Took {
-    /// While others went on.
+    /// Time during which other sessions could use the table.
     pub beside: Duration,
-    /// While they were kept out, or waited with it for a lock.
+    /// Time spent holding or waiting for an exclusive lock, which blocks other sessions.
     pub alone: Duration,
 }
 
-/// When something may be cleaned again.
+/// Tracks when an object may be cleaned again.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CleaningPace {
     until: Option<Instant>,
@@ -30,25 +32,25 @@ pub struct CleaningPace {
 }
 
 impl CleaningPace {
-    /// Whether its rest is over.
     #[must_use]
     pub fn rested(&self, now: Instant) -> bool {
         self.until.is_none_or(|until| now >= until)
     }
 
-    /// How often it has failed since it last succeeded.
+    /// Returns the number of failures since the last success.
     #[must_use]
     pub fn failures(&self) -> u32 {
         self.failures
     }
 
-    /// It is done.
+    /// Resets the failure count and starts the cooldown.
     pub fn succeeded(&mut self, took: Took, look: Duration, now: Instant) {
         self.failures = 0;
         self.rest(took, look, now);
     }
 
-    /// It was tried in vain, which costs others as much. Each time the rest is twice as long at least.
+    /// Starts the cooldown, because a failure disturbs other sessions as much as a success. The
+    /// minimum cooldown doubles with each failure.
     pub fn failed(&mut self, took: Took, look: Duration, now: Instant) {
         self.rest(took, look, now);
         self.failures = self.failures.saturating_add(1);
@@ -80,7 +82,7 @@ mod tests {
         assert!(pace.rested(begin));
         pace.failed(took, LOOK, begin);
         assert!(!pace.rested(begin + LOOK * 99) && pace.rested(begin + LOOK * 100));
-        // Even if they cost next to nothing.
+        // Failures back off even if they took no time.
         let mut pace = CleaningPace::default();
         for looks in [5, 10, 20, 40, 80, 160, 240, 240] {
             pace.failed(Took::default(), LOOK, begin);

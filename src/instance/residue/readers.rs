@@ -1,14 +1,17 @@
-//! Who may still read what was erased: PostgreSQL gets rid of nothing that somebody could see.
+//! Finds the transaction or replication slot that holds back the xmin horizon.
 //!
-//! Owns the question, and the words for whoever is in the way. Never: ends anybody's work.
+//! PostgreSQL does not remove a row version that a snapshot could still see. This module only
+//! describes the holder, and never terminates it.
 
 use tokio_postgres::Client;
 
 use crate::postgres::session::without_words;
 
-/// Whoever's work began before this transaction. Every snapshot is as old as the oldest transaction that writes, in whichever
-/// database: so of those equally old, the one who writes is named, then the one who began first. Vacuum alone holds nothing back.
-/// `$2`: old rows of the catalogue are asked for, which logical slots keep, too.
+/// Describes the oldest holder whose xmin precedes the XID `$1`.
+///
+/// Every snapshot is as old as the oldest writing transaction in any database. Among equally old
+/// holders, the query therefore prefers a writer, and then the one that started first. `VACUUM`
+/// holds nothing back. If `$2` is true, the `catalog_xmin` of logical slots counts too.
 const READERS: &str = "WITH holder AS ( \
       SELECT age(CASE WHEN age(backend_xid) > age(backend_xmin) THEN backend_xid ELSE coalesce(backend_xmin, backend_xid) END) AS age, \
         coalesce(age(backend_xid) >= coalesce(age(backend_xmin), 0), false) AS writes, xact_start AS since, \
@@ -27,10 +30,8 @@ const READERS: &str = "WITH holder AS ( \
     SELECT words FROM holder, (SELECT max(age) AS most FROM holder WHERE here) oldest \
     WHERE age = most AND most > age(($1::bigint % 4294967296)::text::xid) ORDER BY writes DESC, since LIMIT 1";
 
-/// Who may still read what a transaction before this one erased, in words; of the catalogue, or of tables.
-///
-/// # Errors
-/// PostgreSQL's code.
+/// Returns a description of the holder that may still see rows erased before `xid_horizon`, if
+/// there is one. Set `for_catalog` for rows of system catalogs.
 pub async fn reader(
     client: &Client,
     before: i64,

@@ -1,30 +1,30 @@
-//! Whether tables may be rewritten now.
+//! Decides whether there is enough disk and replication headroom to rewrite a relation.
 //!
-//! Owns the bounds: what is written anew takes room on every volume and in the log, and has to reach every standby. Pure.
+//! A rewrite takes space on every volume and in the WAL, and has to reach every standby.
 
 use super::known::CleaningJob;
 
 const MEGABYTE: u64 = 1 << 20;
-/// So much is rewritten in one look at most, so that a new primary, which knows nothing, does it little by little.
+/// Limits the bytes rewritten per poll, so that a new primary, which cleans every table once,
+/// spreads out the work.
 const BUDGET: u64 = 64 * MEGABYTE;
-/// A standby that lacks more than this is behind.
+/// A standby counts as lagging above this.
 const BEHIND: i64 = 16 << 20;
 
-/// How things stand.
+/// The primary's free space, and the state of its standbys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Room {
-    /// Free bytes of the volume.
     pub free: u64,
-    /// All of its bytes.
     pub size: u64,
-    /// An instance that doesn't stream.
+    /// An instance that is not streaming, if any.
     pub away: Option<String>,
-    /// One that streams and is late.
+    /// An instance that is streaming but lagging, if any.
     pub behind: Option<String>,
 }
 
 impl Room {
-    /// `others` are the instances beside this one, `streaming` those that stream, with the bytes that they lack.
+    /// `others` are the store's other instances. `streaming` lists those that stream, with their
+    /// lag in bytes.
     #[must_use]
     pub fn of<'a>(
         (free, size): (u64, u64),
@@ -46,18 +46,20 @@ impl Room {
         room
     }
 
-    /// What stays free whatever happens: a sixteenth of the volume, within bounds.
+    /// Returns the space that must stay free: a sixteenth of the volume, but between 64 MiB and 1
+    /// GiB.
     fn reserve(&self) -> u64 {
         (self.size / 16).clamp(64 * MEGABYTE, 1024 * MEGABYTE)
     }
 
-    /// Why this can't be done now, in words that follow a table's name. `written` is what was rewritten in this look.
+    /// Returns why `job` cannot run now, as a message to append to the table's name.
+    /// `rewritten_bytes` is what this poll has already rewritten.
     #[must_use]
     pub fn refuses(&self, job: &CleaningJob, written: u64) -> Option<String> {
         if !job.copies() {
             return None;
         }
-        // The old file, the new one and the log are there at once.
+        // The old file, the new file and the WAL exist at the same time.
         let needed = (job.table.bytes + written).saturating_mul(3) + self.reserve();
         if self.free < needed {
             return Some(
@@ -65,7 +67,8 @@ impl Room {
                     .to_owned(),
             );
         }
-        // Queries still find people in a view: that one doesn't wait.
+        // Queries still find erased data subjects in a stale view, so a refresh does not wait for
+        // the standbys.
         if !job.rewrites() {
             return None;
         }
@@ -77,7 +80,7 @@ impl Room {
         ))
     }
 
-    /// Whether it is too much for one look.
+    /// Returns whether `job` would exceed this poll's rewrite budget.
     #[must_use]
     pub fn exceeds(job: &CleaningJob, written: u64) -> bool {
         job.rewrites() && written + job.table.bytes > BUDGET
@@ -119,7 +122,7 @@ mod tests {
         let why = free(93).refuses(&rewrite, 0).unwrap();
         assert!(why.contains("spec.storage.size"), "{why}");
         assert!(free(94).refuses(&rewrite, MEGABYTE).is_some());
-        // Vacuum, which makes room, needs none.
+        // A plain `VACUUM` needs no free space.
         assert_eq!(
             free(0).refuses(&job(CleaningStage::Rows, 10, false), 0),
             None
@@ -142,7 +145,7 @@ mod tests {
         assert!(behind.contains("s-3 is lagging"), "{behind}");
         let away = why(&[("s-3", BEHIND + 1)]).unwrap();
         assert!(away.contains("s-2 is unavailable"), "{away}");
-        // A view shows people until it is refreshed.
+        // A view contains erased data subjects until it is refreshed, so it does not wait.
         assert_eq!(
             room(&[]).refuses(&job(CleaningStage::Refresh, 10, true), 0),
             None

@@ -1,10 +1,12 @@
-//! A standby's part: its copy of the log goes when the primary's does, and so do its texts of statements.
+//! Removes residue on a standby, by following the primary's checkpoints and `pg_stat_statements`
+//! resets.
 //!
-//! PostgreSQL removes files of a standby's log with a restartpoint. It makes one every few minutes, and not before the slots of
-//! other instances have followed the one before. Owns that restartpoints come soon after the primary's checkpoints, where they
-//! cost little.
-//! Never: does anything while the log stands still, or after the primary has died: a restartpoint has the disk write for
-//! seconds, and a vote waits until the disk has it.
+//! A standby removes WAL segments at a restartpoint. PostgreSQL creates one only every few minutes,
+//! and removes nothing until the slots of other instances have advanced after the previous one.
+//! This module requests restartpoints soon after the primary's checkpoints, when they are cheap.
+//!
+//! It does nothing while no WAL is replayed, or after the primary has failed: a restartpoint keeps
+//! the disk busy for seconds, which would delay persisting a vote.
 
 use std::time::{Duration, Instant};
 
@@ -17,23 +19,24 @@ use crate::postgres::session::without_words;
 use crate::postgres::statements;
 use crate::workflows::PostgresSocket;
 
-/// Whether a primary is followed, and little was replayed since the last restartpoint. Without a new checkpoint of the primary's
-/// another one does nothing.
+/// Returns whether the standby is streaming and has replayed little since the last restartpoint. A
+/// restartpoint does nothing unless the primary has written a new checkpoint.
 const CHEAP: &str = "SELECT EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming') \
     AND pg_wal_lsn_diff(pg_last_wal_replay_lsn(), redo_lsn) BETWEEN 1 AND 268435456 FROM pg_control_checkpoint()";
 
-/// Makes a standby's restartpoints.
+/// Drives the residue cleanup on a standby.
 #[derive(Debug, Default)]
 pub struct RestartpointMaker {
     position: String,
     looked: Option<Instant>,
-    /// The primary's note that it forgot its statements, as it was when this standby last forgot its own.
+    /// The primary's reset marker at the time this standby last reset `pg_stat_statements`.
     forgotten: Option<String>,
     work: Option<AbortOnDropHandle<anyhow::Result<Option<String>>>>,
 }
 
 impl RestartpointMaker {
-    /// One turn. `position` is how far the log was replayed, `look` the time between two looks.
+    /// Collects a finished task, and starts a new one if it is due and `lsn`, the replay position,
+    /// has changed.
     pub fn turn(&mut self, socket: &PostgresSocket, position: &str, look: Duration, now: Instant) {
         if let Some(work) = self.work.take_if(|work| work.is_finished()) {
             match work.now_or_never() {
@@ -55,6 +58,8 @@ impl RestartpointMaker {
     }
 }
 
+/// Resets `pg_stat_statements` if the primary has, and requests a restartpoint if that is cheap.
+/// Returns the current reset marker.
 async fn follow(socket: PostgresSocket, known: Option<String>) -> anyhow::Result<Option<String>> {
     let link = connect(&socket, "postgres").await?;
     let forgotten = statements::forget_as_primary(&link.client, known.as_deref()).await;

@@ -1,7 +1,7 @@
-//! When the old rows of statistics can go, which hold values of columns.
+//! Decides when to remove dead rows from the planner statistics catalogs.
 //!
-//! Owns the decision: new statistics of a table leave the old ones behind as dead rows, which somebody may still see at that
-//! moment. Pure.
+//! Rebuilding a table's statistics leaves the old ones, which contain column values, as dead rows.
+//! They can be removed only once no transaction can see them. This module does no I/O.
 
 use std::time::{Duration, Instant};
 
@@ -9,14 +9,14 @@ use super::pace::{CleaningPace, Took};
 
 #[derive(Clone, Debug)]
 struct Waiting {
-    /// Who may see old rows began before this transaction.
+    /// Only transactions older than this XID can see the dead rows.
     before: i64,
-    /// There are newer ones since, from before this transaction.
+    /// The horizon of further dead rows that have appeared since.
     newer: Option<i64>,
     since: Instant,
 }
 
-/// What is known of them.
+/// The cleanup state of the statistics catalogs.
 #[derive(Clone, Debug, Default)]
 pub struct Statistics {
     waiting: Option<Waiting>,
@@ -26,10 +26,10 @@ pub struct Statistics {
 }
 
 impl Statistics {
-    /// Those of a table were made anew. `next` is the next transaction's number.
+    /// Records that a table's statistics were rebuilt by a transaction older than `next_xid`.
     pub fn stir(&mut self, next: i64, now: Instant) {
         match &mut self.waiting {
-            // What waits isn't put off by it.
+            // Do not postpone the cleanup that is already pending.
             Some(waiting) => waiting.newer = Some(next),
             None => {
                 self.waiting = Some(Waiting {
@@ -41,37 +41,37 @@ impl Statistics {
         }
     }
 
-    /// Whether there are old rows.
+    /// Returns whether the catalogs contain dead rows to remove.
     #[must_use]
     pub fn are_waiting(&self) -> bool {
         self.waiting.is_some()
     }
 
-    /// Whether they go soon, as far as is known.
+    /// Returns whether a cleanup is pending and nothing is known to block it.
     #[must_use]
     pub fn are_near(&self) -> bool {
         self.are_waiting() && self.trouble.is_none()
     }
 
-    /// If it is their turn: the number before which nobody may be at work.
+    /// If a cleanup is due, returns the XID before which no transaction may still be running.
     #[must_use]
     pub fn due(&self, now: Instant) -> Option<i64> {
         let waiting = self.waiting.as_ref()?;
         self.pace.rested(now).then_some(waiting.before)
     }
 
-    /// Whether they may only be vacuumed, since to rewrite them took too long.
+    /// Returns whether the catalogs only get a plain `VACUUM`, because a rewrite has timed out.
     #[must_use]
     pub fn only_vacuumed(&self) -> bool {
         self.only_vacuumed
     }
 
-    /// Somebody is in the way, and nothing was tried.
+    /// Records why the cleanup cannot start.
     pub fn wait(&mut self, by: String) {
         self.trouble = Some(by);
     }
 
-    /// The old rows are gone.
+    /// Records that the dead rows have been removed.
     pub fn cleaned(&mut self, took: Took, look: Duration, now: Instant) {
         let newer = self.waiting.take().and_then(|w| w.newer);
         self.trouble = None;
@@ -81,14 +81,14 @@ impl Statistics {
         }
     }
 
-    /// They couldn't be cleaned; `late`: the time was up.
+    /// Records a failed cleanup. After a timeout, the catalogs are no longer rewritten.
     pub fn failed(&mut self, why: String, late: bool, took: Took, look: Duration, now: Instant) {
         self.trouble = Some(why);
         self.only_vacuumed |= late;
         self.pace.failed(took, look, now);
     }
 
-    /// What has kept them for long.
+    /// Returns the blocker if the pending cleanup is overdue.
     #[must_use]
     pub fn trouble(&self, late: impl Fn(Instant) -> bool) -> Option<&str> {
         let waits = self.waiting.as_ref().is_some_and(|w| late(w.since));
@@ -111,7 +111,7 @@ mod tests {
         assert!(all.are_near());
         all.wait("a slot".into());
         assert!(!all.are_near());
-        // Newer ones come meanwhile, for which others have to be gone.
+        // Another rebuild in the meantime has a later horizon.
         all.stir(200, begin);
         assert_eq!(all.due(begin), Some(100));
         assert_eq!(all.trouble(|since| since == begin), Some("a slot"));

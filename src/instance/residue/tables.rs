@@ -1,8 +1,8 @@
-//! Finding the tables that workers have erased from.
+//! Runs one cleanup poll: detects new erasures, finds the affected tables, and cleans those that
+//! are due.
 //!
-//! Owns the SQL for that: whether anybody was erased, and which tables are reached; and a look's order. What takes a moment is done
-//! at once, one after the other; the rest is left to whoever asked.
-//! Never: reads a row, or begins what there is no room for.
+//! Short jobs run inline, one after another. Long jobs are returned to the caller. No job starts
+//! without enough headroom, and no row content is read.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -23,13 +23,15 @@ use crate::workflows::{PostgresSocket, WantedRights, tenants};
 use domicile_api::names::rights::{Role, role};
 use domicile_api::table_name::split_or;
 
-/// How often workers have asked who shows an erasure: once for each batch of people. It is counted for their roles alone.
+/// Returns the erasure count and the next XID. The count is the number of calls to
+/// `domicile.replayed`, which a worker calls for each batch of erased data subjects. Function calls
+/// are tracked only for worker roles.
 const ERASURES: &str = "SELECT coalesce(sum(pg_stat_get_function_calls(p.oid)), 0)::bigint, \
       pg_snapshot_xmax(pg_current_snapshot())::text::bigint \
     FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname = 'domicile' AND p.proname = 'replayed'";
 
-/// The listed tables, and those that an erasure reaches from there: partitions and other heirs, and what foreign keys delete or
-/// change with them.
+/// Describes the listed tables and all tables that an erasure reaches from them: partitions,
+/// inheritance children, and tables that foreign key actions delete from or update.
 const TABLES: &str = "WITH RECURSIVE reached(oid, workflow) AS ( \
       SELECT c.oid, w.workflow FROM unnest($1::text[], $2::text[], $3::text[]) AS w(schema, name, workflow) \
       JOIN pg_namespace n ON n.nspname = w.schema::name \
@@ -46,10 +48,10 @@ const TABLES: &str = "WITH RECURSIVE reached(oid, workflow) AS ( \
     FROM reached r JOIN pg_class c ON c.oid = r.oid JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE c.relkind IN ('r', 'p', 'm') AND c.relpersistence <> 't' AND c.relispopulated GROUP BY c.oid, n.nspname";
 
-/// Takes note of what was erased, and cleans up after it where that takes a moment. What takes longer is handed back.
+/// Updates `tracker` with new erasures, and runs the short jobs that are due. Returns the long
+/// jobs, except for tables in `running_oids`.
 ///
-/// # Errors
-/// PostgreSQL's code. What was done until then is remembered.
+/// After an error, `tracker` still records the work that was done.
 pub async fn clean_erased(
     memory: &mut CleaningMemory,
     wanted: &WantedRights,
@@ -65,7 +67,7 @@ pub async fn clean_erased(
     let link = connect(socket, &wanted.database).await?;
     let client = &link.client;
     if count_erasures(client, wanted).await? {
-        // What was erased before isn't in the count.
+        // Earlier erasures were not counted, so clean every table again.
         *memory = CleaningMemory::default();
     }
     let row = client
@@ -75,14 +77,14 @@ pub async fn clean_erased(
     let erasures: i64 = row.try_get(0)?;
     let before: i64 = row.try_get(1)?;
     let stirred = memory.count(erasures, Instant::now());
-    // What is wrong with that keeps no table from being cleaned.
+    // A failed reset is returned at the end, so that it does not prevent the table cleanup.
     let forgotten = forget_statements(memory, socket).await;
     if !stirred {
         return forgotten.map(|()| long);
     }
     let seen = tables(client, wanted).await?;
     memory.note(&seen, erasures, before, Instant::now());
-    // Before others are made anew.
+    // Do this before the jobs below rebuild more statistics.
     clean_statistics(client, socket, memory, look).await?;
     let mut written = 0;
     for job in memory.due(&seen, look, Instant::now()) {
@@ -115,7 +117,7 @@ pub async fn clean_erased(
     forgotten.map(|()| long)
 }
 
-/// Once for all who were erased since the last look.
+/// Resets `pg_stat_statements` once for all erasures since the last poll.
 async fn forget_statements(
     memory: &mut CleaningMemory,
     socket: &PostgresSocket,

@@ -1,8 +1,8 @@
-//! Giving way to whoever waits for a table that is cleaned beside its use.
+//! Runs a long cleanup statement, and cancels it if it blocks another session.
 //!
-//! PostgreSQL ends its own vacuum for them, and no other: `ALTER TABLE` would wait for hours, and everybody else behind it. Owns that
-//! such a statement is ended within seconds.
-//! Never: ends what others do.
+//! PostgreSQL does this only for autovacuum. Behind a manual `VACUUM`, an `ALTER TABLE` could wait
+//! for hours, and all other sessions would queue behind it. The cleanup statement is canceled
+//! within seconds. Statements of other sessions are never canceled.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -14,25 +14,25 @@ use super::connect;
 use crate::postgres::session::without_words;
 use crate::workflows::PostgresSocket;
 
-/// The time between two questions who waits.
+/// Interval between checks for blocked sessions.
 const EVERY: Duration = Duration::from_secs(1);
 
-/// Ends what process `$1` does if somebody waits for it. Cleaning itself tries for 0.1 s to have a table alone, which doesn't count.
+/// Cancels the statement of backend `$1` if it has blocked another session for 200 ms. The
+/// threshold ignores the cleanup's own exclusive lock requests, which time out after 100 ms.
 const GIVE_WAY: &str = "SELECT pg_cancel_backend($1) FROM pg_locks l WHERE NOT l.granted \
     AND l.waitstart < now() - interval '200 ms' AND $1 = ANY (pg_blocking_pids(l.pid)) LIMIT 1";
 
-/// How a statement ended.
 pub struct EndedStatement {
-    /// What PostgreSQL says.
     pub done: Result<(), tokio_postgres::Error>,
-    /// Whether it was ended for others.
+    /// Whether the statement was canceled because it blocked another session.
     pub gave_way: bool,
 }
 
-/// Runs a statement that others may wait for, and ends it if they do.
+/// Runs `sql`, and cancels it if it blocks another session.
 ///
 /// # Errors
-/// If nobody can be asked who waits. The statement ends with its connection, which the caller has to close.
+/// Fails if the check for blocked sessions fails. The caller must then close the connection to end
+/// the statement.
 pub async fn run_beside(
     client: &Client,
     socket: &PostgresSocket,
@@ -42,13 +42,13 @@ pub async fn run_beside(
     let process: i32 = row.map_err(|e| without_words(&e))?.try_get(0)?;
     let mut work = pin!(client.batch_execute(sql));
     let mut gave_way = false;
-    // Most are done before anybody has to be asked.
+    // Most statements finish before the first check is needed.
     if let Ok(done) = timeout(EVERY, &mut work).await {
         return Ok(EndedStatement { done, gave_way });
     }
     let watch = connect(socket, "postgres").await?;
     loop {
-        // It is waited for, so that it can't end the next statement instead.
+        // Await the cancel request, so that it cannot hit the next statement instead.
         let ended = watch.client.query_opt(GIVE_WAY, &[&process]).await;
         gave_way |= ended.map_err(|e| without_words(&e))?.is_some();
         if let Ok(done) = timeout(EVERY, &mut work).await {

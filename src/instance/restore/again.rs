@@ -1,7 +1,8 @@
-//! A restore that is asked for where there is more than it would bring: data on the volume, or backups that the store has made since.
+//! Records which restore created a data directory, and guards against repeating a restore.
 //!
-//! `spec.restore` stays in manifests, and is applied again with them, months later. Owns the questions whether a copy was made by this very
-//! restore, and whether the store has gone on since. Never: gives up the later of two states of a store without a word.
+//! `spec.restore` stays in manifests and may be applied again months later. By then the volume may
+//! hold data, or the store may have written its own backups. A restore must never silently discard
+//! that newer state.
 
 use std::path::Path;
 
@@ -17,22 +18,21 @@ use serde::{Deserialize, Serialize};
 use super::{RECORD, choice, fetching, open};
 use crate::postgres::volume::Volume;
 
-/// Says which restore has made a copy, and what it came to. Among PostgreSQL's own files, so that each standby's copy has it, too.
+/// Records which restore created the data directory, and its result. The file is in PGDATA, so that
+/// every standby has it too.
 const MADE_BY: &str = "domicile-restored.json";
-/// More than a line's own object has.
+/// Size limit for a lineage's metadata object.
 const SMALL: usize = 64 << 10;
 
-/// The content of [`MADE_BY`].
+/// The content of [`PROVENANCE_FILE`].
 #[derive(Serialize, Deserialize)]
 struct Made {
+    /// The source store and recovery target of the restore.
     by: Restored,
     record: RestoreRecord,
 }
 
-/// Has a copy say which restore made it.
-///
-/// # Errors
-/// In words, if it can't be written.
+/// Writes [`PROVENANCE_FILE`] to `pgdata`.
 pub fn note(data: &Path, order: &Order, record: &RestoreRecord) -> Result<(), String> {
     let (by, record) = (order.restored(), record.clone());
     let made = serde_json::to_vec(&Made { by, record });
@@ -41,7 +41,8 @@ pub fn note(data: &Path, order: &Order, record: &RestoreRecord) -> Result<(), St
     written.map_err(|e| format!("failed to write {MADE_BY}: {e}"))
 }
 
-/// Which restore has made a copy; none: none has, or one of an earlier release.
+/// Returns the restore that created `pgdata`. Returns `None` if it was not restored, or was
+/// restored by an earlier release.
 #[must_use]
 pub fn restored(data: &Path) -> Option<Restored> {
     Some(read(data)?.by)
@@ -52,10 +53,11 @@ fn read(data: &Path) -> Option<Made> {
     serde_json::from_slice(&made).ok()
 }
 
-/// What a restore came to that has made the data on the volume.
+/// Returns the record of the restore that created the data on the volume.
 ///
 /// # Errors
-/// In words, if they are others: nothing is restored over them, and nobody is to take them for what was asked for.
+/// Fails if `request` did not create that data. It is never overwritten, and must not be mistaken
+/// for the requested restore.
 pub fn record(volume: &Volume, order: &Order) -> Result<RestoreRecord, String> {
     let this = order.restored();
     let (by, record) = match read(&volume.data()) {
@@ -78,7 +80,7 @@ fn made_by(record: &RestoreRecord, by: Option<Restored>, this: &Restored) -> boo
     if let Some(by) = by {
         return by == *this;
     }
-    // An earlier release kept the record alone.
+    // Earlier releases stored only the record, not the recovery target.
     let later = match this.moment {
         Moment::Time(at) => record.last_commit.as_ref().is_some_and(|last| last.0 > at),
         Moment::Latest | Moment::Position(_) => false,
@@ -86,16 +88,14 @@ fn made_by(record: &RestoreRecord, by: Option<Restored>, this: &Restored) -> boo
     record.store == this.store && !later
 }
 
-/// Looks for backups of a store that this very restore has made before.
-///
-/// # Errors
-/// In words, if there are any that it would leave behind, or the bucket can't be read.
+/// Fails if the same restore has created this store before, and the store has since written backups
+/// that repeating the restore would discard.
 pub async fn refuse(mounted: &Mounted, order: &Order) -> Result<(), String> {
     let Some(into) = &order.into else {
         return Ok(());
     };
     let same = *into == order.store;
-    // The latest commit is that of the store which was made then.
+    // Restoring the store's own latest commit includes everything that it has written since.
     if same && order.moment == Moment::Latest {
         return Ok(());
     }
@@ -121,7 +121,8 @@ pub async fn refuse(mounted: &Mounted, order: &Order) -> Result<(), String> {
     ))
 }
 
-/// Up to when a store has backups that was made by this restore; none: it has none.
+/// Returns when the store that `requested` created last archived WAL, or `None` if it has no
+/// completed backups.
 async fn gone_on(own: &Mounted, this: &Restored) -> Result<Option<Timestamp>, String> {
     let unread = |e| format!("failed to read this store's own backups: {e}");
     let mut last = None;
@@ -165,7 +166,7 @@ mod tests {
         assert!(made_by(&record, Some(latest.clone()), &latest));
         let earlier = of("n/old", at("2026-11-22T08:00:00Z"));
         assert!(!made_by(&record, Some(latest.clone()), &earlier));
-        // Of an earlier release.
+        // A record from an earlier release.
         assert!(made_by(&record, None, &latest));
         assert!(made_by(
             &record,

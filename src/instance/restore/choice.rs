@@ -1,9 +1,11 @@
-//! Which history of the bucket, and which of its base backups, a restore begins with.
+//! Selects the backup lineage and the base backup that a restore starts from.
 //!
-//! A store may have several: one begins when a store is founded or restored, and when a person accepts the loss of data. Each is one log
-//! without forks, so that no restore can take a wrong turn.
-//! Owns the choice. Never: begins with a backup that lacks a part of the log it needs, or that no key here opens: it may be another
-//! cluster's, which writes to the same place by mistake.
+//! A store can have several lineages. A new one starts when the store is bootstrapped or restored,
+//! and when an administrator accepts data loss. Each lineage is one unforked WAL history, so
+//! recovery cannot follow the wrong branch.
+//!
+//! A base backup is never selected if WAL that it needs is missing, or if none of the keys decrypts
+//! it. Such a backup may belong to another cluster that writes to the same location by mistake.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,46 +21,48 @@ use domicile_backup::place::Mounted;
 use domicile_shared::sealing::Keys;
 
 const SMALL: usize = 64 << 10;
-/// By how much the bucket's clock may differ from the instances'.
+/// The tolerated difference between the bucket's clock and the instances' clocks.
 pub const CLOCKS: SignedDuration = SignedDuration::from_hours(1);
-/// Small objects that are read at once.
+/// Number of metadata objects fetched concurrently.
 const AT_ONCE: usize = 8;
 
-/// What a restore begins with.
+/// The lineage and base backup that a restore starts from.
 pub struct Choice {
-    /// The history's folder.
+    /// The lineage's directory in the bucket.
     pub folder: String,
-    /// What all of it has in common.
+    /// The lineage's metadata.
     pub line: Line,
-    /// Its log.
+    /// The lineage's archived WAL.
     pub log: Log,
-    /// Where that has a gap behind the base backup.
+    /// The first gap in the WAL after the start of the base backup.
     pub gap: Option<(Lsn, Lsn)>,
-    /// The base backup.
     pub done: Done,
-    /// Folders of other histories of the same data.
+    /// The directories of the other lineages of the same database cluster.
     pub relatives: Vec<String>,
-    /// When the next history of the same data began, if that was before the moment.
+    /// When the next lineage of the same database cluster started, if that was not after the
+    /// recovery target.
     pub followed_at: Option<Timestamp>,
 }
 
-/// A history.
+/// A lineage with its archived WAL and base backups.
 struct History {
     folder: String,
     line: Line,
     log: Log,
-    /// The base backups that can be used.
+    /// The usable base backups.
     backups: Vec<Done>,
 }
 
 impl History {
-    /// When it began. What earlier releases wrote doesn't say it; there are the dates of its objects, unless those are a copy's.
+    /// Returns when the lineage started. Earlier releases did not record this, so fall back to the
+    /// object timestamps, unless the bucket is a copy.
     fn began(&self, copied: bool) -> Option<Timestamp> {
         let written = || self.log.begun_at().filter(|_| !copied);
         self.line.begun_at.or_else(written)
     }
 
-    /// Whether its objects have the date of a copy: the log is there before a backup that needs it can be finished.
+    /// Returns whether the object timestamps come from copying the bucket. In the original, WAL is
+    /// archived before a base backup that needs it completes.
     fn is_copied(&self) -> bool {
         let first = self.backups.iter().map(|done| done.finished_at).min();
         let log = self.log.begun_at();
@@ -68,10 +72,12 @@ impl History {
     }
 }
 
-/// Reads what there is, and chooses. `keys`: what opens it. `of`: only among histories of this database cluster.
+/// Lists the lineages in the bucket, and selects the base backup for `target`. If
+/// `system_identifier` is set, only lineages of that database cluster are considered.
 ///
 /// # Errors
-/// In words, if the bucket can't be read, nothing there reaches the moment, or nobody can say which of two stores is meant.
+/// Fails if the bucket cannot be read, if no backup reaches the target, or if the backups belong to
+/// several stores and the choice is ambiguous.
 pub async fn find(
     mounted: &Mounted,
     keys: &Keys,
@@ -80,7 +86,7 @@ pub async fn find(
 ) -> Result<Choice, String> {
     let unread = |e| format!("failed to read the backups: {e}");
     let ends: BTreeSet<String> = keys.public().map(|key| key_end(&key).to_owned()).collect();
-    // Earlier releases didn't say by which key.
+    // Earlier releases did not record the key.
     let opens = |done: &Done| done.key.as_ref().is_none_or(|key| ends.contains(key));
     let mut locked = 0;
     let store = open(mounted, "")?;
@@ -155,10 +161,11 @@ pub async fn find(
     })
 }
 
-/// Words about backups of several stores that had the same name, one after the other: a new one is mostly empty, and the last that was
-/// written. Not of one that was restored from the other, which is the same database cluster.
+/// Returns an error message if the bucket holds backups of several stores that used the same name
+/// in succession. The most recent store is often empty, so it is not a safe default. A store that
+/// was restored from another is the same database cluster, and does not count.
 fn ambiguous(all: &[History]) -> Option<String> {
-    // When the first base backup was begun, and the last of the log written.
+    // For each store: when its first base backup started, and when its last WAL was archived.
     let mut stores: BTreeMap<&str, (Timestamp, Timestamp)> = BTreeMap::new();
     for history in all {
         let begun = history.backups.iter().map(|done| done.begun_at).min();
@@ -174,7 +181,8 @@ fn ambiguous(all: &[History]) -> Option<String> {
     }
     let mut stores: Vec<(Timestamp, Timestamp)> = stores.into_values().collect();
     stores.sort_unstable();
-    // In a copy of the bucket objects are as old as the copy. Each store ended before the next began, then, for all that is known.
+    // In a copied bucket, the timestamps are those of the copy. Assume that each store ended when
+    // the next one started.
     let copied = all.iter().any(History::is_copied);
     let next = stores.iter().skip(1).map(|(begun, _)| Some(*begun));
     let next = next.chain([None]);
@@ -192,7 +200,8 @@ fn ambiguous(all: &[History]) -> Option<String> {
     ))
 }
 
-/// When the history that follows a chosen one began, if the moment is behind that: only its own backups reach it, and there was none yet.
+/// Returns when the lineage after `chosen` started, if that was not after `target`. Only that
+/// lineage's own base backups could reach the target, and it had none yet.
 fn followed_at(chosen: &History, others: &[History], moment: Moment) -> Option<Timestamp> {
     let moment = match moment {
         Moment::Latest => Timestamp::MAX,
@@ -205,10 +214,7 @@ fn followed_at(chosen: &History, others: &[History], moment: Moment) -> Option<T
     began.filter(|at| *at > first && *at <= moment).min()
 }
 
-/// The base backups of a line that were finished.
-///
-/// # Errors
-/// In words, if they can't be read.
+/// Returns the completed base backups of a lineage.
 pub async fn finished(bucket: &Bucket) -> Result<Vec<Done>, String> {
     let objects = bucket.list("base/", "").await;
     let objects = objects.map_err(|e| format!("failed to read the backups: {e}"))?;
@@ -223,13 +229,13 @@ pub async fn finished(bucket: &Bucket) -> Result<Vec<Done>, String> {
     read.buffered(AT_ONCE).try_collect().await
 }
 
-/// Whether the log is there that it needs at least.
+/// Returns whether the archive has all WAL that `backup` needs to become consistent.
 fn usable(done: &Done, log: &Log) -> bool {
     let reached = log.end().is_some_and(|(end, _)| end >= done.end);
     reached && log.gap(done.start).is_none_or(|(from, _)| from >= done.end)
 }
 
-/// The history that reaches the moment, and the base backup in it.
+/// Returns the index of the lineage that reaches `target`, and the base backup to use in it.
 fn choose(all: &[History], moment: Moment) -> Option<(usize, &Done)> {
     let candidates = all.iter().enumerate().filter_map(|(at, history)| {
         let done = backups::choose(&history.backups, moment)?;
@@ -238,7 +244,8 @@ fn choose(all: &[History], moment: Moment) -> Option<(usize, &Done)> {
             Moment::Latest | Moment::Time(_) => true,
             Moment::Position(wanted) => end >= wanted,
         };
-        // Histories follow each other: the last that had begun by then. Not by the dates of objects, which a copy of the bucket has anew.
+        // Lineages are consecutive, so prefer the latest that had started by then. Do not rank by
+        // object timestamps, which change when the bucket is copied.
         let rank = (reaches, done.finished_at);
         Some((rank, at, done))
     });
@@ -258,7 +265,8 @@ mod tests {
         Timestamp::from_second(second).unwrap()
     }
 
-    /// These files, as old as `written` says of each number.
+    /// Builds an archive of `segments`, with the timestamp that `written` returns for each segment
+    /// number.
     fn log(files: std::ops::Range<u64>, written: impl Fn(i64) -> Timestamp) -> Log {
         let objects = files.map(|number| BucketObject {
             name: LogObject {
@@ -273,7 +281,8 @@ mod tests {
         Log::new(&objects.collect::<Vec<_>>(), BYTES)
     }
 
-    /// Whose files of the log are as old as their numbers, and whose only backup is of the first.
+    /// Builds a lineage whose segments have their number as timestamp, with one base backup in the
+    /// first segment.
     fn history(files: std::ops::Range<u64>) -> History {
         let (start, end) = (files.start * BYTES, files.start * BYTES + 100);
         let first = at(i64::try_from(files.start).unwrap());
@@ -304,7 +313,7 @@ mod tests {
 
     #[test]
     fn each_moment_has_its_history() {
-        // The second began anew at an earlier position, as after a restore to the past.
+        // The second lineage starts at an earlier LSN, as after a point-in-time recovery.
         let mut second = history(5..40);
         second.backups[0].finished_at = at(30);
         let all = [history(1..20), second];
@@ -331,7 +340,7 @@ mod tests {
 
     #[test]
     fn a_copy_of_the_bucket_has_the_same_latest_history() {
-        // The newer one was copied first.
+        // The newer lineage was copied first.
         let copied = |files: std::ops::Range<u64>, day: i64| {
             let mut history = history(files.clone());
             history.log = log(files, |_| at(day * 86_400));

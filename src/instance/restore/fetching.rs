@@ -1,19 +1,17 @@
-//! An object of the bucket, although that isn't always there.
+//! Downloads objects from the backup bucket, with retries.
 //!
-//! Owns how often it is asked. Never: takes an object that can't be read for one that isn't there.
+//! A read error is never mistaken for a missing object.
 
 use std::time::Duration;
 
 use domicile_backup::bucket::Bucket;
 
 const PAUSE: Duration = Duration::from_millis(250);
-/// A bucket that is away for longer than all these pauses ends the attempt; the next begins anew.
+/// The backoff doubles until it exceeds this. The restore attempt then fails, and the next attempt
+/// starts over.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// What an object holds.
-///
-/// # Errors
-/// In words, if it is missing, or can't be read for a minute.
+/// Like [`fetch_optional`], but fails if the object does not exist.
 pub async fn fetch(bucket: &Bucket, name: &str, most: usize) -> Result<Vec<u8>, String> {
     let found = look_for(bucket, name, most).await?;
     found.ok_or_else(|| {
@@ -23,10 +21,8 @@ pub async fn fetch(bucket: &Bucket, name: &str, most: usize) -> Result<Vec<u8>, 
     })
 }
 
-/// The same; none: it isn't there.
-///
-/// # Errors
-/// In words, if it can't be read for a minute.
+/// Downloads an object, or returns `None` if it does not exist. Fails once the retries are
+/// exhausted.
 pub async fn look_for(bucket: &Bucket, name: &str, most: usize) -> Result<Option<Vec<u8>>, String> {
     let mut pause = PAUSE;
     loop {

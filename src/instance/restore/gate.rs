@@ -1,8 +1,11 @@
-//! The gate: a restored store opens only when everybody is erased again who was erased since the backup.
+//! Re-applies the erasures made since the backup, before a restored store accepts connections.
 //!
-//! Owns which erasures that are, and the proof that nobody of them is left. They are carried out by the ordinary connector, as a role that
-//! may change every row and nothing else, since triggers of the application run as well.
-//! Never: goes on without a part of the list, without a key, or past a table that nobody has accounted for; shows an identifier.
+//! This module determines the erasures from the erasure journal, and verifies that no rows of the
+//! data subjects remain. The ordinary PostgreSQL connector executes them, as a role that may modify
+//! all rows but nothing else, because the application's triggers run too.
+//!
+//! The restore fails if part of the journal or a key is missing, or if a table is unaccounted for.
+//! Identifiers are never logged or reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -39,58 +42,54 @@ use domicile_shared::files::read_bounded;
 use domicile_shared::postgres::Address;
 use domicile_shared::sealing::Keys;
 
-/// Whom people are erased as.
+/// The role that re-applies the erasures.
 pub const ROLE: &str = "domicile_restore";
-/// More than any object of the list has.
 const OBJECT: usize = 256 << 20;
-/// More than the word has how far a list is.
+/// Size limit for the object that holds the journal's highest object number.
 const SMALL: usize = 1 << 10;
-/// Objects that are fetched at once.
 const AT_ONCE: usize = 8;
-/// Rows of the list that are written at once.
+/// Rows per `INSERT` into `domicile.erased`.
 const ROWS: usize = 500;
 /// How many missing tables an error names. Each tenant may lack the same one.
 const MAX_NAMED_TABLES: usize = 20;
 
-/// What passes, and by what.
+/// The inputs for replaying erasures on a restored server.
 pub struct Gate<'a> {
-    /// The restored PostgreSQL.
     pub server: &'a RecoveredPostgres,
     /// The application's database.
     pub database: &'a str,
-    /// What opens the list.
+    /// The keys that decrypt the journal.
     pub keys: &'a Keys,
-    /// What a person says of names, and of what wasn't there yet.
+    /// The restore request, with the user's declarations of renamed, absent and unrelated tables.
     pub order: &'a Order,
-    /// Whether the copy is thrown away afterwards. Its moment is a random one, and nobody was asked which tables were there.
+    /// Whether this is a restore test. Its data is discarded, its recovery target is random, and
+    /// the user has not declared which tables existed then.
     pub drill: bool,
 }
 
-/// How many people were erased again.
+/// The result of an erasure replay.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ErasedAgain {
-    /// People who were erased since.
+    /// Number of data subjects erased since the backup.
     pub listed: usize,
-    /// Those who were found.
+    /// Number of those who had rows in the restored database.
     pub erased: usize,
     /// The tables whose rules were not replayed, since they contradict the database's keys.
     pub skipped_rules: BTreeSet<String>,
 }
 
-/// The list of a history.
+/// The erasure journal of one backup lineage.
 pub struct List {
-    /// Whether it is the history that was restored.
+    /// Whether this is the lineage that was restored.
     own: bool,
     numbers: BTreeSet<u64>,
-    /// Up to which number they must be there, if that is known.
+    /// The number up to which all objects must exist, if known.
     last: Option<u64>,
     rows: Vec<Row>,
 }
 
-/// What the store that is restored has on its list and the bucket hasn't, as the operator was told by it: its backups were off, say.
-///
-/// # Errors
-/// In words, if it can't be read.
+/// Reads the journal entries that the source store has not uploaded, for example because its
+/// backups were disabled. The operator obtains them from the source store.
 pub fn read_unwritten(folder: &Path) -> Result<Option<List>, String> {
     let found = read_bounded(&folder.join(UNWRITTEN), 1 << 20);
     let Some(rows) = found.map_err(|e| format!("failed to read {UNWRITTEN}: {e}"))? else {
@@ -106,26 +105,25 @@ pub fn read_unwritten(folder: &Path) -> Result<Option<List>, String> {
     }))
 }
 
-/// Reads the lists of all histories of the data.
-///
-/// # Errors
-/// In words, if an object can't be read.
+/// Reads the journals of all lineages of the restored database cluster.
 pub async fn read_lists(mounted: &Mounted, choice: &Choice) -> Result<Vec<List>, String> {
     let own = std::iter::once((true, &choice.folder));
     let all = own.chain(choice.relatives.iter().map(|folder| (false, folder)));
-    // What was there before the backup began, the copy knows of, or has forgotten for its age. The clocks may differ.
+    // The restored database already has the entries from before the backup started, or has expired
+    // them. Allow for clock skew.
     let since = choice.done.begun_at.checked_sub(CLOCKS);
     let since = since.unwrap_or(choice.done.begun_at);
     let mut lists = Vec::new();
     for (own, folder) in all {
         let bucket = open(mounted, folder)?;
-        // First: a store that goes on adds an object before it says so.
+        // Read the watermark first, because a running store uploads an object before it updates the
+        // watermark.
         let written = look_for(&bucket, WRITTEN, SMALL).await?;
         let written: Option<WrittenUpTo> = written
             .map(|written| serde_json::from_slice(&written))
             .transpose()
             .map_err(|e| format!("failed to parse {folder}{WRITTEN}: {e}"))?;
-        // Older ones may have gone for their age.
+        // The objects up to an older watermark may have expired.
         let last = written.filter(|written| written.at >= since);
         let objects = bucket.list("erased/", "").await;
         let objects = objects
@@ -154,14 +152,13 @@ pub async fn read_lists(mounted: &Mounted, choice: &Choice) -> Result<Vec<List>,
     Ok(lists)
 }
 
-/// People by the rules that they were erased by.
+/// Data subjects, grouped by the rules with which they were erased. The key is the rules' JSON.
 type People = BTreeMap<String, (Vec<TableErasure>, BTreeSet<Identifiers>)>;
 
 impl Gate<'_> {
-    /// Erases everybody whom the lists have and the copy doesn't know of.
+    /// Re-applies all erasures in `journals` that the restored database has not recorded.
     ///
-    /// # Errors
-    /// In words, why the store stays shut.
+    /// After an error, the store must not accept connections.
     pub async fn pass(&self, lists: Vec<List>) -> Result<ErasedAgain, String> {
         let shut = |why: String| {
             format!(
@@ -248,7 +245,8 @@ impl Gate<'_> {
         Ok(all)
     }
 
-    /// Each table that people were erased from is there with the columns by which they were, or a person says that it wasn't yet.
+    /// Verifies that every table and column in the rules exists in the backup, or that the user has
+    /// declared it absent.
     fn account_for(&self, people: &People, there: &Tables) -> Result<(), String> {
         let absent = &self.order.absent_tables;
         let absent_tables: BTreeSet<_> = absent.iter().map(|name| split(name)).collect();
@@ -297,7 +295,8 @@ impl Gate<'_> {
         ))
     }
 
-    /// Somebody's word that a table wasn't there yet is no proof: people's rows may be there under the name that it had.
+    /// Fails if rows of erased data subjects may exist under a former table or column name.
+    /// Declaring a table absent does not prove that it was not renamed.
     async fn look_under_other_names(&self, people: &People, there: &Tables) -> Result<(), String> {
         let rules = people.values().flat_map(|(rules, _)| rules);
         let named = rules.map(|rule| split(&rule.table)).collect();
@@ -331,7 +330,8 @@ impl Gate<'_> {
         Ok(())
     }
 
-    /// Whether a rule finds rows of these people. One that can't be asked isn't taken for a no.
+    /// Returns whether `rule` matches rows of these data subjects. A failed probe counts as a
+    /// match.
     async fn are_there(&self, rule: &TableErasure, people: &BTreeSet<Identifiers>) -> bool {
         let connector = self.connector(std::slice::from_ref(rule));
         let subjects: Vec<Subject<'_>> = people
@@ -343,7 +343,8 @@ impl Gate<'_> {
         seen.map_or(true, |seen| seen.iter().any(there))
     }
 
-    /// Erases people, looks again, and clears the room that they had. How many were found.
+    /// Erases the data subjects, verifies the erasure, and vacuums the tables. Returns the number
+    /// of data subjects who had rows.
     async fn erase(
         &self,
         client: &Client,
@@ -373,7 +374,7 @@ impl Gate<'_> {
         };
         let named: BTreeSet<_> = rules.iter().map(|rule| split(&rule.table)).collect();
         for table in &named {
-            // What such a view shows is a copy.
+            // A materialized view holds its own copy of the rows.
             if there.get(table).is_some_and(|table| table.kind == "m") {
                 run(format!("REFRESH MATERIALIZED VIEW {}", quoted(table))).await?;
             }
@@ -411,7 +412,8 @@ impl Gate<'_> {
             database: self.database.to_owned(),
             role: ROLE.to_owned(),
         };
-        // Nobody waits for a lock here, and everybody for the end.
+        // Use long timeouts: no client waits for locks here, and the restore cannot finish without
+        // these erasures.
         let long = Duration::from_secs(6 * 3600);
         let limits = Limits {
             answer: long,
@@ -423,7 +425,8 @@ impl Gate<'_> {
     }
 }
 
-/// The erasures that the copy knows of, and the last object that has some of them.
+/// Returns the IDs of the erasures that the restored database has recorded, and the highest journal
+/// object number among them.
 async fn known(client: &Client) -> Result<(BTreeSet<Uuid>, u64), String> {
     let unread = |e| {
         format!(
@@ -448,8 +451,9 @@ async fn known(client: &Client) -> Result<(BTreeSet<Uuid>, u64), String> {
     Ok((ids, last))
 }
 
-/// The copy knows of these from now on: somebody who comes back as a customer isn't erased by the next restore. Object 0: no history that
-/// begins with this copy has to keep them.
+/// Records the re-applied erasures, so that the next restore does not erase a data subject who has
+/// since returned as a customer. Object number 0 means that the new lineage does not have to
+/// archive them.
 async fn remember(client: &Client, new: BTreeMap<Uuid, Vec<u8>>) -> Result<(), String> {
     let unwritten = |e| {
         format!(
@@ -476,7 +480,7 @@ async fn remember(client: &Client, new: BTreeMap<Uuid, Vec<u8>>) -> Result<(), S
     Ok(())
 }
 
-/// Makes the role as which people are erased.
+/// Creates [`RESTORE_ROLE`].
 async fn prepare(client: &Client, database: &str) -> Result<(), String> {
     let sql = format!(
         "DROP ROLE IF EXISTS {ROLE}; \
@@ -488,10 +492,7 @@ async fn prepare(client: &Client, database: &str) -> Result<(), String> {
     made.map_err(|e| format!("failed to create role {ROLE}: {}", without_words(&e)))
 }
 
-/// Removes the role.
-///
-/// # Errors
-/// In words.
+/// Drops [`RESTORE_ROLE`].
 pub async fn dismiss(server: &RecoveredPostgres, database: &str) -> Result<(), String> {
     let removed = async {
         let link = Link::connect(&server.run, POSTGRES_PORT, database, "", STATEMENT).await?;
@@ -503,10 +504,8 @@ pub async fn dismiss(server: &RecoveredPostgres, database: &str) -> Result<(), S
     removed.map_err(|e| format!("failed to drop role {ROLE}: {e:#}"))
 }
 
-/// Asks whether the data are as they should be.
-///
-/// # Errors
-/// In words, if a query returns anything but true.
+/// Runs the user's restore checks. Fails unless each query returns a single row with the value
+/// true.
 pub async fn check(
     server: &RecoveredPostgres,
     database: &str,
@@ -517,7 +516,7 @@ pub async fn check(
     }
     let address = Address::of_socket(&server.run, POSTGRES_PORT, database, ROLE, "domicile");
     for check in checks {
-        // Each by itself, on a connection that no other has left half done.
+        // Use a new connection for each check, so that one check cannot affect the next.
         let session = address
             .primary(STATEMENT)
             .await

@@ -1,8 +1,8 @@
-//! Ledgers of privacy workflows in a store that is restored to an earlier moment: requests that people filed since, and what was proven
-//! to them, stay as they were last.
+//! Brings the workflow ledgers up to date after a point-in-time recovery.
 //!
-//! A second copy is recovered to the log's end; its ledgers take the place of the older ones.
-//! Owns that exchange. Never: leaves a ledger of the past in a restored store.
+//! Requests that were submitted after the recovery target, and their evidence, must not be lost. A
+//! temporary second copy is therefore recovered to the end of the WAL, and its ledgers replace the
+//! older ones. A restored store never keeps an outdated ledger.
 
 use std::path::Path;
 use std::time::Duration;
@@ -24,14 +24,10 @@ use domicile_backup::place::Mounted;
 use domicile_ledger::record::note_restore;
 use domicile_ledger::roles;
 
-/// Workflows whose ledger is in a database cluster.
 const LEDGERS: &str =
     "SELECT datname::text FROM pg_database WHERE datname LIKE 'rights-%' ORDER BY 1";
 
-/// Whether the store has had ledgers, maybe only after the moment that is restored.
-///
-/// # Errors
-/// In words.
+/// Returns whether the source store ever had ledgers, even if only after the recovery target.
 pub async fn were_there(mounted: &Mounted, choice: &Choice) -> Result<bool, String> {
     for folder in std::iter::once(&choice.folder).chain(&choice.relatives) {
         let said = open(mounted, folder)?.get(WORKFLOWS, 1 << 10).await;
@@ -64,10 +60,7 @@ async fn connect(server: &RecoveredPostgres, database: &str) -> Result<Link, Str
     link.map_err(|e| format!("failed to connect to the restored PostgreSQL server: {e:#}"))
 }
 
-/// Puts the ledgers as they were last in the place of those that a restored server has.
-///
-/// # Errors
-/// In words.
+/// Replaces the ledgers on the `restored` server with their latest archived state.
 pub async fn replace(
     copy: &Copying<'_>,
     choice: &Choice,
@@ -77,7 +70,7 @@ pub async fn replace(
         "restoring a temporary second copy of the database with all archived WAL, to recover the privacy requests that were submitted \
          after the recovery target"
     );
-    // Not those of a store that has had the same name since.
+    // Ignore the lineages of a later store with the same name.
     let own = Some(choice.line.system_identifier.as_str());
     let latest = choice::find(copy.mounted, copy.keys, Moment::Latest, own).await?;
     let folder = copy.volume.root().join(OLD);
@@ -123,7 +116,7 @@ async fn exchange(
     let link = connect(to, "postgres").await?;
     let failed =
         |e: anyhow::Error| format!("failed to restore the ledger of workflow {workflow}: {e:#}");
-    // Its roles may be younger than the moment.
+    // The workflow's roles may have been created after the recovery target.
     roles::prepare(&link.client, workflow)
         .await
         .map_err(failed)?;

@@ -1,8 +1,9 @@
-//! Files of the log for a PostgreSQL that recovers: it asks for one after the other, and the next are on their way by then.
+//! Serves archived WAL files to a recovering PostgreSQL, and prefetches the next segments.
 //!
-//! Owns the answers. PostgreSQL's `restore_command` is a line of shell that asks by a pipe and waits at another, so that no program is
-//! started for a file. It is offered one history alone and can't turn into another.
-//! Never: says that there is no more while the bucket is away, which would pass for the log's end.
+//! `restore_command` is a shell line that writes the request to one FIFO and reads the exit code
+//! from another, so no binary is started per file. Only one lineage is served, so recovery cannot
+//! switch to another. A bucket outage is never reported as a missing file, which PostgreSQL would
+//! take for the end of the WAL.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -22,31 +23,29 @@ use domicile_backup::log::Log;
 use domicile_backup::pack::unpack;
 use domicile_shared::sealing::Keys;
 
-/// Files that are ready before they are asked for: in memory, with 4 MiB each.
+/// Number of segments to prefetch into memory, at 4 MiB each.
 const AHEAD: u64 = 16;
-/// Files that are fetched at once.
 const AT_ONCE: usize = 8;
-/// What `restore_command` ends with: here it is.
+/// Exit code of `restore_command`: the file was restored.
 const HERE: u8 = 0;
-/// There is no such file: PostgreSQL goes on without.
+/// The file does not exist, and PostgreSQL continues without it.
 const NONE: u8 = 1;
-/// Nobody can say: PostgreSQL ends.
+/// It is unknown whether the file exists, and PostgreSQL aborts the recovery.
 const GIVE_UP: u8 = 255;
 
-/// Where files of the log are.
+/// The archive from which WAL files are restored.
 #[derive(Clone)]
 pub struct Source {
-    /// The history's folder.
+    /// The bucket, scoped to the lineage's directory.
     pub bucket: Arc<Bucket>,
-    /// What it has of the log.
+    /// The lineage's archived WAL files.
     pub log: Log,
-    /// Bytes of a file.
     pub segment_bytes: u64,
-    /// What opens them.
+    /// The keys that decrypt the files.
     pub keys: Arc<Keys>,
 }
 
-/// Answers for as long as it lives.
+/// Responds to `restore_command` until it is dropped.
 pub struct LogFiles {
     ask: PathBuf,
     answer: PathBuf,
@@ -55,17 +54,15 @@ pub struct LogFiles {
 }
 
 impl LogFiles {
-    /// Answers the PostgreSQL on `data`. Its pipes are in `run`.
-    ///
-    /// # Errors
-    /// As the operating system's.
+    /// Starts serving the PostgreSQL in `pgdata`. The FIFOs are created in `run_dir`.
     pub fn serve(source: Source, run: &Path, data: &Path) -> std::io::Result<Self> {
         let (ask, answer) = (run.join("log-ask"), run.join("log-answer"));
         for path in [&ask, &answer] {
             let _ = std::fs::remove_file(path);
             nix::unistd::mkfifo(path, Mode::S_IRUSR | Mode::S_IWUSR)?;
         }
-        // Both ends are ours, so that a shell never waits for somebody to open the other.
+        // Open both FIFOs read-write, so that the shell never blocks waiting for the other end to
+        // be opened.
         let mut both = pipe::OpenOptions::new();
         both.read_write(true);
         let (asked, answers) = (both.open_receiver(&ask)?, both.open_sender(&answer)?);
@@ -86,7 +83,7 @@ impl LogFiles {
         })
     }
 
-    /// PostgreSQL's `restore_command`.
+    /// Returns the value for PostgreSQL's `restore_command`.
     #[must_use]
     pub fn command(&self) -> String {
         let quoted =
@@ -98,7 +95,7 @@ impl LogFiles {
         )
     }
 
-    /// Why PostgreSQL was told to give up, if it was.
+    /// Returns the error that made `restore_command` abort the recovery, if any.
     #[must_use]
     pub fn trouble(&self) -> Option<String> {
         let trouble = self.trouble.lock();
@@ -111,7 +108,7 @@ type Fetched = AbortOnDropHandle<Result<Vec<u8>, String>>;
 struct Server {
     source: Source,
     data: PathBuf,
-    /// By name, as PostgreSQL calls them.
+    /// Prefetch tasks by WAL file name.
     ahead: HashMap<String, Fetched>,
     slots: Arc<Semaphore>,
     trouble: Arc<Mutex<Option<String>>>,
@@ -144,7 +141,7 @@ impl Server {
         }
     }
 
-    /// Puts a file where PostgreSQL wants it, if there is one.
+    /// Writes the WAL file `file` to `path`. Returns false if the archive does not have it.
     async fn hand_out(&mut self, file: &str, path: &str) -> Result<bool, String> {
         let Some(object) = self.source.log.find(file).cloned() else {
             return Ok(false);
@@ -166,16 +163,17 @@ impl Server {
         let (bucket, keys) = (self.source.bucket.clone(), self.source.keys.clone());
         let (slots, object) = (self.slots.clone(), object.clone());
         let bytes = self.source.segment_bytes;
-        // Others are histories, of any length.
+        // Files other than segments are timeline histories, which have no fixed size.
         let whole = segment(file, bytes).map(|_| bytes);
         let work = async move {
             let _slot = slots.acquire_owned().await.map_err(|e| e.to_string())?;
             let most = usize::try_from(bytes).unwrap_or(usize::MAX);
-            // What can't be compressed grows a little.
+            // Incompressible data grows slightly.
             let most_sealed = most.saturating_mul(2);
             let (object, sealed) = match look_for(&bucket, &object.name(), most_sealed).await? {
                 Some(sealed) => (object, sealed),
-                // The store goes on elsewhere, and has sent more of this file since.
+                // The source store is still running, and has replaced this partial segment with a
+                // longer one.
                 None => {
                     let fuller = present(&bucket, &object, bytes).await?;
                     let sealed = fetch(&bucket, &fuller.name(), most_sealed).await?;
@@ -189,7 +187,7 @@ impl Server {
         AbortOnDropHandle::new(tokio::spawn(work))
     }
 
-    /// Begins to fetch what comes after a file, whichever timelines it is of, and forgets what came before.
+    /// Prefetches the segments after `number` on all timelines, and drops the earlier ones.
     fn look_ahead(&mut self, number: u64) {
         let bytes = self.source.segment_bytes;
         let last = number + AHEAD;
@@ -212,7 +210,7 @@ impl Server {
     }
 }
 
-/// The object that has a file of the log by now.
+/// Returns the object that now holds the same WAL file as `replaced`.
 async fn present(bucket: &Bucket, gone: &LogObject, bytes: u64) -> Result<LogObject, String> {
     let objects = bucket.list("wal/", "").await;
     let objects = objects.map_err(|e| format!("failed to list the WAL archive: {e}"))?;
@@ -220,7 +218,8 @@ async fn present(bucket: &Bucket, gone: &LogObject, bytes: u64) -> Result<LogObj
     Ok(found.unwrap_or_else(|| gone.clone()))
 }
 
-/// What a file holds. PostgreSQL wants a begun one in its full length, too.
+/// Decrypts and decompresses a WAL file. Pads a partial segment with zeros, because PostgreSQL
+/// requires the full size.
 fn open(
     keys: &Keys,
     sealed: &[u8],

@@ -1,16 +1,19 @@
-//! `domicile restore`: makes the first copy of a store from a backup. It runs before the first primary, in a container of its own,
-//! which alone has the private keys.
+//! Implements `domicile restore`, which creates a store's first data directory from a backup.
 //!
-//! - `choice`: which history and which base backup reach the moment; `unpacking`: the base backup becomes a folder
-//! - `log_files`: what PostgreSQL asks for of the log; `recovery`: PostgreSQL applies it
-//! - `gate`: erases those again who were erased since; `schema`: in which tables, whatever they were called
-//! - `again`: it is asked for where the store is further already
-//! - `ledgers`: requests of privacy workflows, as they were last
-//! - `fetching`: an object of the bucket, although that isn't always there
+//! It runs in an init container of the first primary, and only that container has the private keys.
+//! The steps are:
 //!
-//! Owns the order of these steps, and the record of them. Until the last one PostgreSQL listens on a Unix socket alone; then a rename
-//! makes the folder the store's data. A crash anywhere begins anew.
-//! Never: touches data that are there; has a switch that leaves the gate out.
+//! 1. `provenance`: refuse a restore that would discard newer data.
+//! 2. `selection`: choose the lineage and base backup for the recovery target.
+//! 3. `base_backup`: download and extract the base backup.
+//! 4. `recovery`: let PostgreSQL replay the WAL, which `wal_server` provides.
+//! 5. `subscriptions`: disable logical replication subscriptions.
+//! 6. `erasure_replay`: re-apply later erasures, with the rules that `schema` adapts to the backup.
+//! 7. `ledgers`: bring the workflow ledgers to their latest state.
+//!
+//! Throughout, PostgreSQL listens only on a Unix socket. A final rename makes the directory the
+//! store's PGDATA, so a restore that crashes starts over. Existing data is never modified, and the
+//! erasure replay cannot be disabled.
 
 pub(crate) mod again;
 mod choice;
@@ -77,22 +80,20 @@ pub struct Args {
     pub drill: bool,
 }
 
-/// The record, as the volume keeps it: whoever starts the container again is told the same.
+/// The state file with the restore record, so that a restarted container reports the same result.
 const RECORD: &str = "restored.json";
-/// For files of the log that are on their way to the bucket, and between two looks at them.
+/// How long to wait for in-flight uploads to close a gap in the WAL archive.
 const ON_THEIR_WAY: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_secs(2);
-/// The longest reason that is reported.
+/// Limits the error message in the report file.
 const WORDS: usize = 1000;
 /// The record travels in the container's termination message, which holds 4 KiB.
 const MAX_REPORTED_RULES: usize = 8;
-/// One statement that isn't expected to take long.
+/// Timeout for connections and short statements.
 const STATEMENT: Duration = Duration::from_secs(60);
 
-/// Restores, and reports what came of it.
-///
-/// # Errors
-/// In words, if there is no restored copy. The next attempt begins anew.
+/// Runs the restore, and writes its record or error message to the report file. After a failure,
+/// the next attempt starts over.
 pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     let children = reaper::Children::default();
     if std::process::id() == 1 {
@@ -120,7 +121,7 @@ async fn restore(args: &Args, children: &reaper::Children) -> Result<RestoreReco
         info!("skipping the restore: the volume already contains data");
         return again::record(&volume, &order);
     }
-    // Now: whoever is erased from here on is erased from this store, too.
+    // Read these now: erasures from this point on are also applied to this store.
     let unwritten = gate::read_unwritten(&args.restore)?;
     let keys = Arc::new(read_keys(&args.keys)?);
     jobs::clear(&args.volume).await?;
@@ -212,7 +213,10 @@ async fn restore(args: &Args, children: &reaper::Children) -> Result<RestoreReco
     Ok(record)
 }
 
-/// What it begins with. A hole in the log ends the latest that can be had, and whoever asks for the latest means what is behind it.
+/// Selects the base backup for `target`.
+///
+/// A restore to the latest commit fails if the WAL archive has a gap or a newer lineage has no base
+/// backup, because it would silently lose the later commits.
 async fn find(mounted: &Mounted, keys: &Keys, moment: Moment) -> Result<Choice, String> {
     let begun = Instant::now();
     loop {
@@ -229,7 +233,7 @@ async fn find(mounted: &Mounted, keys: &Keys, moment: Moment) -> Result<Choice, 
         let Some((from, to)) = choice.gap.filter(|_| moment == Moment::Latest) else {
             return Ok(choice);
         };
-        // A store that goes on sends several files at once.
+        // A running store uploads several segments concurrently, so the gap may be temporary.
         if begun.elapsed() < ON_THEIR_WAY {
             tokio::time::sleep(LOOK_AGAIN).await;
             continue;
@@ -246,7 +250,7 @@ async fn find(mounted: &Mounted, keys: &Keys, moment: Moment) -> Result<Choice, 
     }
 }
 
-/// Whether the new store's database is that of the backup.
+/// Verifies that the new store's database name and owner match the backup's metadata.
 fn of_database(line: &Line, order: &Order) -> Result<(), String> {
     let owners = line.owner.as_ref().zip(order.owner.as_ref());
     if line.database == order.database && owners.is_none_or(|(of, ours)| of == ours) {
@@ -263,7 +267,9 @@ fn of_database(line: &Line, order: &Order) -> Result<(), String> {
     ))
 }
 
-/// The same of a backup that doesn't say whose its database is: nobody else's tables would be the application's.
+/// Verifies that the requested owner exists in the restored database cluster, for backups whose
+/// metadata does not record the owner. With a different owner, the tables would not belong to the
+/// application.
 async fn has_owner(server: &RecoveredPostgres, order: &Order) -> Result<(), String> {
     let Some(owner) = &order.owner else {
         return Ok(());
@@ -292,13 +298,14 @@ async fn has_owner(server: &RecoveredPostgres, order: &Order) -> Result<(), Stri
     }
 }
 
-/// Until here PostgreSQL has waited for no disk.
+/// Syncs the volume, because recovery ran with `fsync` off, and makes the restored directory the
+/// PGDATA.
 fn finish(root: &Path) -> std::io::Result<()> {
     nix::unistd::syncfs(std::fs::File::open(root)?)?;
     volume::finish(root)
 }
 
-/// What copies are made with.
+/// The resources needed to restore a data directory.
 struct Copying<'a> {
     tools: &'a Tools,
     volume: &'a Volume,
@@ -307,7 +314,8 @@ struct Copying<'a> {
 }
 
 impl Copying<'_> {
-    /// Unpacks a base backup there, and has PostgreSQL recover it up to a moment. Also how long the former took.
+    /// Extracts a base backup into `pgdata`, and recovers it up to `target`. Returns the running
+    /// server and the time that the extraction took.
     async fn make(
         &self,
         choice: &Choice,
@@ -358,7 +366,7 @@ impl Copying<'_> {
             .volume
             .space()
             .map_err(|e| format!("failed to read the free space of the volume: {e}"))?;
-        // The log beside it is bounded.
+        // Allow for the WAL, whose size is bounded during recovery.
         let needed = bytes + bytes / 20 + (512 << 20).min(bytes);
         if free < needed {
             return Err(format!(
@@ -371,17 +379,18 @@ impl Copying<'_> {
     }
 }
 
-/// Whether a moment is behind the log's hole, which begins at `hole`. The last commit before it can be asked for.
+/// Returns whether `target` lies after the start of a gap in the WAL archive. The last commit
+/// before the gap is a valid target.
 fn is_behind(moment: Moment, hole: Lsn, last_commit: Option<Timestamp>) -> bool {
     match moment {
-        // A person has chosen, and this copy has only their ledgers.
+        // The user has already chosen a recovery target, and this copy only provides the ledgers.
         Moment::Latest => false,
         Moment::Time(at) => last_commit.is_none_or(|last| last < at),
         Moment::Position(at) => at > hole,
     }
 }
 
-/// A history's folder in the bucket.
+/// Opens the bucket, scoped to the lineage directory `dir`.
 fn open(mounted: &Mounted, folder: &str) -> Result<Bucket, String> {
     let bucket = Bucket::open(&mounted.place, &mounted.access);
     let bucket = bucket.map_err(|e| format!("failed to open the bucket: {e}"))?;
@@ -406,7 +415,7 @@ fn read_keys(folder: &Path) -> Result<Keys, String> {
     for entry in std::fs::read_dir(folder).map_err(unread)? {
         let path = entry.map_err(unread)?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        // The kubelet's own are hidden.
+        // Skip the kubelet's hidden entries in the Secret volume.
         if name.starts_with('.') || !path.is_file() {
             continue;
         }

@@ -1,7 +1,9 @@
-//! PostgreSQL on an unpacked base backup: it applies the log up to a moment, and is promoted.
+//! Runs PostgreSQL on an extracted base backup until it has replayed the WAL up to the recovery
+//! target and is promoted.
 //!
-//! Owns its configuration and its end. It listens on a Unix socket alone, starts nothing that connects elsewhere, and waits for no disk:
-//! whoever is disturbed begins anew. Never: is reached by anybody but this program.
+//! The server listens only on a Unix socket that only this process can use, and starts no workers
+//! that connect to other servers. It runs with `fsync` off, because an interrupted restore starts
+//! over.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -26,36 +28,34 @@ use domicile_backup::backups::Moment;
 use domicile_backup::layout::show_lsn;
 use domicile_shared::{files, tls};
 
-/// Between two looks whether it is done.
+/// Interval between checks whether recovery has finished.
 const POLL: Duration = Duration::from_millis(20);
-/// For what it says last.
+/// How long to wait for the fatal log message after PostgreSQL has exited.
 const LAST_WORDS: Duration = Duration::from_secs(2);
-/// For a clean end: a checkpoint of all that was changed.
+/// Timeout for a clean shutdown, which checkpoints all modified data.
 const STOP: Duration = Duration::from_secs(1800);
-/// What PostgreSQL ends with if the log does before the moment.
+/// PostgreSQL's fatal error if the WAL ends before the recovery target.
 const TOO_EARLY: &str = "recovery ended before configured recovery target was reached";
-/// Settings that a person has made by `ALTER SYSTEM`. They win over the file, and wait until the copy is a store's.
+/// Holds the user's `ALTER SYSTEM` settings. They would override the recovery configuration, so the
+/// file is emptied until the server has stopped.
 const BY_HAND: &str = "postgresql.auto.conf";
 
-/// A PostgreSQL that has recovered.
+/// A running PostgreSQL server that has finished recovery.
 pub struct RecoveredPostgres {
-    /// The folder of its socket.
+    /// The directory of its Unix socket.
     pub run: PathBuf,
-    /// The last commit that it has; none: no commit was applied.
+    /// The time of the last replayed commit, or `None` if no commit was replayed.
     pub last_commit: Option<Timestamp>,
-    /// Up to where the log was applied.
+    /// The last replayed LSN.
     pub lsn: String,
-    /// Whether the log ended before the moment that was wanted.
+    /// Whether the WAL ended before the recovery target.
     pub ended_early: bool,
     postmaster: Postmaster,
     data: PathBuf,
     by_hand: Vec<u8>,
 }
 
-/// Recovers a copy up to a moment; to the log's end if that is earlier.
-///
-/// # Errors
-/// In words.
+/// Recovers `pgdata` up to `recovery_target`, or to the end of the WAL if that is earlier.
 pub async fn recover(
     tools: &Tools,
     data: &Path,
@@ -79,12 +79,14 @@ async fn recover_all(
     let by_hand = files::read_bounded(&data.join(BY_HAND), 1 << 20)?;
     files::replace(&data.join(BY_HAND), b"", 0o600)?;
     files::replace(&data.join("recovery.signal"), b"", 0o600)?;
-    // A standby's backup has it, and would wait for more log for ever.
+    // A backup from a standby contains this file, which would make PostgreSQL wait for more WAL
+    // forever.
     match std::fs::remove_file(data.join("standby.signal")) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(e.into()),
         _ => {}
     }
-    // PostgreSQL's own search for the newest one ends at the first number that the bucket lacks.
+    // Name the timeline explicitly: PostgreSQL's search for the latest one stops at the first
+    // history file that the bucket lacks.
     let timeline = source.log.timeline();
     let log = LogFiles::serve(source, run, data)?;
     let floors = programs::control_settings(&tools.programs, data, &tools.children).await;
@@ -125,7 +127,8 @@ async fn recover_all(
     })
 }
 
-/// Until it accepts writes, or has ended: why.
+/// Starts PostgreSQL and waits until it accepts writes. If it exits first, the inner result holds
+/// its fatal error message.
 async fn start(
     tools: &Tools,
     data: &Path,
@@ -156,7 +159,8 @@ async fn start(
     }
 }
 
-/// Who may connect: this program, as one of two roles.
+/// Writes `pg_hba.conf` and `pg_ident.conf`, which admit only this OS user, as the superuser or the
+/// restore role.
 fn write_access(run: &Path) -> anyhow::Result<()> {
     let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
     let user = hba::user_name(&users, nix::unistd::geteuid().as_raw());
@@ -193,13 +197,14 @@ fn configuration(
     match target {
         None | Some(Moment::Latest) => {}
         Some(Moment::Time(at)) => {
-            // Names of time zones aren't known yet when PostgreSQL reads it.
+            // Use a numeric offset, because time zone names are not loaded yet when PostgreSQL
+            // parses this setting.
             let at = at.strftime("%Y-%m-%d %H:%M:%S%.6f+00");
             all.push(("recovery_target_time", at.to_string()));
         }
         Some(Moment::Position(at)) => {
             all.push(("recovery_target_lsn", show_lsn(at)));
-            // What was written up to there, and nothing that begins there.
+            // Replay the records before this LSN, but not one that starts at it.
             all.push(("recovery_target_inclusive", "off".to_owned()));
         }
     }
@@ -207,7 +212,7 @@ fn configuration(
         ("recovery_target_action", "promote"),
         ("timezone", "UTC"),
         ("wal_level", "logical"),
-        // Nobody reads it before it is done.
+        // No client connects before recovery has finished.
         ("hot_standby", "off"),
         ("fsync", "off"),
         ("full_page_writes", "off"),
@@ -236,10 +241,8 @@ fn configuration(
 }
 
 impl RecoveredPostgres {
-    /// Stops it, so that its folder is a whole copy.
-    ///
-    /// # Errors
-    /// In words, if it doesn't end well.
+    /// Shuts the server down cleanly and restores `postgresql.auto.conf`, which leaves a complete
+    /// data directory.
     pub async fn stop(&mut self) -> Result<(), String> {
         self.postmaster.stop(Stop::Fast);
         let ended = tokio::time::timeout(STOP, self.postmaster.ended()).await;

@@ -1,7 +1,8 @@
-//! The tables of a backup, and what the rules by which people were erased come to on them.
+//! Adapts erasure rules to the schema of a restored backup.
 //!
-//! Rules are of the day of the erasure, and the backup is older: tables and columns may be missing in it, or have had other names.
-//! Owns these differences. Never: takes for missing what may only have another name.
+//! The rules date from the erasure, and the backup is older, so tables and columns may be missing
+//! or have different names. An object that may only have been renamed is never assumed to be
+//! missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,33 +13,31 @@ use crate::postgres::session::without_words;
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name::{self, split_or};
 
-/// Where tables are whose schema isn't given.
+/// The schema of unqualified table names.
 const DEFAULT_SCHEMA: &str = "public";
-/// Schemas in which nobody's data are.
+/// Schemas that hold no application data.
 const NOBODYS: [&str; 4] = ["pg_catalog", "information_schema", "pg_toast", "domicile"];
 
-/// Tables of the application, by schema and name.
+/// The relations in the restored database, by schema and name.
 pub type Tables = BTreeMap<(String, String), RestoredTable>;
 
-/// A table, or what can be read as one.
+/// A table, view, materialized view or foreign table.
 pub struct RestoredTable {
-    /// What PostgreSQL calls its kind.
+    /// `pg_class.relkind`.
     pub kind: String,
-    /// Whether it is a part of another.
     pub partition: bool,
-    /// The names of its columns.
     pub columns: BTreeSet<String>,
-    /// Those that may tell whose a row is: texts, UUIDs, and what is unique in each row.
+    /// Columns that may identify a data subject: strings, UUIDs, and columns with a unique index.
     pub telling: BTreeSet<String>,
 }
 
-/// The columns that a rule needs.
+/// Returns the columns of its own table that a rule uses.
 pub fn named_columns(rule: &TableErasure) -> impl Iterator<Item = &String> {
     let by = rule.columns.keys().chain(rule.only.keys());
     by.chain(rule.follow.keys()).chain(&rule.clear_columns)
 }
 
-/// The columns that a rule's `referencedBy` names and that the backup lacks, as `TABLE.COLUMN`.
+/// Returns the columns in a rule's `referencedBy` that the backup lacks, as `TABLE.COLUMN`.
 pub fn missing_references<'a>(
     rule: &'a TableErasure,
     there: &'a Tables,
@@ -51,19 +50,20 @@ pub fn missing_references<'a>(
     missing.map(|(column, table)| format!("{table}.{column}"))
 }
 
-/// Schema and name of a table.
+/// Splits a table name into schema and name.
 #[must_use]
 pub fn split(name: &str) -> (String, String) {
     split_or(DEFAULT_SCHEMA, name)
 }
 
-/// As a statement names it.
+/// Returns the quoted, schema-qualified name for use in SQL.
 #[must_use]
 pub fn quoted((schema, table): &(String, String)) -> String {
     format!("{}.{}", escape_identifier(schema), escape_identifier(table))
 }
 
-/// The rules without tables and columns that aren't there, and without what only those lead to.
+/// Removes the tables and columns that the backup lacks from `rules`, and then the rules that
+/// depend on removed ones.
 #[must_use]
 pub fn without_missing(mut rules: Vec<TableErasure>, there: &Tables) -> Vec<TableErasure> {
     rules.retain_mut(|rule| {
@@ -75,7 +75,8 @@ pub fn without_missing(mut rules: Vec<TableErasure>, there: &Tables) -> Vec<Tabl
         rule.clear_columns.retain(has);
         rule.clear_with.retain(|column, _| has(column));
         rule.follow.retain(|column, _| has(column));
-        // Without one of several conditions others would match, too; and rows may not go that were to be kept.
+        // With one condition fewer, the rule would match other data subjects. Without any column to
+        // clear, it would delete rows that must be kept.
         let mut conditions = rule.columns.keys().chain(rule.only.keys());
         conditions.all(has)
             && missing_references(rule, there).next().is_none()
@@ -97,8 +98,9 @@ pub fn without_missing(mut rules: Vec<TableErasure>, there: &Tables) -> Vec<Tabl
     }
 }
 
-/// A column without which nobody can tell which rows of its table, or of those that follow it, were the person's, though they may be there.
-/// Nobody's word helps then.
+/// Returns a column that the backup lacks, but that is needed to identify a data subject's rows in
+/// this table or in tables that follow it. Such rows may exist, so no declaration in the restore
+/// request can override this.
 #[must_use]
 pub fn needed<'r>(
     rule: &'r TableErasure,
@@ -115,9 +117,9 @@ pub fn needed<'r>(
     let followed = rules.iter().flat_map(TableErasure::joined_tables);
     let followed = followed.map(|to| split(to)).any(|to| to == own);
     let nothing_left = rule.clear_columns.iter().all(|column| lacks(&column));
-    // One that could find nothing in this backup leads nowhere.
+    // A rule that cannot match anything in this backup leads to no other rows.
     let finds = !rule.columns.is_empty() || rule.follow.keys().any(|c| table.columns.contains(c));
-    // Things of other kinds have the same numbers.
+    // Without the discriminator column, rows of other kinds with the same IDs would match.
     if let Some(kind) = rule.only.keys().find(lacks)
         && finds
         && lacking == 0
@@ -128,7 +130,8 @@ pub fn needed<'r>(
     rule.clear_columns.first().filter(|_| way)
 }
 
-/// The rules with the names that tables and columns had. `renamed`: those by today's, a column as TABLE.COLUMN.
+/// Rewrites `rules` to the names that tables and columns had in the backup. `renamed` maps current
+/// names (`TABLE.COLUMN` for a column) to former names.
 #[must_use]
 pub fn as_it_was(
     rules: Vec<TableErasure>,
@@ -172,20 +175,22 @@ pub fn as_it_was(
     rules.into_iter().map(renew).collect()
 }
 
-/// What may be a missing table or column under an earlier name.
+/// A table or column in the backup that may be a missing one under its former name.
 pub struct Suspect {
-    /// What is missing: a table, or TABLE.COLUMN.
+    /// The missing table, or `TABLE.COLUMN`.
     pub missing: String,
-    /// Its name then, maybe.
+    /// The possible former name.
     pub there: String,
-    /// The same; a column as TABLE.COLUMN.
+    /// Like `former_name`, but `TABLE.COLUMN` for a column.
     pub place: String,
-    /// Finds people's rows there; none: no rule alone can.
+    /// A rule that finds the data subjects' rows in the candidate, or `None` if no single rule can.
     pub rule: Option<TableErasure>,
 }
 
-/// What may be a missing part of these rules. `named`: tables that any rules have. `unrelated`: a person says of these tables and columns
-/// that they are something else.
+/// Returns the rename candidates for the tables and columns of `rules` that the backup lacks.
+///
+/// Tables that any rule uses (`ruled_tables`) are not candidates, nor are the tables and columns
+/// that the user has declared `unrelated`.
 #[must_use]
 pub fn suspects(
     rules: &[TableErasure],
@@ -238,7 +243,7 @@ pub fn suspects(
     all
 }
 
-/// The same of the only column by which a rule tells whose rows are.
+/// Returns the rename candidates for a rule's only identifying column, if the backup lacks it.
 fn columns_like(
     rule: &TableErasure,
     rules: &[TableErasure],
@@ -278,15 +283,12 @@ fn columns_like(
     table.telling.iter().filter(open).map(suspect).collect()
 }
 
-/// A table's name, as rules have it.
+/// Formats a table name as rules write it.
 fn show((schema, table): &(String, String)) -> String {
     table_name::join(DEFAULT_SCHEMA, schema, table)
 }
 
-/// What there is.
-///
-/// # Errors
-/// In words.
+/// Reads all relations and their columns from the catalog.
 pub async fn tables(client: &Client) -> Result<Tables, String> {
     let sql = "SELECT n.nspname::text, c.relname::text, c.relkind::text, \
          ARRAY(SELECT a.attname::text FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped), \
@@ -363,7 +365,7 @@ mod tests {
                 rule("note", Some("customer"), &[])
             ]
         );
-        // A column that came later: the rule would match other people without it.
+        // A column that was added later. Without it, the rule would match other data subjects.
         let mut two = rule("customer", Some("id"), &[]);
         two.columns.insert("mail".into(), "mail".into());
         let mut clears = rule("note", Some("customer"), &[]);
@@ -371,12 +373,12 @@ mod tests {
         let mut follows = rule("ticket", None, &[("booking", "note")]);
         let all = [two.clone(), clears.clone(), follows.clone()];
         assert_eq!(needed(&two, &all, &there), Some(&"mail".to_owned()));
-        // So would other things with the same numbers.
+        // The same holds for rows of other kinds with the same IDs.
         let mut kinds = rule("note", Some("id"), &[]);
         kinds.only = [("kind".to_owned(), "User".to_owned())].into();
         assert_eq!(needed(&kinds, &[], &there), Some(&"kind".to_owned()));
         assert_eq!(without_missing(vec![kinds], &there), []);
-        // Nothing was to be cleared there yet, but it is the way to the tickets.
+        // The table had no column to clear yet, but it is the join path to the tickets.
         assert_eq!(needed(&clears, &all, &there), Some(&"text".to_owned()));
         assert_eq!(needed(&clears, &all[..2], &there), None);
         let mut itself = rule("note", None, &[("reply_to", "note")]);

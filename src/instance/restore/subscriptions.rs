@@ -1,7 +1,8 @@
-//! Subscriptions of a restored copy: they are those of the store that it is a copy of.
+//! Disables the logical replication subscriptions that a restored store inherits from its source.
 //!
-//! A subscription goes on from a place that its publisher keeps for one subscriber. Beside the old store the copy would take that place, and
-//! the old one miss what the copy gets. Owns that they are off until a person turns them on.
+//! A publisher keeps one slot position per subscription. If both stores ran, the restored one would
+//! advance that slot, and the source store would miss those changes. The subscriptions stay
+//! disabled until a user enables them.
 
 use postgres_protocol::escape::escape_identifier;
 use tracing::info;
@@ -14,10 +15,7 @@ use domicile_api::names::POSTGRES_PORT;
 const ALL: &str = "SELECT d.datname::text, s.subname::text FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid \
     WHERE s.subenabled ORDER BY 1, 2";
 
-/// Turns all of them off.
-///
-/// # Errors
-/// In words.
+/// Disables all subscriptions in all databases.
 pub async fn rest(server: &RecoveredPostgres) -> Result<(), String> {
     let failed = |e| format!("failed to disable logical replication subscriptions: {e:#}");
     let connect = |database: String| async move {

@@ -8,7 +8,8 @@ use domicile_api::schema_pattern::{SchemaPattern, qualify};
 use domicile_backup::order::Order;
 use domicile_erasure::tenants::SchemaTables;
 
-/// The backup's tables by schema. Views store no rows, so they do not make a schema a tenant.
+/// Groups the backup's tables by schema. Views store no rows, so they do not make a schema a
+/// tenant.
 pub fn by_schema(tables: &Tables) -> SchemaTables {
     let mut schemas = SchemaTables::new();
     for ((schema, name), _) in tables.iter().filter(|(_, table)| table.kind != "v") {

@@ -1,6 +1,6 @@
-//! A base backup becomes a folder: its pieces are fetched, opened and written as they come.
+//! Downloads, decrypts and extracts a base backup as a stream.
 //!
-//! Owns the way of the bytes. Never: holds more than a few pieces in memory; takes for whole what PostgreSQL's own tool finds damaged.
+//! Only a few chunks are in memory at a time. A backup that fails `pg_verifybackup` is rejected.
 
 use std::io::{Cursor, Read};
 use std::path::Path;
@@ -19,17 +19,14 @@ use domicile_backup::layout::base_piece;
 use domicile_shared::sealing::Keys;
 use domicile_shared::tls;
 
-/// More than any piece has.
 const PIECE: usize = 64 << 20;
-/// Pieces that are fetched at once.
 const AT_ONCE: usize = 4;
-/// What `pg_verifybackup` compares the files with.
+/// The checksum list that `pg_verifybackup` compares the files with.
 const MANIFEST: &str = "backup_manifest";
 
-/// Unpacks a base backup into a new folder.
+/// Extracts a base backup into the new directory `pgdata`, and verifies it.
 ///
-/// # Errors
-/// In words, if something is missing or damaged, or no key fits.
+/// Fails if a chunk is missing or corrupt, or if none of the keys decrypts it.
 pub async fn unpack(
     tools: &Tools,
     bucket: &Bucket,
@@ -53,7 +50,7 @@ pub async fn unpack(
     });
     let mut pieces = Box::pin(pieces.buffered(AT_ONCE));
     while let Some(piece) = pieces.next().await {
-        // Whoever unpacks them has failed, and says why.
+        // The extraction task has failed, and its error is returned below.
         if to.send(piece?).await.is_err() {
             break;
         }
@@ -67,7 +64,7 @@ pub async fn unpack(
     verify(tools, into).await
 }
 
-/// Pieces, one after the other.
+/// Reads the chunks from a channel as one byte stream.
 struct Pieces {
     from: mpsc::Receiver<Vec<u8>>,
     piece: Cursor<Vec<u8>>,
@@ -97,12 +94,12 @@ fn extract(pieces: Pieces, keys: &Keys, into: &Path) -> Result<(), String> {
     archive.set_preserve_permissions(true);
     archive.set_preserve_mtime(false);
     archive.unpack(into).map_err(unwritten)?;
-    // That nothing was cut off shows at the very end.
+    // Read to the end, because only then is truncation detected.
     std::io::copy(&mut archive.into_inner(), &mut std::io::sink()).map_err(unwritten)?;
     Ok(())
 }
 
-/// Compares every file with what it was when the backup was made, if the image has PostgreSQL's tool for it.
+/// Checks all files against the backup manifest, if the image has `pg_verifybackup`.
 async fn verify(tools: &Tools, data: &Path) -> Result<(), String> {
     let manifest = data.join(MANIFEST);
     if !manifest.exists() {
@@ -110,12 +107,12 @@ async fn verify(tools: &Tools, data: &Path) -> Result<(), String> {
     }
     if tools.programs.dir.join("pg_verifybackup").is_file() {
         let mut command = programs::command(&tools.programs.dir, "pg_verifybackup");
-        // The log comes later.
+        // The WAL is restored later.
         command
             .args(["--exit-on-error", "--no-parse-wal"])
             .arg(data);
         supervise(command, "pg_verifybackup", tools, None, Duration::MAX).await?;
     }
-    // It is no file of PostgreSQL's, and wouldn't be true for long.
+    // The manifest does not belong in PGDATA, and would soon be outdated.
     std::fs::remove_file(&manifest).map_err(|e| format!("failed to remove {MANIFEST}: {e}"))
 }

@@ -1,9 +1,9 @@
-//! The rights of workers to tables of the application.
+//! Reconciles the workers' privileges, and Domicile's own objects, in the application's database.
 //!
-//! Owns that they are as `privileges` decides, and what of Domicile's own is in the application's database: the function by which
-//! workers learn how far standbys have replayed, and the table in which they note whom they erased, for restores of backups. All in one
-//! transaction: at no moment has a worker more, or less of what it keeps.
-//! Never: calls anything that the application made.
+//! `privileges` computes the desired grants. Domicile's objects are the function with which workers
+//! check the standbys' replay progress, and the erasure journal, which restores replay. All changes
+//! are made in one transaction, so a worker never has extra privileges or temporarily loses one
+//! that it keeps. No code that the application has defined is called.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,23 +22,24 @@ use domicile_api::names::REPLICATION_ROLE;
 use domicile_api::names::rights::{Role, role};
 use domicile_api::privacy_data_store::RightsTrouble;
 
-/// Schema of what Domicile adds to the application's database.
+/// The schema for Domicile's objects in the application's database.
 pub(super) const SCHEMA: &str = "domicile";
-/// The function in it.
+/// The function that reports how many standbys have replayed an LSN.
 const FUNCTION: &str = "domicile.replayed(pg_lsn)";
-/// The table in it. `object` is the number of the object in the bucket that has the row; none: it isn't there yet. The exporter asks
-/// for those all the time, and for the highest number.
+/// Creates the erasure journal. `object` is the number of the bucket object that contains the row,
+/// or NULL until it is uploaded. The indexes serve the archiver, which polls for those rows and for
+/// the highest number.
 pub(crate) const LIST: &str = "CREATE TABLE IF NOT EXISTS domicile.erased (id uuid PRIMARY KEY, sealed bytea NOT NULL, \
      erased_at timestamptz NOT NULL DEFAULT now(), object bigint); \
      CREATE INDEX IF NOT EXISTS erased_new ON domicile.erased (erased_at) WHERE object IS NULL; \
      CREATE INDEX IF NOT EXISTS erased_object ON domicile.erased (object);";
-/// What those may do there who erase.
+/// The workers' privileges on the erasure journal.
 const ON_LIST: &str = "SELECT (id, object), INSERT (id, sealed) ON TABLE domicile.erased";
 
-/// Brings the rights of `members` in this database to what is wanted. What is missing.
+/// Reconciles the privileges of the workflow roles in `members` with `desired`. Returns the
+/// problems found, such as missing tables.
 ///
-/// # Errors
-/// PostgreSQL's code; nothing is changed then.
+/// After an error, nothing has been changed.
 pub async fn apply(
     client: &mut Client,
     wanted: &WantedRights,
@@ -138,7 +139,8 @@ pub async fn apply(
     Ok(troubles)
 }
 
-/// The statements that give BYPASSRLS to the roles in `bypassing` and revoke it from all other `members`.
+/// Returns the statements that give BYPASSRLS to the roles in `bypassing` and revoke it from all
+/// other `members`.
 async fn rls_bypass_changes(
     transaction: &Transaction<'_>,
     members: &BTreeSet<String>,
@@ -156,7 +158,7 @@ async fn rls_bypass_changes(
     row.try_get(0).map_err(|e| without_words(&e))
 }
 
-/// What is there of these tables.
+/// Reads the catalog entries of those of `table_names` that exist.
 async fn read_tables(
     transaction: &Transaction<'_>,
     named: &[(String, String)],
@@ -191,7 +193,7 @@ async fn read_tables(
         .map_err(|e| without_words(&e))
 }
 
-/// The rights that a role has on tables and columns of the application, whoever granted them.
+/// Reads a role's privileges on the application's tables and columns, regardless of the grantor.
 async fn read_rights(
     transaction: &Transaction<'_>,
     member: &str,
@@ -225,7 +227,7 @@ async fn read_rights(
         .map_err(|e| without_words(&e))
 }
 
-/// The schemas that a role was granted the use of.
+/// Reads the schemas on which a role has been granted privileges.
 async fn read_usable_schemas(
     transaction: &Transaction<'_>,
     member: &str,
@@ -244,7 +246,8 @@ async fn read_usable_schemas(
         .map_err(|e| without_words(&e))
 }
 
-/// The body of the function. Only standbys count, and only those that stream: of one that is away nothing is known.
+/// Returns the body of `domicile.replayed`. It counts only streaming standbys, because the position
+/// of a disconnected one is unknown.
 fn function_body() -> String {
     format!(
         " SELECT count(*)::integer, (count(*) FILTER (WHERE r.replay_lsn >= $1))::integer \
@@ -252,9 +255,14 @@ fn function_body() -> String {
     )
 }
 
-/// Whose the schema is; whether the function is in it as it should be; whether the schema came with a dump of another store's
-/// database, restored by the application's role: nothing is in it but function and table by their form, which nothing uses; and whether
-/// the table is there.
+/// Returns four booleans:
+///
+/// 1. The current user owns the schema (NULL if it does not exist).
+/// 2. The function exists with the expected definition.
+/// 3. The schema looks as if the application's role restored it from a dump of another store: it
+///    contains only the function and the table, in their expected shape, and nothing depends on
+///    them.
+/// 4. The journal table exists.
 const STATE: &str = "SELECT (SELECT n.nspowner = (SELECT oid FROM pg_roles WHERE rolname = current_user) \
          FROM pg_namespace n WHERE n.nspname = $1::text::name), \
        EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
@@ -277,9 +285,12 @@ const STATE: &str = "SELECT (SELECT n.nspowner = (SELECT oid FROM pg_roles WHERE
              = 'id,sealed,erased_at,object'), \
        to_regclass('domicile.erased') IS NOT NULL";
 
-/// Makes what is Domicile's own. `domicile.replayed(position)`: how many standbys stream, and how many of them have replayed up to there. Workers may
-/// not see the whole of pg_stat_replication, which would also tell them who else is connected. False: the schema is
-/// somebody else's, who could put anything in the function's place.
+/// Creates Domicile's schema, function and journal table. Returns false if another role owns the
+/// schema, because that role could replace the function.
+///
+/// `domicile.replayed(position)` returns how many standbys are streaming, and how many of them have
+/// replayed up to `position`. Workers may not read `pg_stat_replication` directly, because it would
+/// show who else is connected.
 async fn make_own(transaction: &Transaction<'_>) -> anyhow::Result<bool> {
     let row = transaction
         .query_one(STATE, &[&SCHEMA, &function_body()])
@@ -297,7 +308,8 @@ async fn make_own(transaction: &Transaction<'_>) -> anyhow::Result<bool> {
             schema = SCHEMA,
             "recreating a Domicile schema that was restored from a dump"
         );
-        // Without CASCADE: should anything be in it by now, this fails, and nothing is lost.
+        // No CASCADE: if an object has been added in the meantime, the statement fails and nothing
+        // is lost.
         let schema = escape_identifier(SCHEMA);
         transaction
             .batch_execute(&format!(
@@ -329,8 +341,10 @@ async fn make_own(transaction: &Transaction<'_>) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-/// Whom the database belongs to may see the list, or `pg_dump` would refuse to dump the database; and add to it, since a target can be
-/// reached by their name, too. Nobody can read whom a row is about.
+/// Returns the statements that grant the database owner access to the journal, if it lacks that.
+///
+/// The owner needs `SELECT` because `pg_dump` would fail otherwise, and `INSERT` because a target
+/// can also connect as the owner. The rows are encrypted, so they do not reveal the data subjects.
 async fn owners_part(transaction: &Transaction<'_>) -> anyhow::Result<String> {
     let lacking = transaction
         .query_opt(
@@ -353,7 +367,8 @@ async fn owners_part(transaction: &Transaction<'_>) -> anyhow::Result<String> {
     ))
 }
 
-/// Whether a role was granted its part of the list. False, too, while there is none.
+/// Returns whether a role has the workers' privileges on the journal. Returns false if the table
+/// does not exist.
 async fn may_note(transaction: &Transaction<'_>, member: &str) -> anyhow::Result<bool> {
     let row = transaction
         .query_one(
@@ -367,7 +382,7 @@ async fn may_note(transaction: &Transaction<'_>, member: &str) -> anyhow::Result
     row.try_get(0).map_err(|e| without_words(&e))
 }
 
-/// Whether a role was granted the function.
+/// Returns whether a role has been granted `EXECUTE` on `domicile.replayed`.
 async fn may_call(transaction: &Transaction<'_>, member: &str) -> anyhow::Result<bool> {
     let row = transaction
         .query_one(

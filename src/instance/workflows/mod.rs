@@ -1,10 +1,14 @@
-//! What privacy workflows need of this store, made so by its primary.
+//! Provisions the databases, roles and privileges that privacy workflows need in this store. Runs
+//! on the primary.
 //!
-//! Owns the ledger's database and roles (their SQL is `domicile_ledger`'s), and the workers' rights to tables of the
-//! application ([`access`]). Beside the loop: a turn only begins work, or takes its result. It is begun when what is
-//! wanted changes, and every so often, since tables may be made later; what is as it should be costs a few queries.
-//! Never: waits for a standby (every session is local), holds the loop up, deletes a ledger, or puts a row's content into
-//! words.
+//! The SQL for the ledger databases and roles comes from `domicile_ledger`, and [`grants`] manages
+//! the workers' privileges on the application's tables. Reconciliation runs in a background task,
+//! so a tick only starts it or collects its result. It runs when the desired state changes, and
+//! periodically because tables can be created later. If nothing has changed, it costs a few
+//! queries.
+//!
+//! The sessions commit locally and never wait for a standby. A ledger is never dropped, and
+//! messages never contain row content.
 
 pub mod access;
 mod privileges;
@@ -28,28 +32,28 @@ use domicile_api::names::rights::{GROUP_ROLE, Role, database, role};
 use domicile_api::privacy_data_store::{RightsAccess, RightsTrouble};
 use domicile_ledger::{Migrated, migrate, roles};
 
-/// How often it is looked at although nothing changed: a table that was dropped and made anew has lost its grants.
+/// Interval between reconciliations if nothing has changed. A table that was dropped and recreated
+/// has lost its grants.
 const AGAIN: Duration = Duration::from_secs(60);
-/// How often while something is missing: a table is made, or an administrator mends it.
+/// The interval while there are warnings, such as a missing table that may be created at any time.
 const AGAIN_INCOMPLETE: Duration = Duration::from_secs(30);
-/// How often while a workflow has a schema pattern: its erasures fail until a new tenant's tables are granted.
+/// The interval while a workflow has a schema pattern. Its erasures fail until a new tenant's
+/// tables are granted.
 const TENANT_POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// The first pause after a failure; it doubles.
+/// The delay after the first failure. It doubles with each further failure.
 const PAUSE: Duration = Duration::from_secs(2);
-/// The longest.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// After so many failures in a row the workflows are told: one alone may be a failover's.
+/// Number of consecutive failures after which the error is reported to the workflows. A single
+/// failure may be due to a failover.
 const TOLD_AFTER: u32 = 3;
-/// The longest that all of it may take.
 const LIMIT: Duration = Duration::from_secs(180);
-/// The longest that a connection may take.
 const CONNECT: Duration = Duration::from_secs(5);
-/// The longest message of a trouble, in characters; the store's schema says so.
+/// The CRD schema's limit for a status message.
 const MESSAGE_MAX: usize = 512;
-/// Settings of these sessions: a statement that was given up here ends there, too.
+/// Server-side timeouts, so that a statement that the client has abandoned ends too.
 const OPTIONS: &str = "-c statement_timeout=60s -c idle_in_transaction_session_timeout=60s";
 
-/// What workflows are to have.
+/// The access that workflows need in this store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WantedRights {
     /// The application's database.
@@ -59,14 +63,16 @@ pub struct WantedRights {
 }
 
 impl WantedRights {
-    /// What the store's status asks for.
+    /// Reads the desired access from the store's status.
     #[must_use]
     pub fn of(store: &PrivacyDataStore) -> Self {
         let status = store.status.as_ref();
         let mut workflows = status.map(|s| s.rights.clone()).unwrap_or_default();
-        // A drill's twin has nothing in the application's database, and no ledger of its own: see `drills`.
+        // A drill's shadow workflow has no tables in the application's database and no ledger of
+        // its own. See `drills`.
         workflows.retain(|w| well_formed(&w.workflow) && !w.drill);
-        // The API server keeps the order in which entries came; it means nothing.
+        // The API server keeps entries in insertion order. Sort them, so that the order does not
+        // count as a change.
         workflows.sort_by(|a, b| a.workflow.cmp(&b.workflow));
         Self {
             database: store.spec.database.name.clone(),
@@ -75,7 +81,8 @@ impl WantedRights {
     }
 }
 
-/// The schema refuses other names, but an object may be older than its schema, and names of roles are made of this.
+/// Validates a workflow name, from which role names are derived. The CRD schema rejects invalid
+/// names, but an object may predate the schema.
 fn well_formed(workflow: &str) -> bool {
     let first = workflow
         .bytes()
@@ -85,16 +92,16 @@ fn well_formed(workflow: &str) -> bool {
     first && workflow.len() <= 40 && workflow.bytes().all(rest)
 }
 
-/// Where PostgreSQL is.
+/// The address of the local PostgreSQL server's Unix socket.
 #[derive(Clone, Debug)]
 pub struct PostgresSocket {
-    /// The folder of its socket.
+    /// The directory that contains the socket.
     pub run: PathBuf,
-    /// Its port.
     pub port: u16,
 }
 
-/// What remembers what was done; forgotten when PostgreSQL ends, so that a new primary does all of it again.
+/// Reconciles [`DesiredAccess`] in the background. The state is discarded when PostgreSQL stops, so
+/// a new primary reconciles everything again.
 #[derive(Debug, Default)]
 pub struct RightsKeeper {
     done: Option<(WantedRights, Instant)>,
@@ -108,16 +115,16 @@ pub struct RightsKeeper {
     troubles: Vec<RightsTrouble>,
 }
 
-/// What workflows still lack after a turn.
+/// The warnings and problems that remain after a successful reconciliation.
 #[derive(Debug, Default)]
 struct Shortcomings {
-    /// What a person should know beside the troubles.
+    /// Messages for the administrator, in addition to `problems`.
     words: Vec<String>,
-    /// What is missing, of which workflow.
+    /// What is missing, by workflow.
     troubles: Vec<RightsTrouble>,
 }
 
-/// Something that a workflow can't do, no longer than the status takes it.
+/// Builds a problem entry for the status, and truncates `message` to the schema's limit.
 fn trouble(workflow: &str, blocks: bool, message: &str) -> RightsTrouble {
     RightsTrouble {
         workflow: workflow.to_owned(),
@@ -127,19 +134,19 @@ fn trouble(workflow: &str, blocks: bool, message: &str) -> RightsTrouble {
 }
 
 impl RightsKeeper {
-    /// What a person should know.
+    /// Returns the messages for the administrator.
     #[must_use]
     pub fn words(&self) -> &[String] {
         &self.words
     }
 
-    /// What the workflows should know, each of its own.
+    /// Returns the problems to report, by workflow.
     #[must_use]
     pub fn troubles(&self) -> &[RightsTrouble] {
         &self.troubles
     }
 
-    /// One turn.
+    /// Collects a finished reconciliation, and starts a new one if it is due.
     pub fn turn(&mut self, wanted: &WantedRights, socket: &PostgresSocket, now: Instant) {
         self.collect(now);
         if self.work.is_none() && self.due(wanted, now) {
@@ -162,7 +169,7 @@ impl RightsKeeper {
         match &self.done {
             None => true,
             Some((done, _)) if done != wanted => true,
-            // Nothing is wanted, and nothing is left of what was.
+            // No workflow needs access, and the earlier access has been revoked.
             Some(_) if wanted.workflows.is_empty() => false,
             Some((_, at)) => {
                 let mut tables = wanted.workflows.iter().flat_map(|w| &w.tables);
@@ -226,7 +233,7 @@ async fn connect(socket: &PostgresSocket, database: &str) -> anyhow::Result<Link
         .with_context(|| format!("failed to connect to database {database}"))
 }
 
-/// Makes it so.
+/// Sets up the roles and ledgers, disables unused roles, and reconciles the privileges.
 async fn make(wanted: WantedRights, socket: PostgresSocket) -> anyhow::Result<Shortcomings> {
     let mut found = Shortcomings::default();
     let link = connect(&socket, "postgres").await?;
@@ -259,7 +266,7 @@ async fn make(wanted: WantedRights, socket: PostgresSocket) -> anyhow::Result<Sh
             )),
         }
     }
-    // Also if nothing is wanted: of what was granted once, nothing is left then.
+    // This also runs if no workflow needs access, to revoke earlier grants.
     if !members.is_empty() {
         let mut link = connect(&socket, &wanted.database).await?;
         let missing = access::apply(&mut link.client, &wanted, &members).await;
@@ -269,7 +276,8 @@ async fn make(wanted: WantedRights, socket: PostgresSocket) -> anyhow::Result<Sh
     Ok(found)
 }
 
-/// Roles of workflows that need nothing here any more can't log in. All roles of workflows that there are.
+/// Disables login for the workflow roles that are no longer needed, and terminates their sessions.
+/// Returns all existing workflow roles.
 async fn retire(client: &Client, wanted: &WantedRights) -> anyhow::Result<BTreeSet<String>> {
     let all = client
         .query(
@@ -356,6 +364,6 @@ mod tests {
             done: Some((nothing.clone(), begin)),
             ..RightsKeeper::default()
         };
-        assert!(!keeper.due(&nothing, begin + AGAIN * 2), "costs nothing");
+        assert!(!keeper.due(&nothing, begin + AGAIN * 2), "no resync without workflows");
     }
 }

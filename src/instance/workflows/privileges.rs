@@ -1,6 +1,6 @@
-//! Which privileges a worker is to have, and the statements that make it so.
+//! Computes a worker's desired privileges, and the `GRANT` and `REVOKE` statements that apply them.
 //!
-//! Owns the decision: what the workflows ask for, on tables that are there. Pure.
+//! A worker gets what its workflow requests, on the tables that exist. This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,15 +10,15 @@ use super::access::SCHEMA;
 use domicile_api::privacy_data_store::TableAccess;
 use domicile_api::table_name::split_or;
 
-/// Where tables are whose schema isn't given.
+/// The schema of unqualified table names.
 const DEFAULT_SCHEMA: &str = "public";
-/// What triggers of the application may need of whoever erases: to add rows to a table of theirs. We never grant it, so that
-/// somebody else did; and nothing can be read by it.
+/// The privilege that the application's triggers may need when a worker erases rows. Domicile never
+/// grants it, so a user did, and it allows no reads.
 const OF_TRIGGERS: &str = "INSERT";
-/// So many of what is missing are named.
+/// Maximum number of missing objects that a message names.
 const NAMED: usize = 5;
 
-/// A right: on a table, or on one of its columns.
+/// A privilege on a table, or on one of its columns.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Right {
     pub(super) schema: String,
@@ -27,10 +27,10 @@ pub(super) struct Right {
     pub(super) column: Option<String>,
 }
 
-/// What is there of a table.
+/// A relation's entry in the catalog.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Table {
-    /// PostgreSQL's letter: r, p, v, …
+    /// `pg_class.relkind`.
     pub(super) kind: String,
     pub(super) row_security: bool,
     pub(super) columns: BTreeSet<String>,
@@ -38,7 +38,8 @@ pub(super) struct Table {
 
 pub(super) type Tables = BTreeMap<(String, String), Table>;
 
-/// What a worker was granted, and the schemas that it may use, without what triggers may need: that is left as it is.
+/// Removes the privileges that triggers may need, and the schemas used only for them, from a
+/// worker's current grants, so that they are not revoked.
 pub(super) fn without_triggers(
     found: BTreeSet<Right>,
     mut usages: BTreeSet<String>,
@@ -53,12 +54,13 @@ pub(super) fn without_triggers(
     (found, usages)
 }
 
-/// Schema and table of a name as a workflow has it.
+/// Splits a workflow's table name into schema and name.
 pub(super) fn split(name: &str) -> (String, String) {
     split_or(DEFAULT_SCHEMA, name)
 }
 
-/// The rights that are wanted on what is there, and what isn't, in words.
+/// Returns the grants for the requested tables that exist, and a message for each request that
+/// cannot be met.
 pub(super) fn rights(wanted: &[TableAccess], tables: &Tables) -> (BTreeSet<Right>, Vec<String>) {
     let mut rights = BTreeSet::new();
     let mut missing = Vec::new();
@@ -68,7 +70,7 @@ pub(super) fn rights(wanted: &[TableAccess], tables: &Tables) -> (BTreeSet<Right
             missing.push(format!("table {} does not exist", access.table));
             continue;
         };
-        // A materialized view is read only: what it shows goes when it is refreshed.
+        // A materialized view is read-only. Its rows are erased by refreshing it.
         let is_view = table.kind == "m";
         if !["r", "p", "m"].contains(&table.kind.as_str()) {
             missing.push(format!("{} is not a table", access.table));
@@ -104,8 +106,9 @@ pub(super) fn rights(wanted: &[TableAccess], tables: &Tables) -> (BTreeSet<Right
     (rights, missing)
 }
 
-/// Whether a worker with privileges on these tables needs BYPASSRLS. A policy of its own would not do: restrictive policies would still hide
-/// rows from it. The attribute grants no privilege, so it affects only tables that the worker may access anyway.
+/// Returns whether a worker with privileges on these tables needs BYPASSRLS. A dedicated policy
+/// would not be enough, because restrictive policies would still hide rows. The attribute grants no
+/// privilege, so it affects only tables that the worker may access anyway.
 pub(super) fn needs_rls_bypass(granted: &Tables) -> bool {
     granted.values().any(|table| table.row_security)
 }
@@ -122,7 +125,8 @@ pub(super) fn describe_missing(database: &str, missing: &[String]) -> String {
     )
 }
 
-/// The statements that bring a role's rights from what it has to what is wanted.
+/// Returns the statements that change a role's grants from `current` to `desired`. Set
+/// `needs_domicile_schema` if the role also needs `USAGE` on Domicile's schema.
 pub(super) fn changes(
     member: &str,
     found: &BTreeSet<Right>,
@@ -277,8 +281,8 @@ mod tests {
     }
 
     proptest! {
-        /// Every statement grants something that is wanted and wasn't there, or revokes something that was there and
-        /// isn't wanted; what is as it should be costs none.
+        /// Each statement grants a missing desired privilege or revokes an undesired one. Matching
+        /// grants need no statement.
         #[test]
         fn nothing_is_granted_that_is_not_wanted(found in any_rights(), wanted in any_rights()) {
             let none = BTreeSet::new();

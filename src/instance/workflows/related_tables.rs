@@ -1,7 +1,8 @@
-//! The read privileges that workers need on tables that no rule lists.
+//! Computes the read privileges that workers need on tables that no rule lists.
 //!
-//! An export reads the tables that a deletion would reach by `ON DELETE CASCADE`. A `referencedBy` rule reads the foreign key
-//! columns that refer to its table, to check whether a row is shared. Workers get nothing else of unlisted tables.
+//! An export reads the tables that a deletion would reach by `ON DELETE CASCADE`. A `referencedBy`
+//! rule reads the foreign key columns that refer to its table, to check whether a row is shared.
+//! Workers get no other privileges on unlisted tables.
 
 use std::collections::BTreeSet;
 
@@ -28,8 +29,8 @@ const RELATED_TABLES_SQL: &str = "WITH RECURSIVE foreign_key AS ( \
      SELECT n.nspname::text, c.relname::text, needed.column_name FROM needed \
      JOIN pg_class c ON c.oid = needed.oid JOIN pg_namespace n ON n.oid = c.relnamespace";
 
-/// Adds those privileges to `rights`, which has the privileges on the listed tables. `referenced`: the schemas and names of
-/// the tables of `referencedBy` rules.
+/// Adds the read privileges on related tables to `grants`, which holds the privileges on the listed
+/// tables. `referenced` holds the schemas and names of the tables of `referencedBy` rules.
 pub(super) async fn add_read_privileges(
     transaction: &Transaction<'_>,
     referenced: &BTreeSet<(String, String)>,

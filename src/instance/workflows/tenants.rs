@@ -10,15 +10,13 @@ use domicile_api::schema_pattern::{SchemaPattern, qualify};
 const TABLES_NAMED_SQL: &str = "SELECT n.nspname::text, c.relname::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE c.relname = ANY ($1::text[]::name[]) AND c.relkind IN ('r', 'p', 'm') ORDER BY 1";
 
-/// Whether a table's schema is a pattern.
+/// Returns whether a table's schema is a pattern.
 pub(super) fn has_pattern(access: &TableAccess) -> bool {
     SchemaPattern::split(&access.table).is_some()
 }
 
-/// Replaces each pattern with the tables that match it. A pattern without a match stays, and is reported as a missing table.
-///
-/// # Errors
-/// PostgreSQL's error code.
+/// Replaces each pattern with the tables that match it. A pattern without a match stays, and is
+/// reported as a missing table.
 pub async fn expand(
     client: &impl GenericClient,
     tables: &[TableAccess],

@@ -1,44 +1,42 @@
-//! What is done with PostgreSQL while its instance stands still, and at the end.
+//! Decides what to do with PostgreSQL during and at the end of a freeze. The decision is a pure
+//! function.
 //!
-//! Owns the decision. Pure. Never: lets one go on whose lease is over, since others may have elected a primary by then, and this one
-//! would answer its clients once more.
+//! PostgreSQL is never resumed after its lease has expired: the other instances may have elected a
+//! new primary, and the old one would answer its clients again.
 
 use crate::postgres::halt::Motion;
 
-/// What the decision rests on.
+/// Inputs of the decision.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StandstillSeen {
-    /// PostgreSQL's processes.
     pub(super) processes: Motion,
-    /// Nobody wants it to stand still any more.
+    /// The freeze has expired or was canceled.
     pub(super) over: bool,
-    /// A primary may not serve any more.
     pub(super) lease_over: bool,
-    /// Open sessions are to hang, not to end.
+    /// The drill requires open sessions to hang instead of being closed.
     pub(super) sessions_hang: bool,
 }
 
-/// What is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StandstillStep {
-    /// Its processes are stopped.
+    /// Suspend PostgreSQL's processes.
     Stop,
-    /// Nothing: it is as it should be.
+    /// Do nothing.
     Hold,
-    /// Its processes go on, and the instance takes part again.
+    /// Resume the processes and rejoin the protocol.
     GoOn,
-    /// It is killed as it stands.
+    /// Kill the processes without resuming them.
     Kill,
-    /// There is no PostgreSQL, and the instance takes part again.
+    /// Rejoin the protocol. PostgreSQL is not running.
     End,
 }
 
-/// The next step.
 pub(super) fn next_step(seen: StandstillSeen) -> StandstillStep {
     match (seen.processes, seen.over) {
         (Motion::Gone, true) => StandstillStep::End,
         (Motion::Gone, false) => StandstillStep::Hold,
-        // One that moves now wasn't stopped in time, or somebody has woken it.
+        // A process that is running at this point was not suspended in time, or was resumed
+        // externally.
         (Motion::Moves, _) | (Motion::Stands, true) if seen.lease_over => StandstillStep::Kill,
         (Motion::Stands, false) if seen.lease_over && !seen.sessions_hang => StandstillStep::Kill,
         (_, true) => StandstillStep::GoOn,
@@ -71,11 +69,11 @@ mod tests {
             assert_eq!(of(Moves, false, false, hang), Stop);
             assert_eq!(of(Stands, false, false, hang), Hold);
             assert_eq!(of(Moves, true, false, hang), GoOn);
-            assert_eq!(of(Stands, true, false, hang), GoOn, "over within the lease");
+            assert_eq!(of(Stands, true, false, hang), GoOn, "freeze ended within the lease");
             assert_eq!(
                 of(Moves, false, true, hang),
                 Kill,
-                "woken, or never stopped"
+                "resumed externally, or never suspended"
             );
             assert_eq!(of(Moves, true, true, hang), Kill);
             assert_eq!(of(Stands, true, true, hang), Kill);

@@ -1,3 +1,5 @@
+//! Tests of the witness client against in-memory storage.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,7 +15,7 @@ use crate::apiserver::store_view::Shelf;
 use domicile_api::names::WITNESS_KEY;
 use domicile_failover::{Configuration, Durability, Message, Register, Rule, Term};
 
-/// An object with compare-and-swap, and everything that can go wrong with it.
+/// An in-memory witness object with compare-and-swap and fault injection.
 #[derive(Debug, Default)]
 struct Fake {
     object: Mutex<Option<ConfigMap>>,
@@ -21,7 +23,7 @@ struct Fake {
     reads: AtomicU32,
     writes: AtomicU32,
     away: AtomicBool,
-    /// So many writes find that somebody else was first.
+    /// Number of upcoming writes that fail with a conflict.
     contended: AtomicU32,
 }
 
@@ -129,7 +131,6 @@ fn start(fake: &Arc<Fake>, me: &str) -> Witness {
     witness
 }
 
-/// The next answer.
 async fn answer(witness: &mut Witness) -> Message<String> {
     loop {
         let said = timeout(Duration::from_secs(5), witness.said()).await;
@@ -140,7 +141,7 @@ async fn answer(witness: &mut Witness) -> Message<String> {
     }
 }
 
-/// Whatever comes until this does.
+/// Discards events until `expected` arrives.
 async fn until(witness: &mut Witness, wanted: Said) {
     while timeout(Duration::from_secs(5), witness.said())
         .await
@@ -160,7 +161,7 @@ async fn a_heartbeat_is_written_before_it_is_answered() {
         seq: 7, term: 3, ..
     } = answer(&mut witness).await
     else {
-        panic!("another answer");
+        panic!("unexpected response");
     };
     let register = fake.register().unwrap();
     assert_eq!((register.beat, register.promised), ((3, 7), 3));
@@ -176,7 +177,7 @@ async fn one_who_was_slower_reads_again_before_it_answers() {
     answer(&mut witness).await;
     assert_eq!(fake.reads.load(Ordering::SeqCst), 3);
     assert_eq!(fake.writes.load(Ordering::SeqCst), 1);
-    // And gives up at some time.
+    // The number of attempts is limited.
     fake.contended.store(100, Ordering::SeqCst);
     witness.ask(W.into(), beat(3, 8));
     until(
@@ -210,10 +211,10 @@ async fn a_vote_is_given_only_after_it_was_watched_for_the_detection_time() {
         panic!("refused");
     };
     assert_eq!(fake.register().unwrap().promised, 4);
-    // The old primary hears of it.
+    // The old primary learns of the new promise.
     first.ask(W.into(), beat(3, 8));
     let Message::Heard { promised: 4, .. } = answer(&mut first).await else {
-        panic!("another answer");
+        panic!("unexpected response");
     };
 }
 
@@ -232,7 +233,7 @@ async fn who_knows_the_primary_dead_need_not_watch() {
     let Message::PreVoted { granted: true, .. } = answer(&mut second).await else {
         panic!("refused");
     };
-    // Of another term it knows nothing.
+    // Knowledge about another term's primary does not count.
     second.brief(WitnessBrief {
         detection: 60_000,
         dead: Some(2),
@@ -250,14 +251,14 @@ async fn an_object_made_anew_is_another_voter() {
     witness.ask(W.into(), beat(3, 7));
     answer(&mut witness).await;
     let kept = serde_json::to_string(&fake.register().unwrap()).unwrap();
-    // Brought back with what the first one held.
+    // Recreate the object with the first object's state.
     fake.put("v", Some(kept));
     witness.ask(W.into(), beat(3, 8));
     until(&mut witness, Said::Seen(Some("witness/v".into()))).await;
     witness.ask("witness/v".into(), vote(9));
     loop {
         if let Said::Answer { from, message } = witness.said().await {
-            // Nothing of what the first one had promised or heard.
+            // None of the first object's promises or heartbeats carry over.
             assert_eq!(from, "witness/v");
             assert_eq!(
                 message,
@@ -281,7 +282,7 @@ async fn one_that_cannot_be_read_or_reached_says_nothing() {
     let mut witness = start(&fake, "s-1/a");
     witness.ask(W.into(), beat(3, 7));
     let Said::Trouble(Some(why)) = witness.said().await else {
-        panic!("no trouble");
+        panic!("expected an error");
     };
     assert!(
         why.contains("failed to read the witness object in the API server: away"),
@@ -292,7 +293,7 @@ async fn one_that_cannot_be_read_or_reached_says_nothing() {
     witness.ask(W.into(), beat(3, 8));
     until(&mut witness, Said::Seen(Some(W.into()))).await;
     let Said::Trouble(Some(why)) = witness.said().await else {
-        panic!("no trouble");
+        panic!("expected an error");
     };
     assert!(why.contains("delete the ConfigMap"), "{why}");
     assert_eq!(fake.writes.load(Ordering::SeqCst), 0);

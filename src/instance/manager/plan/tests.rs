@@ -1,3 +1,5 @@
+//! Unit and property tests of the instance planner.
+
 use super::*;
 use proptest::prelude::*;
 
@@ -63,7 +65,7 @@ fn is_wait(step: &NextStep) -> bool {
 fn failure(step: &NextStep) -> &str {
     match step {
         NextStep::Fail(why) => why,
-        other => panic!("{other:?} is no failure"),
+        other => panic!("{other:?} is not a failure"),
     }
 }
 
@@ -76,7 +78,7 @@ fn an_empty_volume() {
         ..known()
     };
     assert!(failure(&of("s-1", ungoverned)).contains("volume has lost its data"));
-    // A standby of it has data, even if nobody wrote the store's own identifier yet.
+    // A standby has data, although the store's own system identifier is not recorded yet.
     let reported = StoreSeen {
         any_identifier: true,
         ..store()
@@ -98,7 +100,8 @@ fn an_empty_volume() {
             ..store()
         }
     )));
-    // Whoever was the first: once the instances agree on another, its lost volume is a copy to be made anew.
+    // Once the instances have agreed on a configuration, any instance with a lost volume is
+    // re-cloned, even the bootstrap primary.
     for me in ["s-1", "s-2"] {
         let copy = |ready| {
             let duty = Duty::Copy { ready };
@@ -107,12 +110,12 @@ fn an_empty_volume() {
         assert_eq!(copy(true), NextStep::Clone { replace: false });
         assert!(is_wait(&copy(false)));
     }
-    // Only what was there is lost.
+    // Data loss is reported only for a volume that once held data.
     for held in [true, false] {
         let empty = seen("s-2", Some(known()), VolumeContent::Empty);
         let empty = InstanceSeen { held, ..empty };
         let NextStep::Wait(why) = next(&with(Duty::Standby, empty)) else {
-            panic!("it has nothing to begin with");
+            panic!("expected to wait on an empty volume");
         };
         assert_eq!(why.contains("volume has lost its data"), held, "{why}");
     }
@@ -125,7 +128,7 @@ fn a_volume_with_data() {
         assert_eq!(
             of("s-1", known(), cluster("7", standby)),
             NextStep::Start(RunMode::Standby),
-            "whatever it was before"
+            "starts as a standby regardless of its previous role"
         );
     }
     assert!(
@@ -139,7 +142,8 @@ fn a_volume_with_data() {
     );
     other.programs = Programs::Major(18);
     assert!(failure(&next(&other)).contains("PostgreSQL 17, but the image has PostgreSQL 18"));
-    // Its memory of votes is gone, and the others have gone on: no first voter a second time.
+    // The instance has lost its voting state and the others have moved on. It must not become the
+    // first voter again.
     assert_eq!(
         next(&seen("s-1", Some(known()), cluster("7", false))),
         NextStep::Start(RunMode::Standby)
@@ -159,7 +163,7 @@ fn without_the_api_server_what_was_serves_again() {
         ))
     };
     assert_eq!(at(Freshness::Remembered), NextStep::Start(RunMode::Standby));
-    // It has a moment to say what is asked for by now.
+    // The API server first gets some time to return the current spec.
     assert!(is_wait(&at(Freshness::Asking)));
     let asking = StoreSeen {
         freshness: Freshness::Asking,
@@ -186,7 +190,7 @@ fn a_founding_primary_opens_once_the_store_knows_it() {
     assert_eq!(
         next(&s),
         NextStep::Found,
-        "also one from before there were votes"
+        "also applies to a store that predates elections"
     );
     s.duty = Duty::Standby;
     s.process = Process::Running(RunMode::Founding);
@@ -251,7 +255,7 @@ fn what_is_left_of_a_copy_is_replaced_when_somebody_serves() {
     for duty in [copy(false), Duty::Standby, Duty::Primary] {
         assert!(failure(&of(duty, true)).contains("as soon as a primary is running"));
     }
-    // Nobody knows whose that is.
+    // The origin of the files is unknown.
     for duty in [copy(true), copy(false), Duty::Standby, Duty::Unknown] {
         assert!(failure(&of(duty, false)).contains("the volume was not modified"));
     }
@@ -389,10 +393,10 @@ proptest! {
         let primary = store.and_then(|x| x.primary.as_deref()) == Some("s-1");
 
         if s.job.is_some() {
-            prop_assert!(is_wait(&step), "two pieces of work at once");
+            prop_assert!(is_wait(&step), "two jobs at once");
         }
         if matches!(s.duty, Duty::StandStill(_)) {
-            prop_assert!(is_wait(&step), "nothing is done with what stands still");
+            prop_assert!(is_wait(&step), "a frozen instance must only wait");
         }
         match step {
             NextStep::InitDb => {
@@ -408,7 +412,7 @@ proptest! {
                     VolumeContent::Empty | VolumeContent::Cluster(_) => true,
                     VolumeContent::Remains(_) => s.held,
                     VolumeContent::Unusable(_) => false,
-                }, "nobody knows whose that is");
+                }, "data of unknown origin must not be replaced");
                 prop_assert!(!s.leftover);
             }
             NextStep::Start(mode) => {

@@ -1,3 +1,5 @@
+//! Tests of the rendered PostgreSQL configuration.
+
 use super::*;
 use domicile_api::PrivacyDataStore;
 use kube::CustomResourceExt;
@@ -51,7 +53,7 @@ fn rendered_with(
     })
 }
 
-/// The last value of a parameter, which is the one PostgreSQL takes.
+/// Returns the last value of a parameter, which is the one that PostgreSQL uses.
 fn value<'a>(conf: &'a str, name: &str) -> Option<&'a str> {
     conf.lines()
         .filter_map(|l| l.split_once(" = "))
@@ -130,7 +132,7 @@ fn places_that_an_application_cannot_take_leave_it_most() {
             .parse::<u64>()
             .unwrap()
     };
-    // PostgreSQL starts only if some are left beside these and the superuser's ten.
+    // PostgreSQL starts only if some connections remain after these and the ten for the superuser.
     assert_eq!(
         ["11", "19", "100", "1000", "many"].map(|asked| reserved(asked, 0)),
         [0, 1, 18, 18, 0]
@@ -160,7 +162,7 @@ fn where_people_are_erased_no_file_of_the_log_is_used_again() {
     let conf = rendered_for((true, true), 17, &user, &BTreeMap::new());
     assert_eq!(value(&conf, "wal_recycle"), Some("off"));
     assert_eq!(value(&conf, "wal_keep_size"), Some("32MB"));
-    // Who is away needs more of it after a failover, or has to be copied anew.
+    // An unavailable instance needs more WAL after a failover, or it must be re-cloned.
     let conf = rendered_for((true, false), 17, &user, &BTreeMap::new());
     assert_eq!(value(&conf, "wal_recycle"), Some("off"));
     assert_eq!(value(&conf, "wal_keep_size"), Some("204MB"));
@@ -249,7 +251,7 @@ proptest! {
     fn no_value_leaves_its_line(value in "\\PC{0,30}", extra in "[\n\r'\\\\]{0,4}") {
         let quoted = quote(&format!("{value}{extra}"));
         prop_assert!(!quoted.contains('\n') && !quoted.contains('\r'));
-        // Inside the quotes, quotes come in pairs and no backslash stands before the last one alone.
+        // Inside the value, quotes are doubled and no lone backslash escapes the closing quote.
         let inner = &quoted[1..quoted.len() - 1];
         let mut chars = inner.chars().peekable();
         while let Some(c) = chars.next() {

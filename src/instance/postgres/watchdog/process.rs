@@ -1,13 +1,15 @@
-//! The watchdog process itself: a clock, a pipe, and SIGKILL.
+//! The watchdog process, which kills PostgreSQL when its deadline passes or the instance manager
+//! exits.
 //!
-//! Owns the waiting and the killing. Standard library and system calls only, one thread, no runtime.
-//! Never: kills before the deadline unless the manager is gone; kills a process that it wasn't told of.
+//! It is single-threaded, and uses only the standard library and system calls. It kills only the
+//! postmaster that it was given and that postmaster's processes, and never before the deadline
+//! unless the instance manager is gone.
 //!
-//! It wakes for a message, for the deadline (by a timer of the boot-time clock, which also counts a suspended
-//! machine's time), or for the end of its input. Whatever it wakes for, it first takes the messages that are there,
-//! without waiting, and then looks at the clock: a deadline is absolute, so a message that was written before a
-//! freeze can't make it go on after one, while one that is still good must not be overlooked because this process
-//! was the late one.
+//! The process wakes on a command, on EOF, or on a timer of the boot-time clock, which also
+//! advances while the machine is suspended. After each wakeup it first drains the pending commands
+//! without blocking, and then reads the clock. Deadlines are absolute, so a command written before
+//! a freeze cannot keep PostgreSQL alive after it, and a deadline that is still valid is not missed
+//! if the watchdog itself was delayed.
 
 use std::fs::File;
 use std::io;
@@ -26,21 +28,21 @@ use crate::postgres::kill::Family;
 use crate::postgres::proc::Proc;
 use domicile_shared::clock::boottime_ms;
 
-/// How long one attempt to kill goes on before it's reported.
+/// How long one attempt to kill PostgreSQL lasts before its result is reported.
 const ATTEMPT: Duration = Duration::from_secs(5);
-/// Between two looks at processes that were killed.
+/// Interval between checks for surviving processes.
 const PAUSE: Duration = Duration::from_millis(1);
-/// Messages taken at once; whoever writes faster must not keep it from looking at the clock.
+/// Limits the commands read per wakeup, so that a fast writer cannot starve the deadline check.
 const RECORDS: usize = 64;
 
-/// What the manager says.
+/// A command from the instance manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Word {
     Serve(Proc, u64),
     Release,
 }
 
-/// A message, padded.
+/// Pads `text` with spaces to a full record.
 #[must_use]
 pub fn record(text: &str) -> [u8; RECORD] {
     let mut record = [b' '; RECORD];
@@ -65,15 +67,15 @@ fn parse(record: &[u8]) -> Option<Word> {
     words.next().is_none().then_some(word)
 }
 
-/// Runs until the input ends.
+/// Runs the watchdog until its standard input is closed.
 #[must_use]
 pub fn main() -> ExitCode {
-    // Without a buffer: what lay in it, no poll would tell of.
+    // Read unbuffered, because `poll` would not report data in a userspace buffer.
     let input = io::stdin().as_fd().try_clone_to_owned().map(File::from);
     match input.and_then(|input| run(input, &mut io::stdout().lock())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
-            // Its manager starts another.
+            // The instance manager starts a new watchdog.
             eprintln!("domicile watchdog: {e}");
             ExitCode::FAILURE
         }
@@ -95,7 +97,7 @@ fn run(mut input: impl io::Read + AsFd, output: &mut impl io::Write) -> io::Resu
     let mut guarded: Option<Guarded> = None;
     loop {
         let said = read_orders(&mut input);
-        // What it can't read, it can't obey: as good as no manager.
+        // Treat unreadable input as if the instance manager had exited.
         let manager = *said.as_ref().unwrap_or(&Heard::Over(None));
         if let Heard::On(Some(word)) | Heard::Over(Some(word)) = manager {
             guarded = obey(word, guarded);
@@ -106,7 +108,7 @@ fn run(mut input: impl io::Read + AsFd, output: &mut impl io::Write) -> io::Resu
         {
             let (killed, left) = end(&mut guard.family);
             let done = left == 0;
-            // To a manager that is gone it says it in vain.
+            // The write fails if the instance manager is gone.
             let _ = if done {
                 writeln!(output, "killed {killed}")
             } else {
@@ -116,7 +118,7 @@ fn run(mut input: impl io::Read + AsFd, output: &mut impl io::Write) -> io::Resu
             if done {
                 guarded = None;
             } else {
-                // Processes that can't be killed yet: again at once, after another look at what is said.
+                // Some processes survived. Read new commands, then retry immediately.
                 continue;
             }
         }
@@ -148,13 +150,14 @@ fn instant(ms: u64) -> TimeSpec {
     TimeSpec::from_duration(whole)
 }
 
+/// Whether the input is still open, and the last command that was read from it.
 #[derive(Clone, Copy, Debug)]
 enum Heard {
     On(Option<Word>),
     Over(Option<Word>),
 }
 
-/// Takes what is there, without waiting; the last word counts.
+/// Reads the pending commands without blocking. Only the last command is returned.
 fn read_orders(input: &mut impl io::Read) -> io::Result<Heard> {
     let mut word = None;
     for _ in 0..RECORDS {
@@ -168,7 +171,7 @@ fn read_orders(input: &mut impl io::Read) -> io::Result<Heard> {
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock && filled == 0 => {
                     return Ok(Heard::On(word));
                 }
-                // The manager writes whole records or none.
+                // The instance manager writes records atomically, so a partial record is an error.
                 Err(e) => return Err(e),
             }
         }
@@ -193,7 +196,8 @@ fn obey(word: Word, guarded: Option<Guarded>) -> Option<Guarded> {
     }
 }
 
-/// Kills all of it. Returns how many there were, and how many are left after [`ATTEMPT`].
+/// Kills the process tree. Returns how many processes were found, and how many are still alive
+/// after [`KILL_ATTEMPT_TIMEOUT`].
 fn end(family: &mut Family) -> (usize, usize) {
     let begun = Instant::now();
     let mut seen = std::collections::BTreeSet::new();
@@ -205,7 +209,8 @@ fn end(family: &mut Family) -> (usize, usize) {
                 seen.extend(living);
                 left
             }
-            // Out of file descriptors or memory, for a moment: whoever was killed is known from before.
+            // Temporarily out of file descriptors or memory. The processes that were killed are
+            // known from earlier rounds.
             Err(_) => 1,
         };
         if begun.elapsed() >= ATTEMPT {

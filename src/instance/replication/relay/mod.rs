@@ -1,32 +1,39 @@
-//! The way from a standby's receiver to an upstream that is far away.
+//! A local replication proxy that lets a standby resume streaming from a distant upstream quickly
+//! after a failover.
 //!
-//! Owns the sessions that are kept ready with instances in other regions, and the socket by which PostgreSQL's receiver
-//! comes to one of them. Never: is on the way to an upstream nearby; keeps a way open that was cut ([`Relay::close`]);
-//! sends an upstream, or acknowledges, anything by itself.
+//! The relay keeps idle replication sessions open to instances in other regions, and listens on a
+//! Unix socket for PostgreSQL's WAL receiver. It is not used for nearby upstreams, forwards nothing
+//! after [`Relay::close`], and never originates WAL for an upstream or an acknowledgment.
 //!
-//! # Why
-//! A new primary can't acknowledge a commit before a standby streams from it. Between regions that is what a failover takes
-//! most of its time for: a receiver that is told of its upstream needs ten ways there and back (TCP, TLS, a greeting, five
-//! questions, one after the other), and receives the log from its file's beginning on, over a connection that the network
-//! doesn't trust yet (RFC 5681, slow start), twice: once for the timeline that ended. At 80 ms there and back that is 1.3 s.
+//! # Motivation
+//! A new primary cannot acknowledge a commit until a standby streams from it. Between regions, this
+//! dominates the failover time. A WAL receiver needs ten round trips to a new upstream (TCP, TLS,
+//! startup, and five sequential commands). It then receives the current segment from its start,
+//! over a connection in TCP slow start (RFC 5681), and does so twice: once for the old timeline and
+//! once for the new. At a round-trip time (RTT) of 80 ms, that takes 1.3 s.
 //!
-//! So each instance keeps a replication session with every voter that is far away, and hands its receiver to that one
-//! when it is told to follow it. If there is none, since the network was away, one is made then. What the receiver is going to
-//! ask is asked for it at once; and what it wants to be sent though the copy has it already is read from the copy's own
-//! files. Then it is one way there and back.
+//! Each instance therefore keeps a replication session with every distant voter, and connects its
+//! receiver to that session when it has to follow the voter. If there is no session, for example
+//! after a network outage, one is opened on demand. The relay pipelines the commands that the
+//! receiver will send, and serves WAL that the standby already has from local files. This takes a
+//! single round trip.
 //!
-//! # Why it is safe
-//! Only the receiver acknowledges, what it has on disk, as ever; a relay may lose an acknowledgement, which its end does
-//! too, but makes none. A cut closes the way and ends the receiver, as a process. The first is what keeps one out that begins
-//! late, by a `primary_conninfo` that was read before the cut, as the missing key does on the direct way. One that waits for an
-//! upstream needs no cut: nothing has gone from it to anybody. What comes from the
-//! copy's own files is what the upstream begins with: its history says that its timeline goes on from this copy's at
-//! exactly the place where this copy ends, and the protocol's eras, which unlike timelines have no two of the same name, say
-//! the same.
+//! # Correctness
+//! Only the WAL receiver acknowledges, and only WAL that it has on disk. The relay can lose an
+//! acknowledgment, as can any connection that ends, but never creates one.
 //!
-//! # Why only there
-//! Nearby it gains a few milliseconds, and costs every commit two hops more ([`super::receiver`]). Far away those are
-//! nothing beside the way itself.
+//! Detaching closes the route and terminates the receiver process. The closed route locks out a
+//! receiver that starts late with a stale `primary_conninfo`, as the removed client key does for
+//! direct connections. A receiver that is still waiting for its upstream needs no detaching,
+//! because nothing has been forwarded for it.
+//!
+//! Locally served WAL is a prefix of the upstream's WAL. The upstream's timeline history must fork
+//! from the local timeline exactly at the local end of WAL, and the failover protocol's eras, which
+//! unlike timeline IDs are unique, must agree.
+//!
+//! # Why only for distant upstreams
+//! For a nearby upstream, the relay would save a few milliseconds per failover and add two hops to
+//! every commit ([`super::wal_receiver`]). For a distant one, those hops are negligible.
 
 mod passage;
 #[cfg(test)]
@@ -61,41 +68,41 @@ pub use passage::Level;
 use passage::Way;
 use session::RelaySession;
 
-/// Between two checks who is far away and whether the sessions stand.
+/// Interval between RTT measurements and session health checks.
 const EVERY: Duration = Duration::from_secs(5);
-/// How many measurements say how far away somebody is: the nearest counts, since a busy machine only makes it seem farther.
+/// Number of RTT samples kept per peer. The minimum counts, because load can only make a peer seem
+/// more distant.
 const MEASUREMENTS: usize = 3;
-/// How long a connection may take to be made.
 const LIMIT: Duration = Duration::from_secs(LIMIT_SECONDS as u64);
 const LIMIT_SECONDS: u32 = 3;
 
-/// Another voter.
+/// Another voter of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Other {
-    /// Where it is.
     pub at: IpAddr,
-    /// Whether this instance may have to follow it next: a session is kept ready then. Of anybody else it is only measured
-    /// how far away he is.
+    /// Whether this instance may have to follow the peer next. If so, an idle session is kept open.
+    /// Otherwise only the RTT is measured.
     pub next: bool,
 }
 
-/// What there is to know.
+/// The static configuration of a [`Relay`].
 pub struct RelayConfig {
-    /// This voter, as an upstream's synchronous rule names it.
+    /// This instance's voter name, as it appears in an upstream's `synchronous_standby_names`.
     pub me: String,
-    /// Where sockets are.
+    /// The directory for Unix sockets.
     pub run: PathBuf,
-    /// PGDATA.
     pub data: PathBuf,
     /// PostgreSQL's port.
     pub port: u16,
-    /// The port at which managers listen, which answers without PostgreSQL's having to begin a process.
+    /// The instance managers' peer port. The RTT is measured against it, so that PostgreSQL does
+    /// not have to fork a process.
     pub peers: u16,
-    /// How long a way there and back takes, at least, for which this is worth while.
+    /// The RTT from which a peer counts as distant.
     pub beyond: Duration,
 }
 
-/// The sessions that are kept ready, and the way of the receiver that uses one. Dropping it closes all.
+/// Manages the idle sessions and the WAL receiver's route to its upstream. Dropping it closes all
+/// connections.
 pub struct Relay {
     shared: Arc<Shared>,
     _keeper: AbortOnDropHandle<()>,
@@ -105,15 +112,15 @@ struct Shared {
     config: RelayConfig,
     certificate: watch::Receiver<Option<Certificate>>,
     others: watch::Sender<BTreeMap<String, Other>>,
-    /// Who is far away, and where that was.
+    /// The distant peers by name, with the address at which they were measured.
     far: Mutex<BTreeMap<String, IpAddr>>,
     ready: Mutex<BTreeMap<String, RelaySession>>,
     way: Mutex<Option<Open>>,
-    /// Seconds of silence after which a connection counts as dead, as on the direct way.
+    /// Seconds without traffic after which a connection counts as dead, as for direct connections.
     silence: AtomicU32,
 }
 
-/// A way that is open.
+/// An open route and its accept task. Dropping it closes the route.
 struct Open {
     way: Arc<Way>,
     upstream: Upstream,
@@ -123,21 +130,22 @@ struct Open {
 
 impl Drop for Open {
     fn drop(&mut self) {
-        // A task that is told to end goes on to its next pause.
+        // An aborted task keeps running until its next await point.
         self.way.closed.store(true, Ordering::SeqCst);
     }
 }
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        // The way's task holds what the way is in.
+        // Break the reference cycle: the route's task holds the shared state that owns the route.
         self.close();
         lock(&self.shared.ready).clear();
     }
 }
 
 impl Relay {
-    /// Begins to be ready for those whom [`Relay::attend`] names, once there is a certificate.
+    /// Starts the background task that keeps sessions with the peers from [`Relay::set_peers`],
+    /// once a certificate is available.
     #[must_use]
     pub fn start(config: RelayConfig, certificate: watch::Receiver<Option<Certificate>>) -> Self {
         let shared = Arc::new(Shared {
@@ -156,7 +164,8 @@ impl Relay {
         }
     }
 
-    /// Who the other voters are; and after how many seconds of silence a connection counts as dead.
+    /// Sets the other voters, and the seconds without traffic after which a connection counts as
+    /// dead.
     pub fn attend(&self, others: BTreeMap<String, Other>, silence: u32) {
         self.shared.silence.store(silence, Ordering::Relaxed);
         self.shared.others.send_if_modified(|now| {
@@ -166,8 +175,11 @@ impl Relay {
         });
     }
 
-    /// Opens the way to `upstream`, if that is far away, or a receiver waits for it: the folder that a receiver is to take for
-    /// its host. Any other way is closed. `level`: where the copy ends, which is a beginning of the upstream's.
+    /// Opens the route to `upstream` if it is distant or a WAL receiver is already waiting for it,
+    /// and closes any other route.
+    ///
+    /// Returns the socket directory to use as the receiver's `host`. `local_end` is the end of the
+    /// local WAL, which must be a prefix of the upstream's WAL.
     pub fn open(&self, upstream: &Upstream, slot: &str, level: Option<Level>) -> Option<PathBuf> {
         let awaited = lock(&self.shared.way).as_ref().and_then(|open| {
             let same = open.upstream == *upstream && open.way.slot == slot;
@@ -189,8 +201,11 @@ impl Relay {
         Some(folder)
     }
 
-    /// Lets a receiver come that is going to have this upstream, if that is far away: the folder that it is to take for its
-    /// host. Nothing that it asks goes to the upstream before [`Relay::open`]. `timeline`: the copy's.
+    /// Starts listening for a WAL receiver that will follow `upstream`, if that is distant. Returns
+    /// the socket directory to use as its `host`.
+    ///
+    /// No command is forwarded to the upstream before [`Relay::open`]. `timeline` is the local
+    /// timeline.
     pub fn expect(
         &self,
         upstream: &Upstream,
@@ -223,7 +238,8 @@ impl Relay {
         session: Option<RelaySession>,
     ) -> anyhow::Result<PathBuf> {
         let config = &self.shared.config;
-        // PostgreSQL says whom it streams from by the host it was given, and that is the folder.
+        // PostgreSQL reports its upstream by the configured host, which is this directory, so name
+        // it after the upstream.
         let folder = config.run.join("relay").join(&upstream.name);
         tls::make_private(&folder)?;
         let path = folder.join(format!(".s.PGSQL.{}", upstream.port));
@@ -232,8 +248,8 @@ impl Relay {
             .with_context(|| format!("failed to listen on {}", path.display()))?;
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
         let way = Arc::new(Way {
-            // PostgreSQL goes by the newest history it has, also of a timeline that it has nothing of; and refuses an
-            // upstream that is behind.
+            // PostgreSQL uses the newest history file, even if it has no WAL of that timeline, and
+            // rejects an upstream on an older timeline.
             timeline: timeline.max(timeline.and(wal::newest_history(&config.data))),
             level: SetOnce::new(),
             spent: AtomicBool::new(false),
@@ -256,13 +272,14 @@ impl Relay {
         Ok(folder)
     }
 
-    /// With whom a session is ready.
+    /// Returns the names of the peers with which an idle session is open.
     #[must_use]
     pub fn ready(&self) -> Vec<String> {
         lock(&self.shared.ready).keys().cloned().collect()
     }
 
-    /// No receiver gets anywhere any more, until another way is opened.
+    /// Closes the route. No WAL receiver reaches an upstream through the relay until another route
+    /// is opened.
     pub fn close(&self) {
         *lock(&self.shared.way) = None;
     }
@@ -277,7 +294,8 @@ fn standing(mut session: RelaySession) -> Option<RelaySession> {
 }
 
 impl Shared {
-    /// The session with this instance, if it stands. At another address may be another volume under the same name.
+    /// Takes the idle session with `upstream` if it is still open and has the same address. At
+    /// another address, the name may belong to a different volume.
     fn take(&self, upstream: &Upstream) -> Option<RelaySession> {
         let session = lock(&self.ready).remove(&upstream.name)?;
         standing(session).filter(|session| session.address == upstream.address)
@@ -287,7 +305,8 @@ impl Shared {
         lock(&self.far).get(&upstream.name) == Some(&upstream.address)
     }
 
-    /// Forgets a session that has ended, or is with somebody who was there before. True: one stands.
+    /// Returns whether a usable session with `upstream` exists. Drops a session that is closed or
+    /// has an outdated address.
     fn holds(&self, upstream: &Upstream) -> bool {
         let mut ready = lock(&self.ready);
         let stands = ready
@@ -313,14 +332,15 @@ impl Shared {
         Duration::from_secs(self.silence.load(Ordering::Relaxed).into())
     }
 
-    /// Sees to it that a session with this instance stands, if it is far away and may be the `next` to follow.
+    /// Measures the RTT to `upstream`, and ensures an idle session with it if it is distant and a
+    /// candidate to follow.
     async fn tend(&self, upstream: Upstream, next: bool, ways: &mut VecDeque<Duration>) {
         let stands = self.holds(&upstream);
         let begun = Instant::now();
         let at = SocketAddr::new(upstream.address, self.config.peers);
         match timeout(LIMIT, TcpStream::connect(at)).await {
             Ok(Ok(_)) => ways.push_back(begun.elapsed()),
-            // Nobody there has a session, either.
+            // The peer is unreachable, so no session can be opened either.
             _ => return,
         }
         while ways.len() > MEASUREMENTS {
@@ -354,6 +374,7 @@ impl Shared {
     }
 }
 
+/// Periodically measures the RTT to all peers and maintains the idle sessions.
 async fn keep(shared: Arc<Shared>) {
     let mut others = shared.others.subscribe();
     let mut certificate = shared.certificate.clone();
@@ -362,7 +383,7 @@ async fn keep(shared: Arc<Shared>) {
         let all = others.borrow_and_update().clone();
         ways.retain(|name, _| all.contains_key(name));
         if certificate.has_changed().unwrap_or(false) {
-            // Nobody is let in for ever by what was good once.
+            // Sessions must not outlive the certificate that authenticated them.
             certificate.mark_unchanged();
             lock(&shared.ready).clear();
         }
@@ -384,7 +405,8 @@ async fn keep(shared: Arc<Shared>) {
     }
 }
 
-/// Brings the receivers that come, one at a time, to the upstream: the first by the session that was ready, if there is one.
+/// Accepts WAL receivers and proxies them to the upstream, one at a time. The first one uses the
+/// idle session, if there is one.
 async fn accept(
     shared: Arc<Shared>,
     listener: UnixListener,
@@ -398,7 +420,8 @@ async fn accept(
         async move {
             let session = match session {
                 Some(session) => Ok(session),
-                // With as much patience as PostgreSQL has: after a failover many connect at once.
+                // Use PostgreSQL's own, longer timeout, because many clients connect at once after
+                // a failover.
                 None => shared.connect(&upstream, shared.silence()).await,
             };
             let ended = match session {
@@ -406,7 +429,7 @@ async fn accept(
                     let comes = async { receiver.await.context("no WAL receiver connected") };
                     passage::serve(comes, session, &way, &shared.config.data).await
                 }
-                // Its PostgreSQL asks for another one.
+                // PostgreSQL will start another WAL receiver.
                 Err(e) => Err(e.context("failed to connect to the upstream")),
             };
             if let Err(e) = ended {
@@ -442,12 +465,12 @@ async fn accept(
         let receiver = match first.take() {
             Some(first) => match first.send(receiver) {
                 Ok(()) => continue,
-                // The session has ended meanwhile.
+                // The session has ended in the meantime.
                 Err(receiver) => receiver,
             },
             None => receiver,
         };
-        // PostgreSQL has one receiver: the one before has ended, or is about to.
+        // PostgreSQL runs only one WAL receiver, so the previous one has exited or is about to.
         served.shutdown().await;
         let (next, comes) = oneshot::channel();
         served.spawn(bring(None, comes));
@@ -455,7 +478,7 @@ async fn accept(
     }
 }
 
-/// The upstream's name, if this is the host of a way to one.
+/// Returns the upstream's name if `host` is a relay socket directory.
 #[must_use]
 pub fn upstream_of(host: &str) -> Option<&str> {
     let path = Path::new(host);

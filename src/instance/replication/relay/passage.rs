@@ -1,9 +1,9 @@
-//! One receiver on its way to its upstream.
+//! Proxies one WAL receiver's connection to its upstream.
 //!
-//! Owns what of the receiver's questions is answered here: nothing but what this copy has itself, and, before the upstream
-//! serves, that it is one of the same database system. Never: acknowledges;
-//! sends a receiver anything that didn't come from the upstream, unless the upstream's log begins with what this copy has;
-//! does so twice for one upstream, should it be refused.
+//! The proxy responds locally only with what the standby already has, and, before the upstream
+//! serves, with the system identifier. It never acknowledges WAL. It serves local WAL only if that
+//! is a prefix of the upstream's WAL, and only once per route, so that a retry after a failure is a
+//! plain passthrough.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,27 +18,27 @@ use super::wire::{self, Command, Frame};
 use crate::postgres::wal;
 use domicile_failover::{Era, Lsn, held};
 
-/// The end of a copy that is a beginning of its upstream's.
+/// The end of a standby's local WAL, which is a prefix of its upstream's WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Level {
-    /// Where it ends.
     pub at: Lsn,
-    /// The timeline whose files hold what is before that, without a gap.
+    /// The timeline whose segments hold the WAL before `lsn`, without a gap.
     pub timeline: u32,
-    /// The upstream's own timeline, if that begins right there.
+    /// The upstream's timeline, if it starts exactly at `lsn`.
     pub begins: Option<u32>,
 }
 
 impl Level {
-    /// Of a copy that ends at `end`, to an upstream with this history; none if it isn't known which of the log's files are
-    /// whole up to there, or what the upstream is going to send.
+    /// Locates the local WAL end `end` in the upstream's `history`. Returns `None` if it is unknown
+    /// which segments are complete up to `end`, or what the upstream will send.
     #[must_use]
     pub fn of(history: &[Era], end: Lsn) -> Option<Self> {
         let held = held(history, end);
         let last = held.last().filter(|e| e.start < end && e.timeline > 0)?;
         let begins = match history.get(held.len()..)? {
             [next, later @ ..] if next.start == end => {
-                // Else the receiver has more to ask than can be asked ahead; and of a timeline there is nothing at its end.
+                // With later eras, the receiver would send more commands than can be pipelined, and
+                // there is no WAL to stream at the very end of a timeline.
                 Some(Some(next.timeline).filter(|t| *t > 0 && later.is_empty())?)
             }
             _ => None,
@@ -51,33 +51,34 @@ impl Level {
     }
 }
 
-/// What there is to know of the way.
+/// The state that all connections on one route to an upstream share.
 pub struct Way {
-    /// The timeline that the receiver begins with, if it's known: one that comes before the upstream serves is told that it is
-    /// the upstream's as well, and by which it goes on from there later.
+    /// The timeline on which the receiver starts, if known. A receiver that connects before the
+    /// upstream serves gets it as the upstream's timeline, and learns the next timeline later.
     pub timeline: Option<u32>,
-    /// Where the copy ends. Until this is said the upstream is asked nothing, and the receiver waits.
+    /// The end of the local WAL. Until it is set, nothing is sent to the upstream and the receiver
+    /// waits.
     pub level: SetOnce<Option<Level>>,
-    /// That was made use of.
+    /// Whether a connection has already used `local_end`.
     pub spent: AtomicBool,
-    /// Nothing goes this way any more.
+    /// Whether the route is closed. Nothing is forwarded afterwards.
     pub closed: AtomicBool,
-    /// The slot that the receiver uses.
+    /// The receiver's replication slot, or empty if it uses none.
     pub slot: String,
 }
 
-/// What was asked of the upstream before the receiver asked for it.
+/// The upstream's responses to commands that were pipelined on the receiver's behalf.
 struct Ahead {
     timeline: u32,
-    /// The answer to the question who it is.
+    /// The raw response to `IDENTIFY_SYSTEM`.
     identity: Vec<u8>,
-    /// And for its history.
+    /// The raw response to `TIMELINE_HISTORY`.
     history: Vec<u8>,
-    /// The timeline that it goes on from, and where.
+    /// The parent timeline and LSN at which `timeline` forked.
     level: Level,
 }
 
-/// A receiver, its session with the upstream, and what they are at.
+/// A WAL receiver's connection, paired with its upstream session.
 struct Passage<'a, R, S> {
     receiver: R,
     inbox: BytesMut,
@@ -87,11 +88,11 @@ struct Passage<'a, R, S> {
     ahead: Option<Ahead>,
 }
 
-/// Serves the receiver that comes until one of the two ends. What it is going to ask is asked while its PostgreSQL still
-/// begins it; or it is there before the upstream serves, and waits for that.
+/// Proxies a WAL receiver until either side disconnects.
 ///
-/// # Errors
-/// If they don't come together. The receiver is asked for again by its PostgreSQL.
+/// The receiver's commands are pipelined to the upstream while PostgreSQL is still starting the
+/// receiver. A receiver that connects before the upstream serves is kept waiting. After an error,
+/// PostgreSQL starts a new receiver.
 pub async fn serve<R, S>(
     receiver: impl Future<Output = anyhow::Result<R>>,
     mut session: RelaySession<S>,
@@ -104,7 +105,7 @@ where
 {
     let welcome = wire::welcome(&session.parameters);
     let system = session.system.clone();
-    // Whether there is something to ask ahead is found out once.
+    // Both futures below need the decision whether to prefetch, which can be made only once.
     let decided = OnceCell::new();
     let begins = || decided.get_or_init(|| begins(way));
     let greeted = async {
@@ -148,7 +149,7 @@ where
         match frame.kind() {
             b'Q' => {}
             b'X' => return Ok(()),
-            // What a receiver still said of a stream that is over.
+            // A late message for a stream that has already ended.
             _ => continue,
         }
         if way.closed.load(Ordering::SeqCst) {
@@ -160,14 +161,14 @@ where
     }
 }
 
-/// The text of a command.
+/// Returns the text of a Query message.
 fn words(frame: &Frame) -> String {
     let text = String::from_utf8_lossy(frame.body());
     text.trim_end_matches('\0').to_owned()
 }
 
-/// Tells a receiver that came before its upstream serves who that is, for as long as it wants to know nothing else. What it
-/// asks then is the answer.
+/// Responds locally to `IDENTIFY_SYSTEM` while the upstream is not serving yet. Returns the first
+/// message that it does not handle.
 async fn introduced<R: AsyncRead + AsyncWrite + Unpin>(
     receiver: &mut R,
     inbox: &mut BytesMut,
@@ -176,11 +177,12 @@ async fn introduced<R: AsyncRead + AsyncWrite + Unpin>(
 ) -> anyhow::Result<Frame> {
     loop {
         let frame = wire::next(receiver, inbox).await?;
-        // One that has gone must not use up what is asked ahead.
+        // A receiver that has disconnected must not use up the prefetched responses.
         let frame = frame.context("the WAL receiver disconnected")?;
         let early = way.timeline.filter(|_| way.level.get().is_none());
         match early {
-            // Only then: of whoever comes later the upstream may be on another timeline, and so may the receiver.
+            // Only while waiting. Later, both the upstream and the receiver may be on another
+            // timeline.
             Some(timeline) if wire::command(&words(&frame)) == Command::Identify => {
                 let identity = wire::identity(system, timeline, 0);
                 receiver.write_all(&identity).await?;
@@ -190,13 +192,13 @@ async fn introduced<R: AsyncRead + AsyncWrite + Unpin>(
     }
 }
 
-/// Whether a receiver asks for a timeline that has ended where its copy does: there is nothing to send, nor a way to go
-/// for it.
+/// Returns whether `command` requests the timeline that ended at the local WAL end. There is then
+/// nothing to stream, and no round trip is needed.
 fn ends(command: &Command, known: &Level) -> bool {
     matches!(command, Command::Start { at, timeline } if *timeline == known.timeline && *at <= known.at)
 }
 
-/// Says so, and what goes on there.
+/// Sends the receiver an empty stream, followed by the next timeline and its start LSN.
 async fn ended<R: AsyncRead + AsyncWrite + Unpin>(
     receiver: &mut R,
     inbox: &mut BytesMut,
@@ -220,10 +222,10 @@ where
     R: AsyncRead + AsyncWrite + Unpin,
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    /// Answers a command. False: one of the two has ended.
+    /// Handles one replication command. Returns false if either side has disconnected.
     async fn answer(&mut self, text: &str) -> anyhow::Result<bool> {
         match (wire::command(text), &self.ahead) {
-            // It asks before each timeline.
+            // The receiver sends this before each timeline.
             (Command::Identify, Some(_)) => self.identified().await,
             (Command::History(timeline), Some(known)) if timeline == known.timeline => {
                 self.receiver.write_all(&known.history).await?;
@@ -249,7 +251,8 @@ where
                 self.stream(timeline).await
             }
             (Command::Start { at, timeline }, None) => {
-                // The rest of what it has the beginning of.
+                // Serve the start of the segment locally, and request only the rest from the
+                // upstream.
                 let level = *self.way.level.wait().await;
                 let level = level.filter(|level| level.timeline == timeline && at < level.at);
                 match level.and_then(|level| Some((self.file(at, level)?, level.at))) {
@@ -264,7 +267,8 @@ where
                 self.stream(timeline).await
             }
             (_, None) => self.passed(text).await,
-            // The stream is on its way already, so nothing else can be asked. The next attempt goes without this.
+            // The pipelined `START_REPLICATION` is already streaming, so no other command can be
+            // sent. The next connection does not prefetch.
             (_, Some(_)) => bail!(
                 "the WAL receiver sent the replication command {text:?}, which does not match the commands that the instance manager \
                  had already sent to the primary on its behalf"
@@ -288,7 +292,8 @@ where
         Ok(true)
     }
 
-    /// The file of the log that begins at `at`, if the copy ends in it.
+    /// Returns the path of the local segment that starts at `start_lsn`, if the local WAL ends in
+    /// it.
     fn file(&self, at: Lsn, end: Level) -> Option<PathBuf> {
         let folder = self.data.join("pg_wal");
         let size = wal::segment_size(&folder)?;
@@ -297,7 +302,7 @@ where
             .then(|| folder.join(wal::segment_name(end.timeline, at, size)))
     }
 
-    /// A receiver wants a file of the log from its beginning, which is `at`: what the copy has of it is read here.
+    /// Sends the local WAL from `lsn`, the start of the segment at `path`, up to `end`.
     async fn beginning(&mut self, path: &Path, mut at: Lsn, end: Lsn) -> anyhow::Result<()> {
         if at == end {
             return Ok(());
@@ -311,7 +316,7 @@ where
             let left = usize::try_from(end - at).unwrap_or(usize::MAX);
             let chunk = buffer.get_mut(..left.min(wire::CHUNK)).unwrap_or_default();
             file.read_exact(chunk).await?;
-            // A file may have been another one before; what is left of that must not become a part of the log.
+            // Segments are recycled. Their stale content must not be sent as WAL.
             ensure!(
                 wal::in_place(chunk, at),
                 "WAL segment {name} is incomplete before {}",
@@ -325,7 +330,8 @@ where
         Ok(())
     }
 
-    /// The stream that was asked for has begun: the receiver knows that already.
+    /// Waits for the upstream's CopyBothResponse and drops it, because the receiver has already
+    /// been sent one.
     async fn begun(&mut self) -> anyhow::Result<()> {
         loop {
             let frame = self.session.frame().await?;
@@ -340,7 +346,8 @@ where
         }
     }
 
-    /// The log of `timeline`, and what is said of it, until the upstream has no more of it. False: one of the two has ended.
+    /// Forwards WAL and standby feedback until `timeline` ends. Returns false if either side has
+    /// disconnected.
     async fn stream(&mut self, timeline: u32) -> anyhow::Result<bool> {
         let (session, inbox) = (&mut self.session, &mut self.inbox);
         let (mut from, mut to) = split(&mut session.stream);
@@ -371,7 +378,7 @@ where
         }
         drop((from, to));
         if !over {
-            // The receiver doesn't want any more.
+            // The receiver ended the stream first.
             return Ok(false);
         }
         let answer = self.session.answer().await?;
@@ -386,7 +393,8 @@ where
             self.receiver.write_all(&answer).await?;
             return Ok(true);
         };
-        // What the upstream was promoted for, mostly: a commit waits for the rest.
+        // Usually the upstream has just been promoted, and commits are waiting for the new
+        // timeline's WAL.
         ask_ahead(&mut self.session, self.way, at, next).await?;
         self.receiver.write_all(&answer).await?;
         let level = Level {
@@ -399,8 +407,8 @@ where
     }
 }
 
-/// Where the upstream's timeline begins, and which that is, if this copy ends there and that was not made use of before.
-/// Known once the upstream serves.
+/// Waits until the upstream serves. Returns the local WAL end and the upstream's timeline if that
+/// timeline starts there, but only once per route.
 async fn begins(way: &Way) -> Option<(Level, u32)> {
     let level = (*way.level.wait().await)?;
     let timeline = level.begins?;
@@ -418,7 +426,7 @@ fn start(way: &Way, at: Lsn, timeline: u32) -> String {
     )
 }
 
-/// Asks for everything that a receiver is going to ask for: one way there and back instead of four.
+/// Pipelines the commands that the receiver will send, which takes one round trip instead of four.
 async fn ask_ahead<S: AsyncRead + AsyncWrite + Unpin>(
     session: &mut RelaySession<S>,
     way: &Way,
@@ -431,7 +439,8 @@ async fn ask_ahead<S: AsyncRead + AsyncWrite + Unpin>(
     Ok(session.ask(&all).await?)
 }
 
-/// What came of it, but for the stream.
+/// Reads the responses to the pipelined commands up to the stream, and verifies the upstream's
+/// switch point.
 async fn read_answers<S: AsyncRead + AsyncWrite + Unpin>(
     session: &mut RelaySession<S>,
     level: Level,
@@ -444,8 +453,9 @@ async fn read_answers<S: AsyncRead + AsyncWrite + Unpin>(
     let fork = forks
         .and_then(|mut f| f.pop())
         .context("the timeline history of the upstream has no switch point")?;
-    // The protocol compares copies by the terms of who wrote them, and found this one a beginning of the upstream's. That
-    // the upstream goes on exactly where this ends has to be PostgreSQL's own word.
+    // The failover protocol compared eras and found the local WAL to be a prefix of the upstream's.
+    // PostgreSQL's own history must confirm that the upstream forked exactly where the local WAL
+    // ends.
     ensure!(
         fork == (level.timeline, level.at),
         "the upstream forked from timeline {} at {}, but the local WAL ends on timeline {} at {}",

@@ -1,5 +1,5 @@
-//! A receiver's way, between a receiver and an upstream that say what a test has them say: what PostgreSQL does only in
-//! moments that can't be arranged, and what it never does.
+//! Tests the proxy between a scripted WAL receiver and a scripted upstream. They cover races that
+//! cannot be arranged with a real PostgreSQL, and responses that it never sends.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -19,15 +19,15 @@ use super::wire::{self, Frame};
 use crate::postgres::wal;
 use domicile_failover::{Era, Lsn};
 
-/// The log's files here: eight pages.
+/// The WAL segment size in these tests: eight pages.
 const SIZE: u64 = 64 << 10;
 const PAGE: usize = 8 << 10;
 const BEGIN: Lsn = 0x300_0000;
-/// In the third page.
+/// The end of the local WAL, in the third page.
 const END: Lsn = BEGIN + 20_000;
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// One of the two ends, as the test plays it.
+/// A scripted WAL receiver or upstream.
 struct End {
     stream: DuplexStream,
     buffer: BytesMut,
@@ -45,15 +45,16 @@ impl End {
         self.stream.write_all(bytes).await.unwrap();
     }
 
-    /// The next frame; none at the end.
+    /// Returns the next frame, or `None` at EOF.
     async fn hears(&mut self) -> Option<Frame> {
         hears(&mut self.stream, &mut self.buffer).await
     }
 
+    /// Asserts that the next frames have these message types.
     async fn kinds(&mut self, kinds: &str) {
         for kind in kinds.chars() {
             let frame = self.hears().await.unwrap();
-            assert_eq!(char::from(frame.kind()), kind, "of {kinds}");
+            assert_eq!(char::from(frame.kind()), kind, "expected {kinds}");
         }
     }
 
@@ -68,7 +69,7 @@ impl End {
         assert_eq!(text.trim_end_matches('\0'), command);
     }
 
-    /// The log, as it comes next: where it begins, and what.
+    /// Receives an XLogData message, and returns its start LSN and WAL bytes.
     async fn piece(&mut self) -> (Lsn, Vec<u8>) {
         let frame = self.hears().await.unwrap();
         assert_eq!(frame.kind(), b'd');
@@ -85,7 +86,7 @@ async fn hears(stream: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> 
         .unwrap()
 }
 
-/// What is between the two ends.
+/// A proxy task between a scripted receiver and a scripted upstream.
 struct Scene {
     receiver: End,
     upstream: End,
@@ -95,12 +96,12 @@ struct Scene {
 }
 
 impl Scene {
-    /// A receiver that has been let in. `level`: where the copy ends.
+    /// Connects a receiver to an open route with the given local WAL end.
     async fn new(level: Option<Level>) -> Self {
         Self::of(None, SetOnce::new_with(Some(level))).await
     }
 
-    /// A receiver that was let in before its upstream serves.
+    /// Connects a receiver before its upstream serves.
     async fn early() -> Self {
         Self::of(Some(1), SetOnce::new()).await
     }
@@ -145,7 +146,8 @@ impl Scene {
         scene
     }
 
-    /// The next receiver on the same way, with another session. Also how the one before ended.
+    /// Disconnects, and connects a new receiver and session on the same route. Also returns the
+    /// result of the previous proxy task.
     async fn another(self) -> (Self, anyhow::Result<()>) {
         let Self {
             receiver,
@@ -159,18 +161,19 @@ impl Scene {
         (Self::on(way, folder).await, ended)
     }
 
-    /// The copy's file of the log, whole.
+    /// Writes the local WAL segment and returns its content.
     fn file(&self) -> Vec<u8> {
         write_file(self.folder.path(), BEGIN)
     }
 
-    /// The upstream is on timeline 2, and has been asked what a receiver is going to ask, from `end` on; of its history
-    /// it says this.
+    /// Sends the receiver's `IDENTIFY_SYSTEM`, then calls [`Self::expect_prefetch`].
     async fn asked_ahead(&mut self, end: Lsn, history: &[u8]) {
         self.receiver.asks("IDENTIFY_SYSTEM").await;
         self.ahead(end, history).await;
     }
 
+    /// Expects the pipelined commands for timeline 2 from `end`, and responds with an identity and
+    /// `history`.
     async fn ahead(&mut self, end: Lsn, history: &[u8]) {
         self.upstream.is_asked("IDENTIFY_SYSTEM").await;
         self.upstream.is_asked("TIMELINE_HISTORY 2").await;
@@ -181,7 +184,7 @@ impl Scene {
         self.upstream.says(history).await;
     }
 
-    /// What a receiver asks for is what its upstream is asked for, and begins to send.
+    /// Asserts that the command `start` is forwarded unchanged, and starts the stream.
     async fn streams(&mut self, start: &str) {
         self.receiver.asks(start).await;
         self.upstream.is_asked(start).await;
@@ -189,7 +192,8 @@ impl Scene {
         self.receiver.kinds("W").await;
     }
 
-    /// The new timeline, from its file's beginning on: what the copy has is there before the upstream has answered.
+    /// Streams the new timeline from the start of the segment, and asserts that the local WAL
+    /// arrives before the upstream responds.
     async fn goes_on(&mut self, file: &[u8]) {
         let (receiver, upstream) = (&mut self.receiver, &mut self.upstream);
         receiver.asks("IDENTIFY_SYSTEM").await;
@@ -203,7 +207,8 @@ impl Scene {
         assert_eq!(receiver.piece().await, (END, b"abc".to_vec()));
     }
 
-    /// What a receiver waits for was neither passed on nor answered: here nothing else could come in between.
+    /// Asserts that the receiver's pending command is neither forwarded nor answered. Nothing else
+    /// can produce traffic here.
     async fn nobody_hears(&mut self) {
         let (receiver, upstream) = (&mut self.receiver, &mut self.upstream);
         for end in [receiver, upstream] {
@@ -220,7 +225,8 @@ impl Scene {
     }
 }
 
-/// The file of timeline 1 that begins at [`BEGIN`]. Its first page says so, those behind as if it began at `says`.
+/// Writes the timeline 1 segment at [`SEGMENT_START`]. Its first page has the correct address. The
+/// other pages are addressed as if the segment started at `base_address`.
 fn write_file(data: &Path, says: Lsn) -> Vec<u8> {
     let mut bytes: Vec<u8> = (0..SIZE).map(|n| u8::try_from(n % 251).unwrap()).collect();
     for (page, said) in bytes.chunks_mut(PAGE).zip((says..).step_by(PAGE)) {
@@ -240,7 +246,7 @@ fn level(at: Lsn) -> Level {
     }
 }
 
-/// An answer with one row.
+/// Encodes a response with one row.
 fn answer(columns: &[&[u8]]) -> Vec<u8> {
     let mut row = BytesMut::new();
     row.put_u16(u16::try_from(columns.len()).unwrap());
@@ -255,7 +261,7 @@ fn answer(columns: &[&[u8]]) -> Vec<u8> {
     all
 }
 
-/// The answer to the question for a history.
+/// Encodes a response to `TIMELINE_HISTORY`.
 fn history(text: &str) -> Vec<u8> {
     answer(&[b"00000002.history", text.as_bytes()])
 }
@@ -270,7 +276,8 @@ fn refusal() -> Vec<u8> {
     all
 }
 
-/// What a receiver asks for, from its file's beginning on: its own timeline, and the upstream's.
+/// The receiver's commands to stream from the start of the segment, on its own timeline and on the
+/// upstream's.
 const ONE: &str = "START_REPLICATION SLOT \"s_2\" 0/3000000 TIMELINE 1";
 const TWO: &str = "START_REPLICATION SLOT \"s_2\" 0/3000000 TIMELINE 2";
 const HISTORY: &str = "1\t0/3004E20\tno recovery target specified\n";
@@ -284,13 +291,13 @@ async fn what_a_receiver_asks_is_there_already_and_what_the_copy_has_comes_from_
     receiver.kinds("TDCZ").await;
     receiver.asks("TIMELINE_HISTORY 2").await;
     receiver.kinds("TDCZ").await;
-    // Its own timeline has ended where the copy does.
+    // The receiver's own timeline ended at the local WAL end.
     receiver.asks(ONE).await;
     receiver.kinds("Wc").await;
     receiver.says(&wire::copied()).await;
     receiver.kinds("TDCCZ").await;
     scene.goes_on(&file).await;
-    // And what the receiver says of it goes there, as it is.
+    // Standby feedback is forwarded unchanged.
     let status = wire::frame(b'd', b"r and what it has flushed");
     scene.receiver.says(&status).await;
     let heard = scene.upstream.hears().await.unwrap();
@@ -298,7 +305,8 @@ async fn what_a_receiver_asks_is_there_already_and_what_the_copy_has_comes_from_
     scene.ended().await.unwrap();
 }
 
-/// It has begun by the time the upstream serves, and knows where its own timeline ends before the upstream has answered.
+/// The receiver is already running when the upstream starts to serve, and learns the end of its own
+/// timeline before the upstream responds.
 #[tokio::test]
 async fn a_receiver_may_come_before_its_upstream_serves() {
     let mut scene = Scene::early().await;
@@ -322,14 +330,16 @@ async fn a_receiver_may_come_before_its_upstream_serves() {
     scene.receiver.kinds("TDCZ").await;
     scene.goes_on(&file).await;
 
-    // The next one begins with the new timeline, and has to hear of it from the upstream.
+    // The next receiver starts on the new timeline, so its `IDENTIFY_SYSTEM` must reach the
+    // upstream.
     let (mut scene, _) = scene.another().await;
     scene.receiver.asks("IDENTIFY_SYSTEM").await;
     scene.upstream.is_asked("IDENTIFY_SYSTEM").await;
     scene.ended().await.unwrap_err();
 }
 
-/// It has been told that a timeline goes on where its copy ends; what that one is, it isn't told.
+/// The receiver has learned that a new timeline starts at the local WAL end, but must not get that
+/// timeline's history.
 #[tokio::test]
 async fn a_fork_elsewhere_gives_nothing_to_a_receiver_that_came_early() {
     let mut scene = Scene::early().await;
@@ -345,7 +355,8 @@ async fn a_fork_elsewhere_gives_nothing_to_a_receiver_that_came_early() {
     scene.ended().await.unwrap_err();
 }
 
-/// Whoever was expected serves, but its timeline doesn't begin where the copy ends: the copy lacks something.
+/// The expected upstream serves, but its timeline starts after the local WAL end, so the standby is
+/// missing WAL.
 #[tokio::test]
 async fn a_receiver_that_came_early_is_sent_what_its_copy_lacks() {
     let mut scene = Scene::early().await;
@@ -400,8 +411,8 @@ async fn at_a_files_boundary_the_whole_file_is_the_copys_or_nothing() {
     }
 }
 
-/// Two copies that the protocol holds for beginnings of each other, and PostgreSQL doesn't: nothing of this one's own may
-/// come in front of what the other sends.
+/// The failover protocol considers the local WAL a prefix of the upstream's, but PostgreSQL's
+/// history disagrees. No local WAL may be sent ahead of the upstream's.
 #[tokio::test]
 async fn a_fork_elsewhere_gives_a_receiver_nothing_and_the_next_goes_without_this() {
     for text in [
@@ -454,8 +465,8 @@ async fn a_stream_that_is_refused_ends_with_the_upstreams_own_words() {
     assert!(why.to_string().contains("requested WAL is gone"), "{why:#}");
 }
 
-/// PostgreSQL gives the log's files new names and writes over what was in them: what is behind the end of what was received
-/// is an old part of the log. Here all of it is, from the second page on.
+/// PostgreSQL recycles segments, so the bytes after the received WAL are stale. In this test,
+/// everything from the second page on is stale.
 #[tokio::test]
 async fn what_a_file_held_before_never_becomes_a_part_of_the_log() {
     let mut scene = Scene::new(Some(level(END))).await;
@@ -464,11 +475,11 @@ async fn what_a_file_held_before_never_becomes_a_part_of_the_log() {
     scene.receiver.kinds("TDCZ").await;
     scene.receiver.asks(TWO).await;
     scene.receiver.kinds("W").await;
-    assert_eq!(scene.receiver.hears().await, None, "nothing of it");
+    assert_eq!(scene.receiver.hears().await, None, "no stale WAL is sent");
     let (mut scene, ended) = scene.another().await;
     let why = ended.unwrap_err();
     assert!(why.to_string().contains("is incomplete before"), "{why:#}");
-    // The next one is sent all of it.
+    // The next receiver gets the whole segment from the upstream.
     scene.receiver.asks(TWO).await;
     scene.upstream.is_asked(TWO).await;
     scene.ended().await.unwrap();
@@ -501,12 +512,12 @@ async fn an_upstream_that_is_promoted_is_asked_for_the_rest_at_once() {
     receiver.kinds("d").await;
     upstream.says(&wire::copied()).await;
     receiver.kinds("c").await;
-    // Whatever it still says of what it got comes first.
+    // Pending feedback is forwarded before CopyDone.
     receiver.says(&wire::frame(b'd', b"r flushed")).await;
     receiver.says(&wire::copied()).await;
     upstream.kinds("dc").await;
     upstream.says(&wire::succeeded(2, END)).await;
-    // Before the upstream has answered anything.
+    // The receiver gets this before the upstream has responded to the pipelined commands.
     receiver.kinds("TDCCZ").await;
     scene.ahead(END, &history(HISTORY)).await;
     scene.goes_on(&file).await;
@@ -528,7 +539,7 @@ async fn nothing_goes_a_way_that_was_closed() {
     let mut scene = Scene::new(None).await;
     scene.streams(ONE).await;
     scene.way.closed.store(true, Ordering::SeqCst);
-    // An acknowledgement above all.
+    // In particular, acknowledgments must not be forwarded.
     scene.receiver.says(&wire::frame(b'd', b"r flushed")).await;
     assert_eq!(scene.upstream.hears().await, None);
     let (mut scene, ended) = scene.another().await;
@@ -570,7 +581,7 @@ fn what_an_upstream_is_asked_ahead_is_what_it_goes_on_with() {
     assert_eq!(begins(&[(1, 0), (2, END)]), Some((1, Some(2))));
     assert_eq!(begins(&[(1, 0)]), Some((1, None)));
     assert_eq!(begins(&[(1, 0), (2, END + 8)]), Some((1, None)));
-    // It has begun another since; it isn't promoted yet.
+    // The upstream has started yet another timeline, or has not been promoted yet.
     assert_eq!(begins(&[(1, 0), (2, END), (3, END + 8)]), None);
     assert_eq!(begins(&[(1, 0), (0, END)]), None);
     assert_eq!(begins(&[(0, 0)]), None);

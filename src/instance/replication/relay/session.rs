@@ -1,7 +1,7 @@
-//! A replication session with another instance's PostgreSQL, made before it is needed.
+//! A replication session with another instance's PostgreSQL, opened before it is needed.
 //!
-//! Owns the connection, the greeting, and whether it still stands. Never: replicates by itself; believes a server whose
-//! certificate isn't in the other's name.
+//! The session handles TLS, startup and liveness, and does not start streaming by itself. The
+//! server's certificate must be valid for the peer's name.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -22,21 +22,19 @@ use crate::peers::socket;
 use crate::postgres::conninfo::Upstream;
 use domicile_api::names;
 
-/// A session that waits to be used. Over TLS, but in tests.
+/// An authenticated replication connection. `S` is a TLS stream except in tests.
 pub struct RelaySession<S = TlsStream<TcpStream>> {
-    /// Where it is.
+    /// The peer's address.
     pub address: IpAddr,
-    /// The connection.
     pub stream: S,
-    /// What came and wasn't read yet.
+    /// Received bytes that have not been parsed yet.
     pub buffer: BytesMut,
-    /// What the server said of itself, in its own frames.
+    /// The server's raw ParameterStatus messages.
     pub parameters: Vec<u8>,
-    /// Its database system's number.
     pub system: String,
 }
 
-/// Opens a TLS connection to PostgreSQL on `to`, up to where the startup packet is due.
+/// Opens a TLS connection to PostgreSQL on `upstream`, ready for the startup packet.
 pub async fn connect_tls(
     to: &Upstream,
     tls: Arc<ClientConfig>,
@@ -57,10 +55,9 @@ pub async fn connect_tls(
 }
 
 impl RelaySession {
-    /// Connects to `to` under the name that its synchronous rule knows. `silence`: after which it counts as dead.
-    ///
-    /// # Errors
-    /// If it isn't let in.
+    /// Connects to `upstream` and authenticates. `application_name` is this instance's name in the
+    /// upstream's `synchronous_standby_names`. The connection counts as dead after
+    /// `connection_timeout` without traffic.
     pub async fn open(
         to: &Upstream,
         name: &str,
@@ -104,7 +101,8 @@ impl RelaySession {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> RelaySession<S> {
-    /// Whether it has ended, as far as is known here. It says nothing by itself but its end.
+    /// Returns whether the connection is known to be closed, without blocking. On an idle session,
+    /// the server only sends a message to terminate it.
     pub fn ended(&mut self) -> bool {
         loop {
             match self.stream.read_buf(&mut self.buffer).now_or_never() {
@@ -115,30 +113,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RelaySession<S> {
         }
     }
 
-    /// Asks, several things at once.
-    ///
-    /// # Errors
-    /// As the connection's.
+    /// Sends `commands` in one write, without waiting for responses.
     pub async fn ask(&mut self, commands: &[&str]) -> std::io::Result<()> {
         let all: Vec<u8> = commands.iter().flat_map(|c| wire::query(c)).collect();
         self.stream.write_all(&all).await?;
         self.stream.flush().await
     }
 
-    /// The next frame.
-    ///
-    /// # Errors
-    /// If there is none.
+    /// Reads the next frame. Fails at EOF.
     pub async fn frame(&mut self) -> anyhow::Result<Frame> {
         wire::next(&mut self.stream, &mut self.buffer)
             .await?
             .context("the upstream closed the connection")
     }
 
-    /// The answer to one command, as it came.
-    ///
-    /// # Errors
-    /// As the connection's; that a command is refused is an answer.
+    /// Reads the raw response to one command, up to and including ReadyForQuery. An ErrorResponse
+    /// is returned like any other response.
     pub async fn answer(&mut self) -> anyhow::Result<Vec<u8>> {
         let mut all = Vec::new();
         loop {

@@ -16,7 +16,8 @@ use crate::postgres::conninfo::Upstream;
 use crate::postgres::proc::Proc;
 use crate::postgres::processes::{ProcessKind, kind};
 
-/// Whether the client is the slot sync worker. The worker sets its process title before it connects.
+/// Returns whether the client is the slot sync worker. The worker sets its process title before it
+/// connects.
 pub(super) fn is_worker(client: &UnixStream) -> bool {
     let pid = client.peer_cred().ok().and_then(|peer| peer.pid());
     let process = pid.and_then(|pid| Proc::of(u32::try_from(pid).ok()?));

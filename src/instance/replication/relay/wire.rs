@@ -1,8 +1,8 @@
-//! PostgreSQL's frames, as far as a relay has to understand them: what a receiver asks, and the few answers that it can be
-//! given here.
+//! Encodes and decodes the subset of PostgreSQL's wire protocol that the relay needs.
 //!
-//! Owns their form (PostgreSQL's documentation, "Message Formats" and "Streaming Replication Protocol"; the same in 15 to
-//! 18). Never: makes room for more than [`LIMIT`], whatever a length says.
+//! See "Message Formats" and "Streaming Replication Protocol" in PostgreSQL's documentation. The
+//! formats are the same in versions 15 to 18. Frames longer than [`MAX_FRAME_SIZE`] are rejected
+//! before they are buffered.
 
 use std::io;
 
@@ -13,35 +13,35 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use crate::postgres::wal;
 use domicile_failover::Lsn;
 
-/// The longest frame that is put together here; the stream itself isn't. The largest is a timeline's history.
+/// Limits a single frame, not the stream. The largest expected frame is a timeline history.
 pub const LIMIT: usize = 4 << 20;
-/// How much of the log goes into one frame.
+/// Maximum bytes of WAL per XLogData message.
 pub const CHUNK: usize = 128 << 10;
 
-/// 2000-01-01, from which PostgreSQL counts, in microseconds of Unix time.
+/// PostgreSQL's epoch (2000-01-01), in microseconds of Unix time.
 const EPOCH: i64 = 946_684_800_000_000;
 
-/// A frame: what it is, and all of it as it came.
+/// A raw protocol message, including its type byte and length.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame(Bytes);
 
 impl Frame {
-    /// What it is.
+    /// Returns the message type byte.
     pub fn kind(&self) -> u8 {
         self.0.first().copied().unwrap_or_default()
     }
 
-    /// Without its header.
+    /// Returns the message without its header.
     pub fn body(&self) -> &[u8] {
         self.0.get(5..).unwrap_or_default()
     }
 
-    /// All of it.
+    /// Returns the message including its header.
     pub fn whole(&self) -> &[u8] {
         &self.0
     }
 
-    /// An error's words.
+    /// Returns the message field of an ErrorResponse.
     pub fn words(&self) -> String {
         let mut rest = self.body();
         while let Some((kind, tail)) = rest.split_first() {
@@ -55,7 +55,7 @@ impl Frame {
     }
 }
 
-/// The text up to a zero, and what comes after it.
+/// Splits off a NUL-terminated string, and returns it with the remaining bytes.
 fn text(bytes: &[u8]) -> (&str, &[u8]) {
     let end = bytes.iter().position(|b| *b == 0).unwrap_or(bytes.len());
     let (text, rest) = bytes.split_at(end);
@@ -65,7 +65,7 @@ fn text(bytes: &[u8]) -> (&str, &[u8]) {
     )
 }
 
-/// The next frame, or `None` at the end. May be given up and called again.
+/// Reads the next frame, or returns `None` at EOF. Cancel safe.
 pub async fn next(
     stream: &mut (impl AsyncRead + Unpin),
     buffer: &mut BytesMut,
@@ -79,7 +79,7 @@ pub async fn next(
     Ok(Some(Frame(buffer.split_to(length).freeze())))
 }
 
-/// The first packet of a client, which has no kind.
+/// Reads and discards a client's startup packet, which has no type byte.
 pub async fn greeting(
     stream: &mut (impl AsyncRead + Unpin),
     buffer: &mut BytesMut,
@@ -101,7 +101,7 @@ fn ended<T>(buffer: &BytesMut) -> io::Result<Option<T>> {
     }
 }
 
-/// The length that stands at `at`, itself included.
+/// Reads the length field at `offset`. The length includes the field itself.
 fn length(buffer: &[u8], at: usize) -> Option<usize> {
     let field = buffer.get(at..)?.first_chunk::<4>()?;
     usize::try_from(u32::from_be_bytes(*field)).ok()
@@ -120,25 +120,19 @@ fn whole(buffer: &BytesMut, header: usize) -> io::Result<bool> {
     Ok(buffer.len() >= header + length)
 }
 
-/// What a receiver asks for.
+/// A replication command from a WAL receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Which database system, which timeline.
     Identify,
-    /// A timeline's history.
     History(u32),
-    /// The log from here on, of this timeline.
     Start {
-        /// From where on.
         at: Lsn,
-        /// Of which timeline.
         timeline: u32,
     },
-    /// Something else.
+    /// Any other command, including a malformed one.
     Other,
 }
 
-/// What a receiver's command asks for.
 pub fn command(text: &str) -> Command {
     let mut words = text
         .trim_end_matches(['\0', ';'])
@@ -169,20 +163,20 @@ fn start<'a>(words: impl Iterator<Item = &'a str>) -> Option<Command> {
     Some(Command::Start { at, timeline })
 }
 
-/// A command, as a client sends it.
+/// Encodes a simple Query message.
 pub fn query(command: &str) -> Bytes {
     let mut body = BytesMut::from(command);
     body.put_u8(0);
     frame(b'Q', &body)
 }
 
-/// A client's first packet: replication, as this user, under this name.
+/// Encodes the startup packet of a physical replication connection.
 pub fn startup(user: &str, name: &str) -> Bytes {
     let mut body = BytesMut::new();
     body.put_u32(3 << 16);
     for (key, value) in [
         ("user", user),
-        // Ignored by physical replication; a pooler or an old server wants one.
+        // Physical replication ignores the database, but poolers and old servers require one.
         ("database", "replication"),
         ("replication", "true"),
         ("application_name", name),
@@ -199,10 +193,10 @@ pub fn startup(user: &str, name: &str) -> Bytes {
     all.freeze()
 }
 
-/// By which a client asks for TLS.
+/// The SSLRequest packet.
 pub const TLS: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 
-/// A frame of this kind.
+/// Encodes a message with the type byte `kind`.
 pub fn frame(kind: u8, body: &[u8]) -> Bytes {
     let mut all = BytesMut::with_capacity(5 + body.len());
     all.put_u8(kind);
@@ -211,7 +205,8 @@ pub fn frame(kind: u8, body: &[u8]) -> Bytes {
     all.freeze()
 }
 
-/// The answer to a client's greeting: it is let in, with these parameters, and may ask.
+/// Encodes the response to a startup packet: AuthenticationOk, the given ParameterStatus messages,
+/// and ReadyForQuery.
 pub fn welcome(parameters: &[u8]) -> Bytes {
     let mut all = BytesMut::from(&frame(b'R', &[0; 4])[..]);
     all.put_slice(parameters);
@@ -219,17 +214,18 @@ pub fn welcome(parameters: &[u8]) -> Bytes {
     all.freeze()
 }
 
-/// The log comes now.
+/// Encodes CopyBothResponse, which starts a WAL stream.
 pub fn copying() -> Bytes {
     frame(b'W', &[0; 3])
 }
 
-/// No more of the log.
+/// Encodes CopyDone, which ends a WAL stream.
 pub fn copied() -> Bytes {
     frame(b'c', &[])
 }
 
-/// After it: the timeline ended at `at`, and `next` is what goes on there.
+/// Encodes the result that follows CopyDone: the timeline ended at `lsn`, where `next_timeline`
+/// starts.
 pub fn succeeded(next: u32, at: Lsn) -> Bytes {
     let (next, at) = (next.to_string(), wal::show_lsn(at));
     let row = [
@@ -239,7 +235,7 @@ pub fn succeeded(next: u32, at: Lsn) -> Bytes {
     rows(&row, &["START_STREAMING", "START_REPLICATION"])
 }
 
-/// Who a server is: its database system, the timeline that it is on, and where that ends.
+/// Encodes the response to `IDENTIFY_SYSTEM`.
 pub fn identity(system: &str, timeline: u32, at: Lsn) -> Bytes {
     let (timeline, at) = (timeline.to_string(), wal::show_lsn(at));
     let row = [
@@ -251,12 +247,13 @@ pub fn identity(system: &str, timeline: u32, at: Lsn) -> Bytes {
     rows(&row, &["IDENTIFY_SYSTEM"])
 }
 
-/// A column's type, by its number, and its size.
+/// A column's type OID and size.
 type Type = (u32, i16);
 const NUMBER: Type = (20, 8);
 const TEXT: Type = (25, -1);
 
-/// An answer of one row, to a command that is `done` with these words.
+/// Encodes a single-row result, followed by a CommandComplete for each of `command_tags` and
+/// ReadyForQuery.
 fn rows(row: &[(&str, Type, Option<&str>)], done: &[&str]) -> Bytes {
     let count = u16::try_from(row.len()).unwrap_or_default();
     let (mut columns, mut values) = (BytesMut::new(), BytesMut::new());
@@ -286,7 +283,7 @@ fn rows(row: &[(&str, Type, Option<&str>)], done: &[&str]) -> Bytes {
     all.freeze()
 }
 
-/// A piece of the log from `at` on, of one that ends at `end`.
+/// Encodes an XLogData message with the WAL from `lsn`. `end` is the end of WAL on the server.
 pub fn piece(at: Lsn, end: Lsn, bytes: &[u8]) -> Bytes {
     let mut body = BytesMut::with_capacity(25 + bytes.len());
     body.put_u8(b'w');
@@ -297,8 +294,8 @@ pub fn piece(at: Lsn, end: Lsn, bytes: &[u8]) -> Bytes {
     frame(b'd', &body)
 }
 
-/// The first two columns of the only row of an answer: of a timeline's history its name and content, of a stream's end the
-/// next timeline and where it begins.
+/// Returns the first two columns of a single-row response, such as the name and content of a
+/// history file, or the next timeline and its start LSN.
 pub fn row(answer: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let mut rest = answer;
     while let Some((kind, tail)) = rest.split_first() {
@@ -374,7 +371,7 @@ mod tests {
         let data = &frames(&piece(0x300_0000, 0x300_0028, b"abc"))[0];
         assert_eq!((data.kind(), data.body().len()), (b'd', 28));
         assert!(data.body().ends_with(b"abc"));
-        // As the row of a history has its name and content.
+        // Two columns, like the name and content of a history file.
         assert_eq!(
             row(&succeeded(3, 0x300_0028)),
             Some((b"3".to_vec(), b"0/3000028".to_vec()))
