@@ -1,6 +1,5 @@
-//! The operator's probes and metrics.
-//!
-//! Owns the HTTP answers; never touches the API server.
+//! Serves the operator's health probes and metrics over HTTP. The handlers never call the API
+//! server.
 
 use axum::Router;
 use axum::extract::State;
@@ -14,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::metrics::Metrics;
 
-/// What the probes tell.
+/// The state that the HTTP handlers share.
 #[derive(Clone)]
 pub struct Health {
     ready: Arc<AtomicBool>,
@@ -22,7 +21,7 @@ pub struct Health {
 }
 
 impl Health {
-    /// Of a process that isn't ready yet, and these metrics.
+    /// Creates the state of a process that is not ready yet.
     #[must_use]
     pub fn new(metrics: Metrics) -> Self {
         Self {
@@ -31,16 +30,13 @@ impl Health {
         }
     }
 
-    /// The caches are filled.
+    /// Marks the process as ready. Call this once the caches have synced.
     pub fn ready(&self) {
         self.ready.store(true, Ordering::Relaxed);
     }
 }
 
-/// Binds, and returns the server to be driven.
-///
-/// # Errors
-/// If the address is taken.
+/// Binds `address` and returns the server future, which the caller must drive.
 pub async fn serve(
     address: SocketAddr,
     health: Health,

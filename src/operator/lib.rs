@@ -1,14 +1,14 @@
-//! The operator: `domicile operator`.
+//! The Kubernetes operator, run as `domicile operator`.
 //!
-//! - [`geography`]: Regions, policies, and where nodes are
-//! - [`store`]: the controller of `PrivacyDataStore`
-//! - [`workflow`]: the controller of `RightsWorkflow`, and the number of its workers
-//! - [`backup`]: the controller of `BackupLocation`, and which backups there are to be
-//! - [`drills`]: failover drills, and the reports that are kept of them
-//! - [`common`]: what the controllers share
+//! - [`topology`]: Regions, residency policies and node locations
+//! - [`store`]: the `PrivacyDataStore` controller
+//! - [`workflow`]: the `RightsWorkflow` controller and worker autoscaling
+//! - [`backup`]: the `BackupLocation` controller and backup scheduling
+//! - [`drills`]: failover drills and their reports
+//! - [`common`]: code that the controllers share
 //!
-//! Owns the wiring: client, caches, leader election, health.
-//! Never: decides a failover; holds personal data; is needed for a store to keep serving.
+//! This file sets up the client, the caches, leader election and the health server. The operator
+//! never decides a failover and never holds personal data, and stores keep serving without it.
 
 pub mod backup;
 pub mod common;
@@ -90,18 +90,18 @@ pub struct Args {
     pub residency_most_stopped: u8,
 }
 
-/// Name of the leader's lease.
+/// The name of the leader election Lease.
 const LEASE: &str = "domicile-operator";
-/// A leader that can't renew for this long has stopped (at the renew deadline, earlier) before another starts.
+/// How long other replicas wait for an unrenewed Lease. The leader stops earlier, at
+/// [`RENEW_DEADLINE`].
 const LEASE_DURATION: Duration = Duration::from_secs(15);
 const RENEW_DEADLINE: Duration = Duration::from_secs(10);
 const RETRY_PERIOD: Duration = Duration::from_secs(3);
 
-/// Runs until `stop`.
+/// Runs the operator until `stop` is canceled.
 ///
-/// # Errors
-/// If the API server can't be reached at the start, or leadership is lost: the process then ends, and its
-/// successor begins with a clean slate.
+/// Fails if the API server is unreachable at startup or if leadership is lost. The process then
+/// exits, so that its replacement starts with fresh state.
 pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     let mut config = Config::infer()
         .await
@@ -210,7 +210,8 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
                 None => anyhow::bail!("leadership lost: exiting because another operator replica may now hold the leader lease"),
             },
             () = stop.cancelled() => {
-                // The lease is handed on, so that a rolling update doesn't wait for it to expire.
+                // Release the Lease so that a rolling update does not have to wait for it to
+                // expire.
                 election.release().await;
                 Ok(())
             }

@@ -1,8 +1,7 @@
-//! The operator's metrics, in OpenMetrics' text.
+//! The operator's reconciliation and residency metrics, in OpenMetrics text format.
 //!
-//! Owns their names and units, and what was last found of each store. Only the operator that leads looks at stores; the
-//! others show none. Never: a label whose value isn't the name of an object of Kubernetes or one of a few words, so that
-//! nothing of what a store holds can get here.
+//! Only the leader reconciles stores, so other replicas export no per-store series. Label values
+//! are Kubernetes object names or fixed strings, so no data from a store can leak into metrics.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -46,39 +45,39 @@ struct PassLabels {
     outcome: &'static str,
 }
 
-/// How a store's copies were found to be.
+/// The result of checking a store's data copies against its residency policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Residence {
-    /// The policy that they were held against.
+    /// The name of the policy.
     pub policy: String,
-    /// Why it exists.
+    /// The basis of the policy, such as a statute or a contract.
     pub basis: Basis,
-    /// Copies that run outside.
+    /// The number of instances that run in violation of the policy.
     pub running: usize,
-    /// Copies that go on where a changed rule forbids them.
+    /// The number of instances that keep running after a rule change forbade their location.
     pub tolerated: usize,
-    /// Copies that are stopped and whose volumes are kept outside.
+    /// The number of stopped instances whose volumes are retained in a forbidden location.
     pub kept: usize,
-    /// Who replicates and is none of the store's.
+    /// The number of unauthorized replication clients.
     pub strangers: usize,
-    /// Copies of which it can't be known.
+    /// The number of copies whose location cannot be verified.
     pub unknown: usize,
-    /// Since when something runs outside.
+    /// Since when an instance has been running in violation of the policy.
     pub since: Option<Timestamp>,
 }
 
 type Key = (String, String);
 
-/// What is remembered of stores.
+/// Per-store state, keyed by namespace and name.
 #[derive(Default)]
 struct Known {
-    /// How many passes in a row have failed, from which backoff follows.
+    /// The number of consecutive failed reconciliations, which determines the backoff.
     failures: HashMap<Key, u32>,
-    /// What was last found. `None`: it wasn't held against a policy.
+    /// The latest residency check. `None` if the store was not checked against a policy.
     residences: BTreeMap<Key, Option<Residence>>,
 }
 
-/// The operator's metrics. Clones are the same metrics.
+/// The operator's metrics. Clones share the same state.
 #[derive(Clone)]
 pub struct Metrics {
     registry: Arc<Registry>,
@@ -105,7 +104,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// These metrics, and those that others collect when somebody asks.
+    /// Creates the metrics and registers additional collectors, which run on each scrape.
     #[must_use]
     pub fn with(collectors: impl IntoIterator<Item = Box<dyn Collector>>) -> Self {
         let mut r = Registry::with_prefix("domicile");
@@ -193,12 +192,12 @@ impl Metrics {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// This process leads.
+    /// Records that this replica has become the leader.
     pub fn leads(&self) {
         self.leading.set(1);
     }
 
-    /// A pass succeeded.
+    /// Counts a successful reconciliation and resets the store's consecutive failures.
     pub fn count_success(&self, namespace: &str, name: &str) {
         let outcome = "succeeded";
         self.passes.get_or_create(&PassLabels { outcome }).inc();
@@ -206,7 +205,7 @@ impl Metrics {
         self.known().failures.remove(&key);
     }
 
-    /// A pass failed: how many in a row by now.
+    /// Counts a failed reconciliation and returns the store's number of consecutive failures.
     pub fn count_failure(&self, namespace: &str, name: &str) -> u32 {
         let outcome = "failed";
         self.passes.get_or_create(&PassLabels { outcome }).inc();
@@ -217,13 +216,14 @@ impl Metrics {
         *count
     }
 
-    /// What a pass has found of a store.
+    /// Records the result of a store's residency check.
     pub fn record_residence(&self, namespace: &str, name: &str, residence: Option<Residence>) {
         let key = (namespace.to_owned(), name.to_owned());
         self.known().residences.insert(key, residence);
     }
 
-    /// Copies of a store were stopped or erased.
+    /// Counts the instances that were fenced and the PVCs that were deleted for residency
+    /// violations.
     pub fn count_stopped_and_erased(&self, namespace: &str, name: &str, fenced: u64, erased: u64) {
         let of = store(namespace, name);
         for (family, number) in [(&self.fenced, fenced), (&self.erased, erased)] {
@@ -233,7 +233,7 @@ impl Metrics {
         }
     }
 
-    /// The store is gone.
+    /// Removes all series and state of a deleted store.
     pub fn forget(&self, namespace: &str, name: &str) {
         let key = (namespace.to_owned(), name.to_owned());
         let of = store(namespace, name);
@@ -244,10 +244,10 @@ impl Metrics {
         known.residences.remove(&key);
     }
 
-    /// All of it as text, as of `now`.
+    /// Encodes all metrics. Durations are computed relative to `now`.
     #[must_use]
     pub fn text(&self, now: Timestamp) -> String {
-        // Held to the end: two that ask at the same time would clear each other's lines.
+        // Hold the lock until the end, or concurrent scrapes would clear each other's series.
         let known = self.known();
         self.violations.clear();
         self.drift.clear();
@@ -280,7 +280,7 @@ impl Metrics {
                 policy: found.policy.clone(),
                 basis: basis(found.basis),
             };
-            // A clock that was set back is no drift.
+            // Clamp to zero in case the clock was set back.
             let seconds = found.since.map_or(0, |s| now.duration_since(s).as_secs());
             self.drift.get_or_create(&labels).set(seconds.max(0));
         }
@@ -330,7 +330,7 @@ mod tests {
         ] {
             assert!(text.contains(&line), "{line} in\n{text}");
         }
-        // Back inside: the lines stay, at 0.
+        // After the violation is resolved, the series remain with the value 0.
         metrics.record_residence(
             "n",
             "s",
@@ -370,7 +370,8 @@ mod tests {
         );
     }
 
-    /// Of all: a family without a line of its own isn't shown.
+    /// Returns the names of all metrics. Each family gets a sample first, because empty families
+    /// are not encoded.
     fn names() -> Vec<String> {
         let metrics = Metrics::default();
         metrics.record_residence("n", "s", Some(outside()));
@@ -393,7 +394,7 @@ mod tests {
         }
     }
 
-    /// An alert on a metric that isn't there would never come.
+    /// An alert on a nonexistent metric would never fire.
     #[test]
     fn alerts_name_metrics_that_there_are() {
         let rules = include_str!("../../charts/domicile/templates/prometheusrule.yaml");

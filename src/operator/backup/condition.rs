@@ -1,7 +1,7 @@
-//! What a store's conditions say of its backups, and of a backup that it is restored from.
+//! Derives a store's `BackedUp` condition, and the conditions of a store that is being restored.
 //!
-//! Owns the words of `BackedUp`. They come from the store's status, where the controller of backups has written what it found, so that a
-//! pass over the store asks no bucket. Pure.
+//! The only input is the store itself: the backup controller writes its findings to
+//! `status.backup`, so the store controller never has to contact the bucket. Performs no I/O.
 
 use domicile_api::PrivacyDataStore;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 
 use crate::common::progress::Progress;
 
-/// Every reason that the controller of backups gives.
+/// All reasons that the backup controller writes to `status.backup.reason`.
 const REASONS: [&str; 25] = [
     reasons::APPLY_FAILED,
     reasons::BACKUP_DAMAGED,
@@ -39,12 +39,14 @@ const REASONS: [&str; 25] = [
     reasons::WHEREABOUTS_UNKNOWN,
 ];
 
+/// Maps a reason from the status to its static string, or to `Unknown`.
 fn reason(said: &str) -> &'static str {
     let known = REASONS.into_iter().find(|reason| *reason == said);
     known.unwrap_or(reasons::UNKNOWN)
 }
 
-/// Whether any moment of the days that backups are kept for can be restored. None: there are to be no backups.
+/// Returns the `BackedUp` condition, which is true if point-in-time recovery (PITR) is possible
+/// throughout the retention window. Returns `None` if backups are disabled.
 #[must_use]
 pub fn backed_up(store: &PrivacyDataStore) -> Option<ConditionDraft> {
     store.spec.backup.as_ref()?;
@@ -63,7 +65,7 @@ pub fn backed_up(store: &PrivacyDataStore) -> Option<ConditionDraft> {
         "point-in-time recovery is possible to any time since {}",
         show(earliest)
     );
-    // The latest comes first.
+    // The spans are sorted newest first.
     if let Some(span) = known.spans.iter().find(|span| span.to.0 < earliest.0) {
         words = format!("{words}; {}", before(store, span));
     }
@@ -82,8 +84,8 @@ fn show(at: &MicroTime) -> String {
     at.0.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// Words about what can be restored of earlier days. Whoever applies a store again after its volumes were lost has an empty one, and
-/// learns here that the data are there.
+/// Describes an earlier restorable range. A store that is recreated after losing its volumes starts
+/// empty, and this message shows the user that the old data is still in the bucket.
 fn before(store: &PrivacyDataStore, span: &BackupSpan) -> String {
     let made = store.metadata.creation_timestamp.as_ref();
     let whose = match made.is_some_and(|made| span.to.0 < made.0) {
@@ -94,7 +96,8 @@ fn before(store: &PrivacyDataStore, span: &BackupSpan) -> String {
     format!("recovery is also possible within an earlier time range{whose}: {from} to {to}")
 }
 
-/// How far a store is that has yet to be restored. None: it isn't one.
+/// Returns the Ready, Reconciling and Stalled conditions of a store whose restore has not finished.
+/// Returns `None` for any other store.
 #[must_use]
 pub fn restoring(store: &PrivacyDataStore) -> Option<[ConditionDraft; 3]> {
     store.spec.restore.as_ref()?;
@@ -105,7 +108,7 @@ pub fn restoring(store: &PrivacyDataStore) -> Option<[ConditionDraft; 3]> {
     let known = status.backup.as_ref()?;
     let reason = reason(known.reason.as_deref()?);
     let progress = match reason {
-        // What its pod waits for is told by the store itself.
+        // The store controller reports what the pod is waiting for.
         reasons::STARTING => return None,
         reasons::RESTORING => Progress::Reconciling,
         _ => Progress::Stalled,
@@ -114,11 +117,12 @@ pub fn restoring(store: &PrivacyDataStore) -> Option<[ConditionDraft; 3]> {
     Some(progress.conditions(reason, &words))
 }
 
-/// Adds both to what is said of a store.
+/// Merges the restore conditions and `BackedUp` into a store's conditions.
 pub fn add(store: &PrivacyDataStore, verdicts: &mut Vec<ConditionDraft>) {
     for of_restore in restoring(store).into_iter().flatten() {
         let told = verdicts.iter_mut().find(|v| v.kind == of_restore.kind);
-        // What keeps its pods from being made comes first.
+        // Replace only the generic startup reasons. A problem that prevents pod creation takes
+        // precedence.
         if let Some(told) = told
             .filter(|told| told.reason == reasons::STARTING || told.reason == reasons::NO_PRIMARY)
         {
@@ -206,7 +210,7 @@ mod tests {
             (stalled.status, stalled.reason),
             (Some(true), reasons::NOT_A_TARGET)
         );
-        // Why its pod doesn't start is what the store says itself.
+        // The store controller reports why the pod has not started.
         let waits = json!({ "backup": { "reason": "Starting", "message": "m" } });
         assert!(restoring(&store(&spec, &waits)).is_none());
         let founded = json!({ "systemIdentifier": "7", "backup": { "reason": "NotATarget", "message": "m" } });

@@ -1,6 +1,7 @@
-//! With what a bucket is opened, from the Secrets that a `BackupLocation` names.
+//! Reads bucket credentials from the Secrets that a `BackupLocation` references.
 //!
-//! Owns these reads. Never: shows what it has read, but whether it changed.
+//! Secret values never appear in messages or `Debug` output. Callers detect changes by the Secrets'
+//! versions.
 
 use std::collections::BTreeMap;
 
@@ -14,19 +15,19 @@ use kube::{Api, Client, ResourceExt};
 use crate::common::context::bounded;
 use crate::common::policy_use::Problem;
 
-/// What was read.
+/// Bucket credentials, with the versions of the Secrets that they came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Credentials {
-    /// By what one is let in.
+    /// The access key and optional CA bundle.
     pub access: BucketAccess,
-    /// Which versions of which Secrets it is from.
+    /// `UID@resourceVersion` of each source Secret.
     pub versions: Vec<String>,
 }
 
-/// Reads the access key, and the authority if there is one. Inside: what is missing, as a person has to mend it.
+/// Reads the access key and the optional CA bundle.
 ///
-/// # Errors
-/// As the API server's.
+/// The inner error describes a missing or invalid value that the user must fix. The outer error is
+/// a Kubernetes API failure.
 pub async fn read(
     client: &Client,
     namespace: &str,
@@ -45,7 +46,6 @@ pub async fn read(
     Ok(take(s3, &secrets))
 }
 
-/// What the Secrets come to.
 fn take(
     s3: &S3Location,
     secrets: &BTreeMap<String, Option<Secret>>,

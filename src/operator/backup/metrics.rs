@@ -1,7 +1,7 @@
-//! Metrics of stores' backups.
+//! Prometheus metrics for backups and restore tests.
 //!
-//! Owns their names. They come from the stores' statuses when somebody asks, so that metrics and `kubectl` say the same. Only the operator
-//! that leads shows any.
+//! The values are computed from the stores' statuses at scrape time, so they always agree with
+//! `kubectl`. Only the leader exports them.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -17,13 +17,13 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
 use super::condition::restoring;
 use crate::common::gauges::write_gauges;
 
-/// A test restore that was due for so long and has no result is overdue.
+/// A restore test is overdue if it has no result this long after its scheduled time.
 const DRILL_LATE: SignedDuration = SignedDuration::from_hours(24);
 
-/// The stores, once this process leads.
+/// The cache of all stores, which is set once this process becomes the leader.
 pub type Shown = Arc<OnceLock<Store<PrivacyDataStore>>>;
 
-/// Collects them.
+/// The Prometheus collector for backup metrics.
 #[derive(Clone, Default)]
 pub struct BackupMetrics(pub Shown);
 
@@ -46,15 +46,15 @@ struct TroubleLabels {
     reason: String,
 }
 
-/// What is shown of a store.
+/// The metric values of one store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Line {
     of: StoreLabels,
-    /// Why not any moment can be restored.
+    /// The reason why the backups are unhealthy, if they are.
     reason: Option<String>,
-    /// Seconds since the last base backup was finished.
+    /// Seconds since the last base backup completed.
     age: Option<i64>,
-    /// Whether the last test restore failed, or is missing though one was due.
+    /// `(failed, overdue)`, if restore tests are scheduled.
     drill: Option<(bool, bool)>,
 }
 
@@ -66,7 +66,7 @@ fn line(store: &PrivacyDataStore, now: Timestamp) -> Option<Line> {
     let drill = spec.drill.as_ref().map(|drill| {
         let last = known.last_drill.as_ref();
         let failed = last.is_some_and(|last| !last.passed);
-        // A store that is younger than its schedule has none yet.
+        // Before the first restore test, count from the earliest recovery target.
         let since = last
             .map(|last| last.finished_at.0)
             .or(known.earliest.map(|at| at.0));
@@ -82,7 +82,7 @@ fn line(store: &PrivacyDataStore, now: Timestamp) -> Option<Line> {
             namespace: store.namespace().unwrap_or_default(),
             store: store.name_any(),
         },
-        // Of a store that has yet to be restored it says why that doesn't begin: nothing is lost yet.
+        // While a restore is pending, the reason describes the restore. No backup is at risk yet.
         reason: known.reason.filter(|_| restoring(store).is_none()),
         age: newest.map(|at| now.duration_since(at).as_secs().max(0)),
         drill,
@@ -172,7 +172,7 @@ mod tests {
             ),
             (true, false)
         );
-        // The first backup came after it was due.
+        // The first backup completed after the scheduled time.
         let new = json!({ "earliest": "2026-11-22T06:00:00Z" });
         assert_eq!(of(&new, "2026-11-23T06:00:00Z"), (false, false));
     }

@@ -1,12 +1,13 @@
-//! Backups, as far as they are the operator's: where they may go, which are made, what there is, what is deleted.
+//! The operator's part in backups: validating buckets, scheduling base backups, reporting status
+//! and enforcing retention.
 //!
-//! - [`location`]: the controller of `BackupLocation`
-//! - [`store`]: the controller of stores' backups, and of stores that begin with one
-//! - [`condition`]: what a store says of them; [`metrics`]: what is shown of them
-//! - [`credentials`]: with what a bucket is opened
+//! - [`location`]: the `BackupLocation` controller
+//! - [`store`]: the controller for stores' backups and restores
+//! - [`condition`] and [`metrics`]: the `BackedUp` condition and the Prometheus metrics
+//! - [`credentials`]: bucket credentials
 //!
-//! Instances write the backups, and go on with it while no operator runs.
-//! Never: holds up the ordinary passes over stores; opens a backup.
+//! The instances write the backups, and continue to do so while the operator is down. This module
+//! never decrypts a backup and never blocks the store controller.
 
 pub mod condition;
 pub mod credentials;
@@ -16,7 +17,7 @@ pub mod store;
 
 use crate::common::context::words;
 
-/// The API server didn't answer, or refused.
+/// A failed reconcile, typically because a Kubernetes API call failed or timed out.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", words(.0))]
 pub struct Error(#[from] anyhow::Error);

@@ -1,6 +1,7 @@
-//! Asks a pod something over plain HTTP, at its address.
+//! Fetches JSON from a pod's IP address over plain HTTP.
 //!
-//! Owns the exchange. What comes back is the word of whoever has the address. Never: sends anything.
+//! The response is not authenticated: it comes from any process that has the address. Requests
+//! carry no body or credentials.
 
 use std::net::SocketAddr;
 
@@ -11,10 +12,8 @@ use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
 
-/// What is at a path, of at most so many bytes. The caller bounds the time.
-///
-/// # Errors
-/// If nobody answers, or with something else.
+/// Sends a GET request and parses a JSON response of at most `max_bytes`. The caller must apply a
+/// timeout.
 pub async fn ask<T: DeserializeOwned>(
     to: SocketAddr,
     path: &str,
@@ -39,7 +38,8 @@ pub async fn ask<T: DeserializeOwned>(
     tokio::pin!(exchange);
     tokio::select! {
         done = &mut exchange => done,
-        // It ends first when the other side closes at once: what came is still there to be read.
+        // The connection finishes first if the peer closes immediately. The buffered response can
+        // still be read.
         _ = connection => exchange.await,
     }
 }

@@ -1,8 +1,8 @@
-//! The store's own certificate authority and its instances' certificates.
+//! Issues and inspects a store's certificate authority (CA) and its leaf certificates.
 //!
-//! Owns how they are made and when an instance's is renewed (when an authority is: `rotation`). Authorities are a
-//! store's own: a certificate of one store is worth nothing at another.
-//! Never logs key material and never keeps it beyond the call that makes it.
+//! This module decides when a leaf certificate is renewed; the store controller's `rotation` module
+//! decides when the CA is. Each store has its own CA, so its certificates are not valid at any
+//! other store. Key material is never logged or cached.
 
 use std::collections::BTreeMap;
 
@@ -18,42 +18,42 @@ use sha2::{Digest, Sha256};
 
 use domicile_shared::authorities;
 
-/// How long an authority lasts.
 const AUTHORITY_LIFE: SignedDuration = SignedDuration::from_hours(24 * 3650);
-/// How long an instance's certificate lasts.
 const LEAF_LIFE: SignedDuration = SignedDuration::from_hours(24 * 90);
-/// How long before its end a certificate is renewed. A person has this long to notice a failing renewal.
+/// How long before expiry a certificate is renewed. An administrator has this long to notice a
+/// failing renewal.
 const RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 30);
-/// Certificates begin this much earlier, for clocks that are behind.
+/// Certificates are backdated by this much, for clocks that are behind.
 const CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
 
-/// How long before its end an instance's certificate is signed by an authority that not all are known to trust:
-/// later nobody would accept it anyway.
+/// How long before expiry a certificate is reissued even if not all instances are known to trust
+/// the signing CA. After expiry, no peer would accept it anyway.
 const LAST_RESORT: SignedDuration = SignedDuration::from_hours(24 * 7);
 
-/// What is known of an instance's certificate without its key.
+/// The public properties of a certificate in a Secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateFacts {
-    /// When it begins.
     pub not_before: Timestamp,
-    /// When it ends.
     pub not_after: Timestamp,
-    /// [`fingerprint`] of the authorities beside it.
+    /// The [`fingerprint`] of the CA bundle in the same Secret.
     pub bundle: String,
-    /// Who signed it ([`authorities::signer`]).
+    /// The ID of the CA that signed the certificate.
     pub signer: Option<String>,
-    /// Its DNS names, sorted.
+    /// The DNS names, sorted.
     pub names: Vec<String>,
 }
 
 impl CertificateFacts {
-    /// Whether it should be made anew: it ends soon, another authority signed it than the one that signs now, or it
-    /// lacks a name. While not all instances are known to trust `signer`, one that another authority signed is kept
-    /// as long as it can be.
+    /// Returns whether the certificate expires soon, was not signed by the active CA `signer`, or
+    /// lacks one of `names`.
+    ///
+    /// Until all instances are known to trust `signer` (`trusted`), a certificate from another CA
+    /// is kept for as long as possible.
     #[must_use]
     pub fn outdated(&self, now: Timestamp, signer: &str, trusted: bool, names: &[String]) -> bool {
         let same = self.signer.as_deref() == Some(signer);
-        // Made by a clock that has been set back since: nobody would accept it.
+        // `not_before` is in the future if the clock was set back after issuance. No peer would
+        // accept the certificate.
         let unusable = self.not_before > now || self.ending(now);
         let wanting = !same
             || self.ends_within(RENEW_BEFORE, now)
@@ -61,7 +61,8 @@ impl CertificateFacts {
         unusable || (wanting && (same || trusted))
     }
 
-    /// Whether it ends so soon that its renewal must have failed for weeks.
+    /// Returns whether the certificate is so close to expiry that its renewal must have been
+    /// failing for weeks.
     #[must_use]
     pub fn ending(&self, now: Timestamp) -> bool {
         self.ends_within(LAST_RESORT, now)
@@ -73,43 +74,43 @@ impl CertificateFacts {
     }
 }
 
-/// What is known of an authority without its key.
+/// The public properties of a CA certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownAuthority {
-    /// Its identifier ([`authorities::id`]).
+    /// The ID by which certificates name this CA as their signer.
     pub id: String,
-    /// When it ends.
     pub not_after: Timestamp,
 }
 
-/// What is known of a store's authorities: the one that signs, and in a rotation its successor or predecessors.
+/// A store's CAs: the active one and, during a rotation, its successor or predecessors.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authorities {
-    /// It signs.
+    /// The CA that signs certificates.
     pub active: KnownAuthority,
-    /// It is to sign once it is trusted.
+    /// The CA that becomes active once it is trusted.
     pub next: Option<KnownAuthority>,
-    /// They signed, and are still trusted.
+    /// The IDs of previous CAs that are still trusted.
     pub old: Vec<String>,
-    /// Before this `next` doesn't sign: clients read its certificate until then.
+    /// The earliest time at which `next` may become active. Clients have until then to load its
+    /// certificate.
     pub switch_after: Option<Timestamp>,
-    /// [`fingerprint`] of all of them together, as instances and clients get them.
+    /// The [`fingerprint`] of the CA bundle that instances and clients receive.
     pub bundle: String,
 }
 
-/// The keys of the Secret with a store's authorities.
+/// The data keys and annotation of a store's CA Secret.
 pub mod keys {
-    /// Who signs.
+    /// Certificate and private key of the active CA.
     pub const ACTIVE: (&str, &str) = ("ca.crt", "ca.key");
-    /// Who is to sign.
+    /// Certificate and private key of the next CA.
     pub const NEXT: (&str, &str) = ("next.crt", "next.key");
-    /// Who signed.
+    /// Certificates of the previous CAs.
     pub const OLD: &str = "old.crt";
-    /// Annotation: when the next may sign at the earliest.
+    /// The annotation with the earliest time at which the next CA may become active.
     pub const SWITCH_AFTER: &str = "domicile.dev/switch-after";
 }
 
-/// Reads what is known of a store's authorities. `None` if the one that signs is damaged.
+/// Parses a store's CA Secret. Returns `None` if the active CA is missing or corrupt.
 #[must_use]
 pub fn authorities(secret: &Secret) -> Option<Authorities> {
     let known = |(certificate, key)| {
@@ -135,10 +136,11 @@ pub fn authorities(secret: &Secret) -> Option<Authorities> {
     })
 }
 
-/// All authorities of a store's Secret, PEM, the one that signs first. A store that has never rotated has one.
+/// Returns all CA certificates of a store's CA Secret as PEM, the active one first. There is only
+/// one until the first rotation.
 #[must_use]
 pub fn bundle(secret: &Secret) -> String {
-    // One whose key is damaged will never sign.
+    // Omit a next CA whose key is corrupt, because it will never sign.
     let next = facts(secret, keys::NEXT.0, keys::NEXT.1).map(|_| keys::NEXT.0);
     let part = |key: &str| {
         let bytes = secret.data.as_ref()?.get(key)?;
@@ -151,16 +153,17 @@ pub fn bundle(secret: &Secret) -> String {
         .collect()
 }
 
-/// A certificate and its key, PEM. No `Debug`: it would print the key.
+/// A certificate and its private key, in PEM format. Does not implement `Debug`, which would print
+/// the key.
 pub struct Pair {
-    /// The certificate.
     pub certificate: String,
-    /// The private key.
     pub key: String,
 }
 
-/// Reads what is known of the certificate under `certificate` of a Secret, whose key is under `key`. `None` if
-/// it isn't a certificate or the key isn't its own, so that a damaged Secret is made anew.
+/// Parses the certificate in the Secret entry `certificate`, whose private key is in the entry
+/// `key`.
+///
+/// Returns `None` if either is invalid or they do not match, so that a corrupt Secret is recreated.
 #[must_use]
 pub fn facts(secret: &Secret, certificate: &str, key: &str) -> Option<CertificateFacts> {
     let data = secret.data.as_ref()?;
@@ -200,10 +203,7 @@ pub fn facts(secret: &Secret, certificate: &str, key: &str) -> Option<Certificat
     })
 }
 
-/// The certificate and the key under these keys of a Secret.
-///
-/// # Errors
-/// If one isn't there, or isn't text.
+/// Reads a certificate and its private key from the given entries of a Secret.
 pub fn pair(secret: &Secret, keys: (&str, &str)) -> anyhow::Result<Pair> {
     Ok(Pair {
         certificate: text(secret, keys.0)?,
@@ -211,10 +211,7 @@ pub fn pair(secret: &Secret, keys: (&str, &str)) -> anyhow::Result<Pair> {
     })
 }
 
-/// What is under a key of a Secret.
-///
-/// # Errors
-/// If nothing is, or isn't text.
+/// Reads a Secret entry as text. Fails if it is missing or not UTF-8.
 pub fn text(secret: &Secret, key: &str) -> anyhow::Result<String> {
     let bytes = secret
         .data
@@ -224,7 +221,8 @@ pub fn text(secret: &Secret, key: &str) -> anyhow::Result<String> {
     Ok(String::from_utf8(bytes.0.clone())?)
 }
 
-/// The authorities of a bundle, each once and at most [`authorities::MOST`], without those that have ended.
+/// Removes duplicate and expired CAs from a bundle. Also limits their number, leaving room for the
+/// active and the next CA.
 #[must_use]
 pub fn distinct(bundle: &str, now: Timestamp) -> String {
     let lines = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
@@ -253,13 +251,10 @@ pub fn fingerprint(pem: &[u8]) -> String {
         .collect()
 }
 
-/// A new authority for a store.
-///
-/// # Errors
-/// If the system has no randomness or the names can't be encoded.
+/// Generates a self-signed CA for a store.
 pub fn new_authority(store: &str, namespace: &str, now: Timestamp) -> anyhow::Result<Pair> {
     let key = KeyPair::generate()?;
-    // The hour tells it from its successor, for clients that look for an authority by its name.
+    // The hour distinguishes the CA from its successor, for clients that look up a CA by name.
     let hour = now.strftime("%Y-%m-%dT%HZ");
     let mut params = params(
         &format!("{hour} {store}.{namespace} store authority"),
@@ -275,10 +270,8 @@ pub fn new_authority(store: &str, namespace: &str, now: Timestamp) -> anyhow::Re
     })
 }
 
-/// A certificate for an instance: common name = instance, so that PostgreSQL can map it to its role.
-///
-/// # Errors
-/// If the authority's Secret is damaged or a name can't be encoded.
+/// Issues an instance's certificate. The common name is the instance name, so that PostgreSQL can
+/// map it to a role.
 pub fn issue(
     authority: &Pair,
     instance: &str,
@@ -288,21 +281,15 @@ pub fn issue(
     issue_for(Use::Both, authority, instance, names, now)
 }
 
-/// What a certificate is good for.
+/// The extended key usage of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {
-    /// To be connected to.
     Server,
-    /// To connect.
     Client,
-    /// Both.
     Both,
 }
 
-/// A certificate with this common name.
-///
-/// # Errors
-/// As [`issue`].
+/// Issues a leaf certificate. Fails if the CA is corrupt or a name cannot be encoded.
 pub fn issue_for(
     purpose: Use,
     authority: &Pair,
@@ -338,7 +325,8 @@ fn params(
 ) -> anyhow::Result<CertificateParams> {
     let mut params = CertificateParams::new(names.to_vec())?;
     params.distinguished_name = rcgen::DistinguishedName::new();
-    // X.509 allows 64 characters here; the full names are in the alternative names.
+    // X.509 limits the common name to 64 characters. The full names are in the subject alternative
+    // names.
     params.distinguished_name.push(
         DnType::CommonName,
         common_name.chars().take(64).collect::<String>(),
@@ -349,13 +337,13 @@ fn params(
     Ok(params)
 }
 
-/// The DNS names of an instance's certificate: its own Service's and those of `-rw` and `-ro`, in every form
-/// in which a client may write them.
+/// Returns the DNS names for an instance's certificate: those of its own Service and of the `-rw`
+/// and `-ro` Services.
 #[must_use]
 pub fn dns_names(store: &str, namespace: &str, instance: &str) -> Vec<String> {
     use domicile_api::names;
     if instance == names::pooler(store) {
-        // It is no instance: nobody is to take it for one.
+        // The pooler is not an instance, and its certificate must not let it pass for one.
         return service_names(&[instance.to_owned()], namespace);
     }
     service_names(
@@ -364,7 +352,7 @@ pub fn dns_names(store: &str, namespace: &str, instance: &str) -> Vec<String> {
     )
 }
 
-/// Services in every form in which a client may write them, sorted.
+/// Returns every DNS name by which a client can address the Services, sorted.
 #[must_use]
 pub fn service_names(services: &[String], namespace: &str) -> Vec<String> {
     let mut all: Vec<String> = services
@@ -426,11 +414,11 @@ mod tests {
         assert!(facts.outdated(now, "another", true, &wanted));
         assert!(
             !facts.outdated(after(82), "another", false, &wanted),
-            "nobody would believe it"
+            "the new CA is not trusted yet"
         );
         assert!(
             facts.outdated(after(84), "another", false, &wanted),
-            "in a week nobody would believe the old one either"
+            "the old certificate expires within a week"
         );
         assert!(facts.ending(after(84)) && !facts.ending(after(82)));
     }
@@ -463,7 +451,7 @@ mod tests {
 
         let data = secret.data.as_mut().unwrap();
         data.insert("next.key".into(), ByteString(third.key.into_bytes()));
-        assert_eq!(authorities(&secret).unwrap().next, None, "another's key");
+        assert_eq!(authorities(&secret).unwrap().next, None, "mismatched key");
         secret.data.as_mut().unwrap().remove("ca.key");
         assert_eq!(authorities(&secret), None);
     }
@@ -474,7 +462,7 @@ mod tests {
         let ca = new_authority("consumers", "records", now).unwrap();
         let other = new_authority("consumers", "records", now).unwrap();
         assert!(read(&ca.certificate, &ca.key, "").is_some());
-        assert_eq!(read(&ca.certificate, &other.key, ""), None, "another's key");
+        assert_eq!(read(&ca.certificate, &other.key, ""), None, "mismatched key");
         assert_eq!(read(&ca.certificate, "", ""), None, "no key");
         let broken = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----";
         assert_eq!(read(broken, &ca.key, ""), None);

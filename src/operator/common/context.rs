@@ -1,6 +1,7 @@
-//! What the controllers share: the client, the caches of cluster-scoped objects, the bounds on calls.
+//! State and helpers that all controllers share: the Kubernetes client, the caches of
+//! cluster-scoped objects, and the API call timeout.
 //!
-//! Owns no decision. Every call to the API server made by the operator goes through [`bounded`].
+//! Every call that the operator makes to the API server goes through [`call_api`].
 
 use futures::Stream;
 use k8s_openapi::api::core::v1::Node;
@@ -23,14 +24,12 @@ use domicile_api::{Region, ResidencyPolicy};
 use domicile_rules::placement::tolerations::tolerates;
 use domicile_rules::residency::NodeFacts;
 
-/// The longest that one call may take. The client's own read timeout is none, and it repeats a refused call
-/// for minutes: a pass that hangs would hold its place for ever.
+/// Timeout for one API call. The kube client has no read timeout and retries a rejected call for
+/// minutes, so a hanging reconcile would otherwise hold its slot indefinitely.
 const CALL: Duration = Duration::from_secs(15);
 
-/// Runs one call under the bound. `what` is a verb phrase that follows "failed to" in the error.
-///
-/// # Errors
-/// The call's own error, or that it took too long.
+/// Runs a Kubernetes API call with a timeout. `action` is a verb phrase that follows "failed to" in
+/// the error.
 pub async fn bounded<T>(
     what: &'static str,
     call: impl Future<Output = kube::Result<T>>,
@@ -45,13 +44,15 @@ pub async fn bounded<T>(
     }
 }
 
-/// When to try again what failed so often in a row: 1, 2, 4, … 64 s. What can't be mended by trying costs little.
+/// Returns the retry delay after consecutive failures: 1, 2, 4, … 64 s. The growth keeps permanent
+/// failures cheap.
 #[must_use]
 pub fn backoff(failures: u32) -> Duration {
     Duration::from_secs(1 << failures.saturating_sub(1).min(6))
 }
 
-/// A controller's pass, each line of which says whose it is: in its namespace the one of this name, in the field that is named so.
+/// Wraps a reconcile function in a tracing span that records the object's namespace, and its name
+/// in the span field `field`.
 pub fn logged<K, C, P>(
     field: &'static str,
     pass: impl Fn(Arc<K>, Arc<C>) -> P,
@@ -73,7 +74,8 @@ where
     }
 }
 
-/// An error as a person reads it: of an answer of the API server its message, not its anatomy.
+/// Formats an error chain for users. For an API server error, includes only its message, not the
+/// whole `Status`.
 #[must_use]
 pub fn words(error: &anyhow::Error) -> String {
     error
@@ -86,39 +88,38 @@ pub fn words(error: &anyhow::Error) -> String {
         .join(": ")
 }
 
-/// Shared by all controllers of one operator process.
+/// The state that all controllers of one operator process share.
 pub struct Context {
-    /// The API client.
     pub client: Client,
-    /// Writes events.
+    /// Publishes Kubernetes events.
     pub recorder: Recorder,
-    /// Every Region.
+    /// Cache of all Regions.
     pub regions: Store<Region>,
-    /// Every policy.
+    /// Cache of all residency policies.
     pub policies: Store<ResidencyPolicy>,
-    /// Every node.
+    /// Cache of all nodes.
     pub nodes: Store<Node>,
-    /// What whoever installed this operator decided.
     pub settings: Settings,
-    /// What is counted, and shown to whoever asks.
     pub metrics: Metrics,
-    /// Room for passes over stores and workflows. First come, first served: the controller's own bound takes any of those that
-    /// wait, and where there is always one more, some would wait for ever.
+    /// Limits the concurrent reconciles of stores and workflows, in FIFO order. kube's own
+    /// concurrency limit picks an arbitrary waiting object, which can starve some objects under
+    /// sustained load.
     pub passes: Semaphore,
-    /// This process, as events name it.
+    /// The name of this process in events.
     pub identity: String,
-    /// The operator's own namespace: the key that signs is there.
+    /// The operator's own namespace, which holds the attestation signing key.
     pub namespace: String,
 }
 
 impl Context {
-    /// What of each node matters, sorted by name: caches iterate in random order.
+    /// Returns the placement-relevant properties of all nodes. They are sorted by name, because the
+    /// cache iterates in random order.
     #[must_use]
     pub fn node_facts(&self) -> Vec<NodeFacts> {
         self.node_facts_for(&[])
     }
 
-    /// The nodes that somebody has cordoned, to empty them.
+    /// Returns the names of the cordoned nodes.
     #[must_use]
     pub fn cordoned(&self) -> BTreeSet<String> {
         let cordoned = |n: &Arc<Node>| {
@@ -134,7 +135,8 @@ impl Context {
             .collect()
     }
 
-    /// The same for pods with these tolerations: more nodes may be usable.
+    /// Like [`Self::node_facts`], but for pods with these tolerations, which may make more nodes
+    /// usable.
     #[must_use]
     pub fn node_facts_for(&self, tolerations: &[Toleration]) -> Vec<NodeFacts> {
         let facts = |n: &Arc<Node>| node_facts_for(n, tolerations);
@@ -144,7 +146,7 @@ impl Context {
     }
 }
 
-/// What of a node matters.
+/// Returns the placement-relevant properties of a node, for a pod without tolerations.
 #[must_use]
 pub fn node_facts(node: &Node) -> NodeFacts {
     node_facts_for(node, &[])
@@ -161,7 +163,7 @@ fn node_facts_for(node: &Node, tolerations: &[Toleration]) -> NodeFacts {
         .iter()
         .any(|c| c.type_ == "Ready" && c.status == "True");
     let repels = !tolerates(tolerations, spec.taints.as_deref().unwrap_or_default());
-    // A kubelet always says so, a node made by hand may not.
+    // The kubelet always sets this label, but a manually created Node may lack it.
     let runs_linux = node
         .labels()
         .get("kubernetes.io/os")
@@ -174,7 +176,7 @@ fn node_facts_for(node: &Node, tolerations: &[Toleration]) -> NodeFacts {
     }
 }
 
-/// Tells the stores' controller that something changed which concerns all stores.
+/// Notifies controllers of a change that affects all of their objects.
 #[derive(Clone)]
 pub struct Triggers {
     sender: Arc<watch::Sender<u64>>,
@@ -189,12 +191,12 @@ impl Default for Triggers {
 }
 
 impl Triggers {
-    /// Something changed. Many calls before the controller looks are one.
+    /// Signals a change. Signals that a subscriber has not consumed yet are coalesced.
     pub fn pull(&self) {
         self.sender.send_modify(|n| *n = n.wrapping_add(1));
     }
 
-    /// One item per change seen.
+    /// Returns a stream with one item for each observed change.
     pub fn stream(&self) -> impl Stream<Item = ()> + Send + Sync + use<> {
         futures::stream::unfold(self.sender.subscribe(), |mut receiver| async move {
             receiver.changed().await.ok()?;
@@ -202,8 +204,8 @@ impl Triggers {
         })
     }
 
-    /// As [`Self::stream`], but never two items within `pace`: what is asked for again and again before it has
-    /// begun is put off each time, and would never begin.
+    /// Like [`Self::stream`], but yields at most one item per `min_interval`. Every trigger
+    /// postpones a debounced reconcile that has not started, so frequent triggers would starve it.
     pub fn paced(&self, pace: Duration) -> impl Stream<Item = ()> + Send + Sync + use<> {
         let first = tokio::time::Instant::now();
         futures::stream::unfold(
@@ -211,7 +213,7 @@ impl Triggers {
             move |(mut receiver, next)| async move {
                 receiver.changed().await.ok()?;
                 tokio::time::sleep_until(next).await;
-                // What came meanwhile is in this item.
+                // This item also covers the changes during the sleep.
                 receiver.mark_unchanged();
                 Some(((), (receiver, tokio::time::Instant::now() + pace)))
             },
@@ -252,7 +254,7 @@ mod tests {
         }
         items.next().await.unwrap();
         assert!(begin.elapsed() >= PACE, "{:?}", begin.elapsed());
-        // All fifty were one.
+        // All fifty signals were coalesced into one item.
         let third = tokio::time::timeout(PACE * 100, items.next()).await;
         assert!(third.is_err());
         triggers.pull();

@@ -1,7 +1,8 @@
-//! Signed envelopes in a ConfigMap that outlives what they speak of: a store's attestations, a drill's reports.
+//! Stores signed envelopes (a store's attestations, or a drill's reports) in a ConfigMap that
+//! outlives the resource that they describe.
 //!
-//! Owns how they lie there (each under its number, with the public keys beside them) and how they are written.
-//! Never writes over what somebody else wrote meanwhile: every write carries the version that was read.
+//! Each envelope is stored under its sequence number, next to the public keys that verify it. Every
+//! write carries the `resourceVersion` that was read, so a concurrent write is never overwritten.
 
 use std::collections::BTreeMap;
 
@@ -16,33 +17,32 @@ use super::owned_objects::{already_exists, is_conflict, is_not_found};
 use domicile_api::{labels, names};
 use domicile_rules::residency::attestation::seal::{Envelope, PublicKey};
 
-/// Key of an envelope in the ConfigMap. Their order is the order of the envelopes.
+/// Returns the ConfigMap key of an envelope. The keys sort in sequence order.
 #[must_use]
 pub fn entry_key(number: u64) -> String {
     format!("{number:012}.json")
 }
 
-/// What a ConfigMap holds.
+/// The unparsed contents of a ConfigMap, with the version that was read.
 #[derive(Clone, Debug, Default)]
 pub struct KeptEnvelopes {
     uid: Option<String>,
     version: Option<String>,
-    /// Envelopes by their key.
+    /// Envelopes as JSON, by ConfigMap key.
     pub(crate) entries: BTreeMap<String, String>,
-    /// Public keys by their key.
+    /// Public keys as PEM, by ConfigMap key.
     pub(crate) keys: BTreeMap<String, String>,
 }
 
-/// What comes out of a ConfigMap that can be read.
+/// The parsed contents of a ConfigMap.
 pub struct Entries {
     /// The envelopes, oldest first.
     pub envelopes: Vec<Envelope>,
-    /// The public keys beside them, by id.
+    /// The public keys, by key ID.
     pub keys: BTreeMap<String, PublicKey>,
 }
 
 impl KeptEnvelopes {
-    /// Of a ConfigMap.
     #[must_use]
     pub fn of(found: &ConfigMap) -> Self {
         let data = found.data.clone().unwrap_or_default();
@@ -59,10 +59,7 @@ impl KeptEnvelopes {
         }
     }
 
-    /// Reads all of it, without checking any of it.
-    ///
-    /// # Errors
-    /// If an envelope or a key can't be understood.
+    /// Parses all envelopes and public keys, without verifying any signature.
     pub fn entries(&self) -> anyhow::Result<Entries> {
         let mut envelopes = Vec::new();
         for (key, text) in &self.entries {
@@ -76,15 +73,16 @@ impl KeptEnvelopes {
         Ok(Entries { envelopes, keys })
     }
 
-    /// How many bytes it would take to add this envelope, with all that isn't an envelope.
+    /// Returns the bytes needed for a new envelope, plus everything in the ConfigMap that is not an
+    /// envelope.
     #[must_use]
     pub fn adding(&self, key: &str, text: &str, signer: &PublicKey) -> usize {
         let keys: usize = self.keys.iter().map(|(k, t)| k.len() + t.len()).sum();
         key.len() + text.len() + keys + signer.to_pem().len() + 128
     }
 
-    /// The changes of the ConfigMap's data that take out so many of the oldest envelopes, add one, and keep the public keys of what is
-    /// left.
+    /// Returns a merge patch for the ConfigMap's data that removes the `prune_count` oldest
+    /// envelopes, adds one, and keeps only the public keys that are still in use.
     #[must_use]
     pub fn changes(
         &self,
@@ -113,17 +111,16 @@ impl KeptEnvelopes {
     }
 }
 
-/// The ConfigMap of one chain of envelopes.
+/// The ConfigMap that holds one chain of envelopes.
 pub struct EnvelopesMap {
-    /// ConfigMaps of its namespace.
     pub api: Api<ConfigMap>,
-    /// Its name.
     pub name: String,
-    /// The label that says whose envelopes these are, and its value. Without it, the ConfigMap is somebody else's.
+    /// The name and value of the label that identifies the owner. A ConfigMap without it is not
+    /// used.
     pub of: (&'static str, String),
 }
 
-/// Somebody else's ConfigMap has the name.
+/// A ConfigMap with the required name exists but belongs to another owner.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "ConfigMap {name} already exists and does not belong to this {owner}: use another name for the {owner}, or delete the ConfigMap \
@@ -135,10 +132,10 @@ pub struct NotOurs {
 }
 
 impl EnvelopesMap {
-    /// What it holds, if it is there.
+    /// Reads the ConfigMap, if it exists.
     ///
-    /// # Errors
-    /// If it can't be read, or is somebody else's: [`NotOurs`]. `owner` is what the envelopes are of, in a word.
+    /// Fails with [`ForeignConfigMapError`] if it lacks the owner label. `owner` is the noun for
+    /// the owning resource in that error.
     pub async fn read(&self, owner: &'static str) -> anyhow::Result<Option<KeptEnvelopes>> {
         let found = bounded(
             "read the ConfigMap of signed entries",
@@ -153,10 +150,10 @@ impl EnvelopesMap {
         Ok(Some(KeptEnvelopes::of(&found)))
     }
 
-    /// Changes its data, if it is still what was read; makes it, if there was none.
+    /// Patches the data if the ConfigMap is unchanged since `stored` was read, or creates the
+    /// ConfigMap if `stored` is `None`.
     ///
-    /// # Errors
-    /// If that fails. [`outrun`] tells whether to read and write again.
+    /// If [`is_concurrent_write`] is true for the error, the caller should read and write again.
     pub async fn write(
         &self,
         kept: Option<&KeptEnvelopes>,
@@ -166,7 +163,8 @@ impl EnvelopesMap {
         let Some(kept) = kept else {
             let new = json!({
                 "apiVersion": "v1", "kind": "ConfigMap",
-                // No owner: it outlives what it speaks of, for those who ask afterwards.
+                // No owner reference: the ConfigMap must remain available for audits after the
+                // resource is deleted.
                 "metadata": { "name": self.name, "labels": { labels::MANAGED_BY: labels::MANAGED_BY_VALUE, self.of.0: self.of.1 } },
                 "data": data,
             });
@@ -199,7 +197,8 @@ impl EnvelopesMap {
     }
 }
 
-/// Somebody else wrote, made or removed the ConfigMap between reading and writing.
+/// Returns whether another writer changed, created or deleted the ConfigMap between the read and
+/// the write.
 #[must_use]
 pub fn outrun(error: &anyhow::Error) -> bool {
     is_conflict(error) || already_exists(error) || is_not_found(error)

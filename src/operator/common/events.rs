@@ -1,6 +1,4 @@
-//! The event that tells how ready an object has become.
-//!
-//! Pure.
+//! Builds the Kubernetes event for a change of an object's Ready condition.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::runtime::events::{Event, EventType};
@@ -8,7 +6,7 @@ use kube::runtime::events::{Event, EventType};
 use super::owned_objects::{ACTION, short};
 use domicile_api::conditions::{self, reasons};
 
-/// The event for a change of readiness or of its reason.
+/// Returns an event if the status or the reason of the Ready condition changed.
 #[must_use]
 pub fn readiness_changed(old: &[Condition], new: &[Condition]) -> Option<Event> {
     let ready = |all: &[Condition]| all.iter().find(|c| c.type_ == conditions::READY).cloned();

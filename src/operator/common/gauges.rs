@@ -1,16 +1,11 @@
-//! Metrics that are read when somebody asks for them.
-//!
-//! Owns how one is written. Never: knows what it counts.
+//! Encodes gauges whose values are computed at scrape time.
 
 use std::fmt;
 
 use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, EncodeLabelSet};
 use prometheus_client::metrics::MetricType;
 
-/// Writes a metric with its lines; nothing if it has none.
-///
-/// # Errors
-/// As the encoder's.
+/// Encodes a gauge family. Writes nothing if there are no samples.
 pub fn write_gauges<L: EncodeLabelSet, N: EncodeGaugeValue>(
     encoder: &mut DescriptorEncoder<'_>,
     name: &str,

@@ -1,9 +1,11 @@
-//! The keys with which attestations and the reports of drills are signed.
+//! Manages the keys that sign attestations and drill reports.
 //!
-//! Owns the Secret `domicile-attestation-key` and its public half, the ConfigMap `domicile-attestation-keys`, both in
-//! the operator's own namespace. Keys are numbered; the highest signs, those below it only introduce it where they
-//! signed last. A person adds one by adding a number.
-//! Never logs a private key, never keeps one beyond the call that needs it, and never removes or replaces one.
+//! The private keys are in the Secret `domicile-attestation-key` and the public keys in the
+//! ConfigMap `domicile-attestation-keys`, both in the operator's namespace. Keys are numbered, and
+//! the highest one signs. An older key is used only to endorse the current one in a chain that the
+//! older key signed last. An administrator rotates the key by adding a higher number.
+//!
+//! Private keys are never logged, cached, removed or replaced.
 
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
@@ -18,21 +20,21 @@ use super::context::bounded;
 use domicile_api::{labels, names};
 use domicile_rules::residency::attestation::seal::SigningKey;
 
-/// The operator's keys. No `Debug`: it must not get into a log.
+/// The operator's signing keys. Does not implement `Debug`, so that it cannot be logged.
 pub struct Keyring {
     current: SigningKey,
-    /// Those that were current before.
+    /// The previous signing keys, oldest first.
     older: Vec<SigningKey>,
 }
 
 impl Keyring {
-    /// The key that signs.
+    /// Returns the key that signs new envelopes.
     #[must_use]
     pub fn current(&self) -> &SigningKey {
         &self.current
     }
 
-    /// The key of this id.
+    /// Returns the key with this ID.
     #[must_use]
     pub fn get(&self, id: &str) -> Option<&SigningKey> {
         self.all().find(|k| k.public().id() == id)
@@ -42,10 +44,10 @@ impl Keyring {
         self.older.iter().chain([&self.current])
     }
 
-    /// From PEM texts by number.
+    /// Parses PEM keys, indexed by key number.
     ///
-    /// # Errors
-    /// If there is none, or one isn't an Ed25519 key: the number is said, nothing of the key.
+    /// Fails if there is no key or one is not an Ed25519 key. The error includes the key number but
+    /// no key material.
     pub fn new(texts: BTreeMap<u32, String>) -> anyhow::Result<Self> {
         let mut all = Vec::new();
         for (number, text) in texts {
@@ -71,10 +73,8 @@ impl Keyring {
     }
 }
 
-/// Reads the keys; makes the first, if there is no Secret, and publishes their public halves.
-///
-/// # Errors
-/// If that fails; no key is in the words.
+/// Loads the keyring, generating the first key if the Secret does not exist, and publishes the
+/// public keys. Errors contain no key material.
 pub async fn read(client: &Client, namespace: &str) -> anyhow::Result<Keyring> {
     let secrets: Api<Secret> = Api::namespaced(client.clone(), namespace);
     let name = names::ATTESTATION_KEY;
@@ -125,7 +125,7 @@ async fn make(secrets: &Api<Secret>) -> anyhow::Result<Secret> {
             );
             Ok(made)
         }
-        // Another pass, or another operator, was first: its key counts.
+        // Another reconcile or operator replica may have created the Secret first. Use its key.
         Err(_) => bounded(
             "read the attestation signing key",
             secrets.get(names::ATTESTATION_KEY),
@@ -135,7 +135,8 @@ async fn make(secrets: &Api<Secret>) -> anyhow::Result<Secret> {
     }
 }
 
-/// Adds to the published keys those that aren't there. None is ever taken out: what was signed with it stays.
+/// Adds missing public keys to the ConfigMap. Keys are never removed, because their signatures must
+/// remain verifiable.
 async fn publish(client: &Client, namespace: &str, keyring: &Keyring) -> anyhow::Result<()> {
     let api: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
     let name = names::ATTESTATION_KEYS;

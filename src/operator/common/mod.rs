@@ -1,6 +1,4 @@
-//! What the controllers of all kinds share.
-//!
-//! Never: knows one kind only.
+//! Code that the controllers share. Nothing here is specific to a single resource kind.
 
 pub mod ask;
 pub mod certificates;

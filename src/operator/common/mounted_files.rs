@@ -1,6 +1,7 @@
-//! Files of Secrets and ConfigMaps in pods that run.
+//! Makes the kubelet refresh the Secrets and ConfigMaps that running pods mount.
 //!
-//! Kubelets look at them every minute or two, and whenever a pod changes. Owns the mark that makes them look now.
+//! The kubelet syncs mounted files every minute or two, and whenever the pod changes. Changing an
+//! annotation therefore triggers an immediate sync.
 
 use domicile_api::labels;
 use k8s_openapi::api::core::v1::Pod;
@@ -11,8 +12,8 @@ use tracing::debug;
 
 use super::context::{bounded, words};
 
-/// Has pods get at once what changed of the files that they mount. `version`: anything that is another then. One that can't be changed gets
-/// them later.
+/// Annotates the pods so that their mounted files are refreshed immediately. `version` is any value
+/// that changes with the files. A pod that cannot be patched gets the files at its next sync.
 pub async fn bring_files(api: &Api<Pod>, pods: &[Pod], version: &str) {
     let patch = json!({ "metadata": { "annotations": { labels::FILES_CHANGED: version } } });
     let (patch, params) = (Patch::Merge(patch), PatchParams::default());

@@ -1,7 +1,8 @@
-//! What the objects that the operator makes have in common: the hash of what one was made from, whether one must be
-//! written again, how a pod is confined.
+//! Helpers for the manifests that the operator generates: spec hashes, drift detection and common
+//! pod settings.
 //!
-//! Pure. Never puts a secret or personal data into an object's name, label or annotation.
+//! Secrets and personal data never go into an object's name, labels or annotations. Performs no
+//! I/O.
 
 use kube::ResourceExt;
 use kube::api::{ApiResource, DynamicObject};
@@ -12,11 +13,11 @@ use domicile_api::privacy_data_store::{ResourceAmounts, Resources};
 use domicile_api::quantity;
 use domicile_api::scheduling::Toleration;
 
-/// Annotation with the hash of what an object was made from: it tells that a field was dropped, which a
-/// comparison of the wanted fields alone can't see.
+/// The annotation with the hash of the desired object. It reveals that a field was removed, which
+/// comparing only the desired fields cannot.
 pub const HASH: &str = "domicile.dev/hash";
 
-/// Hash of a value, stable over runs: keys are sorted.
+/// Hashes a JSON value. The result is stable across runs, because object keys are sorted.
 #[must_use]
 pub fn hash(value: &Value) -> String {
     Sha256::digest(value.to_string().as_bytes())
@@ -26,7 +27,7 @@ pub fn hash(value: &Value) -> String {
         .collect()
 }
 
-/// The object that a value describes, with its hash.
+/// Converts a JSON manifest to an object, and adds the hash annotation.
 #[must_use]
 pub fn finish(resource: &ApiResource, mut value: Value) -> DynamicObject {
     let digest = hash(&value);
@@ -40,7 +41,7 @@ pub fn finish(resource: &ApiResource, mut value: Value) -> DynamicObject {
     object
 }
 
-/// The object with its kind, for a plain create.
+/// Serializes the object with its `apiVersion` and `kind`, as a create request needs.
 #[must_use]
 pub fn complete(resource: &ApiResource, object: &DynamicObject) -> Value {
     let mut value = serde_json::to_value(object).unwrap_or_default();
@@ -49,7 +50,7 @@ pub fn complete(resource: &ApiResource, object: &DynamicObject) -> Value {
     value
 }
 
-/// Whether what an object was made from, or one of its labels, is other than wanted.
+/// Returns whether the hash annotation or any desired label differs on the live object.
 #[must_use]
 pub fn outdated(wanted: &DynamicObject, found: &DynamicObject) -> bool {
     let labels_kept = wanted
@@ -59,14 +60,14 @@ pub fn outdated(wanted: &DynamicObject, found: &DynamicObject) -> bool {
     wanted.annotations().get(HASH) != found.annotations().get(HASH) || !labels_kept
 }
 
-/// Whether an object must be written: made from something else than now, or a field of ours changed by hand.
+/// Returns whether the live object is outdated, or a field that the operator sets was edited.
 #[must_use]
 pub fn differs(wanted: &DynamicObject, found: &DynamicObject) -> bool {
     outdated(wanted, found) || !covers(&found.data, &wanted.data)
 }
 
-/// Whether `found` says everything that `wanted` says. Lists are compared item by item, in order; amounts as numbers, since
-/// the API server writes them in words of its own.
+/// Returns whether `actual` contains every field of `desired`. Lists are compared item by item, in
+/// order. Quantities are compared numerically, because the API server normalizes them.
 fn covers(found: &Value, wanted: &Value) -> bool {
     match (found, wanted) {
         (Value::Object(found), Value::Object(wanted)) => wanted.iter().all(|(key, wanted)| {
@@ -83,7 +84,7 @@ fn covers(found: &Value, wanted: &Value) -> bool {
     }
 }
 
-/// As [`covers`], of a map of amounts.
+/// Like [`is_superset`], for a map of quantities.
 fn same_amounts(found: &Value, wanted: &Value) -> bool {
     let wanted = wanted.as_object().into_iter().flatten();
     wanted
@@ -98,7 +99,7 @@ fn same_amount(found: &Value, wanted: &Value) -> bool {
     }
 }
 
-/// The strictest of the Pod Security Standards, for a container.
+/// Returns a container `securityContext` that meets the restricted Pod Security Standard.
 #[must_use]
 pub fn container_security() -> Value {
     json!({
@@ -107,7 +108,8 @@ pub fn container_security() -> Value {
     })
 }
 
-/// The same for a pod. `user`: as whom it runs, if the platform doesn't say that itself.
+/// Returns a pod `securityContext` that meets the restricted Pod Security Standard. `user` is the
+/// UID and GID, or `None` if the platform assigns them.
 #[must_use]
 pub fn pod_security(user: Option<i64>) -> Value {
     let mut security =
@@ -120,13 +122,13 @@ pub fn pod_security(user: Option<i64>) -> Value {
     security
 }
 
-/// A port in a NetworkPolicy.
+/// Returns a TCP port entry for a NetworkPolicy.
 #[must_use]
 pub fn port_rule(port: u16) -> Value {
     json!({ "port": port, "protocol": "TCP" })
 }
 
-/// Says in a pod's description which taints it tolerates and how important it is, if anybody has said so.
+/// Sets the tolerations and the priority class in a pod spec, if they are configured.
 pub fn schedule(pod: &mut Value, tolerations: &[Toleration], priority_class: Option<&str>) {
     if !tolerations.is_empty() {
         pod["tolerations"] = json!(tolerations);
@@ -136,7 +138,7 @@ pub fn schedule(pod: &mut Value, tolerations: &[Toleration], priority_class: Opt
     }
 }
 
-/// Requests and limits as a container has them.
+/// Converts requests and limits to a container's `resources` field.
 #[must_use]
 pub fn resources(resources: &Resources) -> Value {
     let amounts = |amounts: &ResourceAmounts| {
@@ -171,7 +173,7 @@ mod tests {
         assert!(covers(&found, &wanted("0.5", "1024Mi")));
         assert!(!covers(&found, &wanted("0.6", "1Gi")));
         assert!(!covers(&found, &wanted("0.5", "1G")));
-        // What is no amount is compared as it is written.
+        // Other values are compared literally.
         let named = json!({ "spec": { "containers": [{ "name": "500m" }] } });
         let other = json!({ "spec": { "containers": [{ "name": "0.5" }] } });
         assert!(!covers(&named, &other));

@@ -1,8 +1,8 @@
-//! Writes to the objects that belong to one custom resource.
+//! Creates, updates and deletes the objects that belong to one custom resource.
 //!
-//! Owns what every such write has in common: the bound on each call, the uid without which nothing is deleted, the
-//! proof that an object of a needed name is ours before it is touched.
-//! Never decides, never deletes without a uid, and never takes over an object that is somebody else's.
+//! Every call has a timeout, every deletion has a UID precondition, and an existing object is
+//! checked for ownership before it is used. An object of another owner is never adopted. The
+//! callers decide what to write.
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ObjectReference, Pod, Secret};
@@ -19,38 +19,37 @@ use super::context::{Context, bounded, words};
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::{labels, names, text};
 
-/// What events say was done.
+/// The `action` field of the operator's events.
 pub const ACTION: &str = "Reconcile";
-/// How many seconds a pod that runs outside has to end by itself. Its own grace is made for those who are inside and have
-/// something to hand over; a process that hangs would run outside for all of it.
+/// The grace period for a fenced pod. The pod's own grace period allows for a switchover, and a
+/// hanging process would violate the residency policy for all of that time.
 const FENCE_GRACE: u32 = 2;
-/// Who events are from.
+/// The reporting controller of the operator's events.
 pub const REPORTER: &str = "domicile.dev/operator";
 
-/// What came of writing a Secret.
+/// The result of writing a Secret.
 pub struct WrittenSecret {
-    /// The Secret as it was.
+    /// The Secret before the write, if it existed.
     pub earlier: Option<Secret>,
-    /// Whether it says something else now.
+    /// Whether the Secret was created or modified.
     pub changed: bool,
 }
 
-/// What Domicile notes on a Secret. Other programs may note something, too.
+/// Returns Domicile's own annotations and labels of a Secret. Other controllers may add theirs.
 fn notes(secret: &Secret) -> Vec<(&String, &String)> {
     let all = secret.annotations().iter().chain(secret.labels());
     all.filter(|(key, _)| key.contains(labels::MANAGED_BY_VALUE))
         .collect()
 }
 
-/// A step that didn't succeed.
+/// A failed step of a reconcile plan.
 #[derive(Debug, thiserror::Error)]
 #[error("failed to {step}: {}", step_cause(.step, .source))]
 pub struct ApplyError {
     /// The step, as a verb phrase that follows "failed to".
     pub step: String,
-    /// One word for the condition and the metric.
+    /// The reason for the condition and the metric.
     pub reason: &'static str,
-    /// What went wrong.
     pub source: anyhow::Error,
 }
 
@@ -65,7 +64,7 @@ fn step_cause(step: &str, source: &anyhow::Error) -> String {
 }
 
 impl ApplyError {
-    /// The failure of a step.
+    /// Wraps the error of a step, and derives the condition reason from it.
     #[must_use]
     pub fn new(step: String, source: anyhow::Error) -> Self {
         let reason = if source.is::<Taken>() {
@@ -83,7 +82,8 @@ impl ApplyError {
     }
 }
 
-/// What a failed step means for the conditions.
+/// Overrides the Ready, Reconciling and Stalled conditions to report a failed step. Only a name
+/// conflict stalls the object.
 pub fn blame(verdicts: &mut [ConditionDraft], error: &ApplyError) {
     let taken = error.reason == reasons::NAME_TAKEN;
     for verdict in verdicts {
@@ -97,35 +97,33 @@ pub fn blame(verdicts: &mut [ConditionDraft], error: &ApplyError) {
     }
 }
 
-/// An object of a needed name belongs to somebody else.
+/// An object with a required name exists but belongs to another owner.
 #[derive(Debug, thiserror::Error)]
 #[error("{kind} {name} already exists and does not belong to this {owner}: {remedy}")]
 pub struct Taken {
     kind: String,
     name: String,
     owner: &'static str,
-    /// What to do.
+    /// How the user can resolve the conflict.
     pub remedy: String,
 }
 
-/// The objects that belong to one custom resource, to be written.
+/// A handle for writing the objects that belong to one custom resource, the owner.
 pub struct OwnedObjects<'a> {
-    /// The client and the recorder.
     pub ctx: &'a Context,
-    /// The custom resource's kind.
+    /// The owner's API resource.
     pub resource: ApiResource,
-    /// Its kind in words.
+    /// The noun for the owner in messages, such as "store".
     pub what: &'static str,
-    /// The label by which its objects name it.
+    /// The label that holds the owner's name on its objects.
     pub label: &'static str,
-    /// Its metadata as observed.
+    /// The owner's metadata, as observed.
     pub meta: &'a ObjectMeta,
-    /// How events refer to it.
+    /// The reference to the owner in events.
     pub reference: ObjectReference,
 }
 
 impl<'a> OwnedObjects<'a> {
-    /// Those of this custom resource.
     pub fn of<K: Resource<DynamicType = ()>>(
         ctx: &'a Context,
         owner: &'a K,
@@ -142,36 +140,34 @@ impl<'a> OwnedObjects<'a> {
         }
     }
 
-    /// Its namespace.
+    /// Returns the owner's namespace.
     #[must_use]
     pub fn namespace(&self) -> &str {
         self.meta.namespace.as_deref().unwrap_or_default()
     }
 
-    /// Its name.
+    /// Returns the owner's name.
     #[must_use]
     pub fn name(&self) -> &str {
         self.meta.name.as_deref().unwrap_or_default()
     }
 
-    /// Objects of a kind in its namespace.
+    /// Returns the API for a resource kind in the owner's namespace.
     #[must_use]
     pub fn api(&self, resource: &ApiResource) -> Api<DynamicObject> {
         Api::namespaced_with(self.ctx.client.clone(), self.namespace(), resource)
     }
 
-    /// Secrets in its namespace.
+    /// Returns the Secret API in the owner's namespace.
     #[must_use]
     pub fn secrets(&self) -> Api<Secret> {
         Api::namespaced(self.ctx.client.clone(), self.namespace())
     }
 
-    /// Adds a finalizer.
-    ///
-    /// # Errors
-    /// As the API server's.
+    /// Adds a finalizer to the owner.
     pub async fn add_finalizer(&self, finalizer: &str, manager: &str) -> anyhow::Result<()> {
-        // Applied, since the list is a set that others add to as well; the uid keeps a namesake out.
+        // Server-side apply merges with the finalizers of other controllers. The UID protects a
+        // recreated object with the same name.
         let patch = json!({
             "apiVersion": self.resource.api_version, "kind": self.resource.kind,
             "metadata": { "uid": self.meta.uid, "finalizers": [finalizer] },
@@ -186,10 +182,10 @@ impl<'a> OwnedObjects<'a> {
         Ok(())
     }
 
-    /// Takes a finalizer off, if the object is still as observed.
+    /// Removes a finalizer from the owner, if the owner is unchanged since it was observed.
     ///
-    /// # Errors
-    /// As the API server's; not if the object is gone or has changed, which brings the next pass.
+    /// An owner that was deleted or changed is not an error, because a change triggers another
+    /// reconcile.
     pub async fn remove_finalizer(&self, finalizer: &str) -> anyhow::Result<()> {
         let left: Vec<&String> = self
             .meta
@@ -216,10 +212,10 @@ impl<'a> OwnedObjects<'a> {
         }
     }
 
-    /// Takes an annotation off, if it still says what was answered.
+    /// Removes an annotation from the owner, if it still has the value that was handled.
     ///
-    /// # Errors
-    /// As the API server's; not if the object is gone or has changed, which brings the next pass.
+    /// An owner that was deleted or changed is not an error, because a change triggers another
+    /// reconcile.
     pub async fn remove_annotation(&self, name: &str, value: &str) -> anyhow::Result<()> {
         let api = self.api(&self.resource);
         let read = bounded("read the annotated object", api.get_opt(self.name())).await?;
@@ -227,7 +223,7 @@ impl<'a> OwnedObjects<'a> {
             o.uid() == self.meta.uid && o.annotations().get(name).is_some_and(|v| v == value)
         };
         let Some(current) = read.filter(unchanged) else {
-            // Somebody asks for something else meanwhile.
+            // The annotation or the owner has changed in the meantime.
             return Ok(());
         };
         let patch = json!({ "metadata": {
@@ -245,10 +241,8 @@ impl<'a> OwnedObjects<'a> {
         }
     }
 
-    /// Makes an object that must not exist yet.
-    ///
-    /// # Errors
-    /// As the API server's, or if an object of that name is somebody else's.
+    /// Creates an object. An existing object with that name is an error only if it belongs to
+    /// another owner.
     pub async fn create(&self, resource: &ApiResource, value: &Value) -> anyhow::Result<()> {
         let wanted: DynamicObject = serde_json::from_value(value.clone())?;
         let api = self.api(resource);
@@ -258,7 +252,7 @@ impl<'a> OwnedObjects<'a> {
         };
         match bounded("create the object", api.create(&params, &wanted)).await {
             Ok(_) => Ok(()),
-            // The client retries by itself, so it may be our own; or an earlier pass made it just now.
+            // The object may be ours, created by a client retry or by a recent reconcile.
             Err(error) if already_exists(&error) => {
                 let name = wanted.name_any();
                 let found = bounded("read the existing object", api.get(&name)).await?;
@@ -273,8 +267,8 @@ impl<'a> OwnedObjects<'a> {
         }
     }
 
-    /// # Errors
-    /// [`Taken`] if an object with these labels and owners isn't this one's.
+    /// Fails with [`NameConflictError`] unless the labels and owner references show that an object
+    /// belongs to this owner.
     pub fn must_own(
         &self,
         kind: &str,
@@ -306,17 +300,14 @@ impl<'a> OwnedObjects<'a> {
         }
     }
 
-    /// Brings an object that was observed (its uid is in `wanted`) to what it should be.
-    ///
-    /// # Errors
-    /// As the API server's.
+    /// Patches an observed object to the desired state. `desired` must carry the observed UID.
     pub async fn update(
         &self,
         resource: &ApiResource,
         wanted: &DynamicObject,
     ) -> anyhow::Result<()> {
-        // A merge, not an apply: a port that somebody renumbered would otherwise be kept beside ours, and
-        // two of one name are refused for ever. A merge replaces lists whole. The uid is the one observed.
+        // Use a merge patch, which replaces whole lists. Server-side apply would keep a port that a
+        // user renumbered next to ours, and the API server would reject the duplicate name forever.
         let params = PatchParams {
             field_manager: Some(names::OPERATOR_FIELD_MANAGER.to_owned()),
             ..Default::default()
@@ -330,10 +321,8 @@ impl<'a> OwnedObjects<'a> {
         Ok(())
     }
 
-    /// Deletes exactly this object; one that is gone, or another in its place, is no failure.
-    ///
-    /// # Errors
-    /// As the API server's.
+    /// Deletes the object with this UID. An object that was already deleted or replaced is not an
+    /// error.
     pub async fn delete(
         &self,
         resource: &ApiResource,
@@ -343,29 +332,22 @@ impl<'a> OwnedObjects<'a> {
         delete(&self.api(resource), name, uid).await
     }
 
-    /// Ends exactly this pod, which has two seconds for it, whatever it asks for itself and whenever its end began;
-    /// one that is gone, or another in its place, is no failure.
-    ///
-    /// # Errors
-    /// As the API server's.
+    /// Deletes the pod with this UID with a grace period of two seconds, even if it has a longer
+    /// one or is already terminating. A pod that was already deleted or replaced is not an error.
     pub async fn fence(&self, name: &str, uid: &str) -> anyhow::Result<()> {
         let pods = self.api(&ApiResource::erase::<Pod>(&()));
         end(&pods, name, uid, Some(FENCE_GRACE)).await.map(drop)
     }
 
-    /// Takes exactly this pod away at once, as if its node had died. Says whether it was there.
-    ///
-    /// # Errors
-    /// As the API server's.
+    /// Force-deletes the pod with this UID, as if its node had failed. Returns whether the pod
+    /// existed.
     pub async fn kill(&self, name: &str, uid: &str) -> anyhow::Result<bool> {
         let pods = self.api(&ApiResource::erase::<Pod>(&()));
         end(&pods, name, uid, Some(0)).await
     }
 
-    /// Has a Secret of this one's say this, and nothing else; never one of somebody else. `metadata` without a version.
-    ///
-    /// # Errors
-    /// As the API server's, or if a Secret of that name is somebody else's.
+    /// Creates a Secret or replaces its contents. Fails if the Secret belongs to another owner.
+    /// `metadata` must not have a `resourceVersion`.
     pub async fn put_secret(
         &self,
         metadata: Value,
@@ -401,7 +383,8 @@ impl<'a> OwnedObjects<'a> {
         Ok(WrittenSecret { earlier, changed })
     }
 
-    /// Tells something as an event. One that can't be written fails nothing: the words are in the log, too.
+    /// Publishes an event on the owner. A failure is only logged, because the operator's logs have
+    /// the same information.
     pub async fn tell(&self, reason: &str, warning: bool, note: &str) {
         let event = kube::runtime::events::Event {
             type_: kind(warning),
@@ -413,7 +396,7 @@ impl<'a> OwnedObjects<'a> {
         self.publish(&event).await;
     }
 
-    /// As [`Self::tell`].
+    /// Like [`Self::emit_event`], for a prepared event.
     pub async fn publish(&self, event: &kube::runtime::events::Event) {
         let written = bounded(
             "create the event",
@@ -426,15 +409,14 @@ impl<'a> OwnedObjects<'a> {
     }
 }
 
-/// Deletes exactly this object; one that is gone, or another in its place, is no failure.
-///
-/// # Errors
-/// As the API server's.
+/// Deletes the object with this UID. An object that was already deleted or replaced is not an
+/// error.
 pub async fn delete(api: &Api<DynamicObject>, name: &str, uid: &str) -> anyhow::Result<()> {
     end(api, name, uid, None).await.map(drop)
 }
 
-/// Whether the end of a pod, if it has begun, may take longer than one that is fenced has.
+/// Returns whether a pod is not terminating, or is terminating with a longer grace period than
+/// fencing allows.
 #[must_use]
 pub fn lingers(pod: &Pod) -> bool {
     let ending = pod.metadata.deletion_timestamp.is_some();
@@ -445,7 +427,7 @@ pub fn lingers(pod: &Pod) -> bool {
             .is_none_or(|s| s > i64::from(FENCE_GRACE))
 }
 
-/// Whether there was such an object.
+/// Deletes an object with a UID precondition. Returns whether the object existed.
 async fn end(
     api: &Api<DynamicObject>,
     name: &str,
@@ -468,7 +450,6 @@ async fn end(
     }
 }
 
-/// The type of an event.
 #[must_use]
 pub fn kind(warning: bool) -> EventType {
     if warning {
@@ -478,52 +459,51 @@ pub fn kind(warning: bool) -> EventType {
     }
 }
 
-/// The most bytes that the API server takes as the note of an event. One that is longer is refused as a whole.
+/// The API server rejects an event whose note is longer than this.
 const NOTE_MAX: usize = 1024;
 
-/// A note that an event may have.
+/// Truncates a note to the length that an event allows.
 #[must_use]
 pub fn short(note: &str) -> String {
     text::cut(note, NOTE_MAX).to_owned()
 }
 
-/// An object of that name exists.
 #[must_use]
 pub fn already_exists(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref::<kube::Error>(), Some(kube::Error::Api(status)) if status.is_already_exists())
 }
 
-/// The cluster's rules forbid the object: a quota, a LimitRange, Pod Security, a policy. Not that the operator lacks a right,
-/// which the API server tells with the same code.
+/// Returns whether admission rejected the object, for example because of a quota, a LimitRange, Pod
+/// Security or a policy. Excludes RBAC denials, which have the same status code.
 #[must_use]
 pub fn is_refused(error: &anyhow::Error) -> bool {
     let Some(kube::Error::Api(status)) = error.downcast_ref::<kube::Error>() else {
         return false;
     };
-    // A ValidatingAdmissionPolicy chooses its own code.
+    // A ValidatingAdmissionPolicy chooses its own status code.
     let forbidden = status.is_forbidden() || status.message.contains(" is forbidden: ");
     forbidden && !status.message.contains(" is forbidden: User ")
 }
 
-/// The object doesn't exist (any more).
 #[must_use]
 pub fn is_not_found(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref::<kube::Error>(), Some(kube::Error::Api(status)) if status.is_not_found())
 }
 
-/// The object can't be meant so.
+/// Returns whether the object failed validation.
 #[must_use]
 pub fn is_invalid(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref::<kube::Error>(), Some(kube::Error::Api(status)) if status.is_invalid())
 }
 
-/// The operator hasn't the right.
+/// Returns whether the API server responded with Forbidden, typically because the operator lacks an
+/// RBAC permission.
 #[must_use]
 pub fn is_forbidden(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref::<kube::Error>(), Some(kube::Error::Api(status)) if status.is_forbidden())
 }
 
-/// The object has changed, or another of the same name has taken its place.
+/// Returns whether the object was changed, or replaced by another with the same name.
 #[must_use]
 pub fn is_conflict(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref::<kube::Error>(), Some(kube::Error::Api(status)) if status.is_conflict())

@@ -1,14 +1,15 @@
-//! Whether a pod is ready, and why not, in the words of the scheduler, the kubelet and the container runtime.
+//! Determines whether a pod is ready, and explains why not from the messages of the scheduler, the
+//! kubelet and the container runtime.
 //!
-//! Owns the choice of the most telling witness. Pure. Words stay the same while the cause does: what the kubelet says changes
-//! with every attempt, and each change would be a write.
+//! An explanation stays the same for as long as its cause does. The kubelet's own messages change
+//! with every attempt, and each change would cause a status write. Performs no I/O.
 
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod, PodStatus};
 
-/// The longest part of a runtime's message that is shown, in characters. The cause is at its end.
+/// The number of characters to keep from the end of a runtime message, where the cause is.
 const SHOWN: usize = 300;
 
-/// Whether a pod is ready and not on its way out.
+/// Returns whether a pod exists, is ready and is not terminating.
 #[must_use]
 pub fn pod_ready(pod: Option<&Pod>) -> bool {
     pod.is_some_and(|pod| {
@@ -24,7 +25,7 @@ pub fn pod_ready(pod: Option<&Pod>) -> bool {
     })
 }
 
-/// Why the scheduler doesn't place a pod, if it says so.
+/// Returns the scheduler's message if it cannot place the pod.
 #[must_use]
 pub fn unscheduled(pod: &Pod) -> Option<&str> {
     let conditions = pod.status.iter().flat_map(|s| &s.conditions).flatten();
@@ -39,7 +40,7 @@ pub fn unscheduled(pod: &Pod) -> Option<&str> {
     )
 }
 
-/// Why a container of a pod doesn't run, if that isn't only a matter of time.
+/// Returns why a container of the pod is not running. Ignores states that resolve by themselves.
 #[must_use]
 pub fn container_trouble(status: &PodStatus) -> Option<String> {
     let all = status.init_container_statuses.iter().flatten();
@@ -51,13 +52,14 @@ fn of_container(container: &ContainerStatus) -> Option<String> {
     let state = container.state.as_ref()?;
     let name = &container.name;
     let Some(waiting) = &state.waiting else {
-        // Until it is started again it has ended; then it waits, for the same reason.
+        // A failed container alternates between terminated and waiting. Report both in the same
+        // way.
         let ended = state.terminated.as_ref().filter(|t| t.exit_code != 0)?;
         return Some(end(name, ended));
     };
     let said = waiting.message.as_deref().unwrap_or_default();
     match waiting.reason.as_deref()? {
-        // The two alternate every few seconds; the second has the first's words at its end.
+        // These two alternate every few seconds, and the second ends with the message of the first.
         "ErrImagePull" | "ImagePullBackOff" => {
             let (_, why) = said.rsplit_once("ErrImagePull: ").unwrap_or(("", said));
             let why = if why.starts_with("Back-off") || why.is_empty() {
@@ -85,7 +87,6 @@ fn of_container(container: &ContainerStatus) -> Option<String> {
     }
 }
 
-/// How a container ended.
 fn end(name: &str, ended: &ContainerStateTerminated) -> String {
     let said = ended.message.as_deref().map(str::trim).unwrap_or_default();
     let reason = ended.reason.as_deref().unwrap_or_default();
@@ -107,7 +108,8 @@ fn end(name: &str, ended: &ContainerStateTerminated) -> String {
     }
 }
 
-/// The end of a long message: a runtime puts its own layers first and the cause last.
+/// Keeps the end of a long message, because runtimes put their own context first and the cause
+/// last.
 fn shown(message: &str) -> String {
     let message = message.trim();
     let count = message.chars().count();

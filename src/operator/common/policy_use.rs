@@ -1,9 +1,9 @@
-//! Whether a namespaced object may use the policy that it names, and what that permits.
+//! Resolves the residency policy that a store or workflow references into its effective
+//! permissions.
 //!
-//! Owns the order of the questions that stores and workflows have in common: is there a policy, may this namespace use
-//! it, does it lie within the namespace's own. The words of a refusal are `residency`'s own, the same that admission
-//! uses.
-//! Pure. Never widens: without a policy nothing is permitted.
+//! The checks run in this order: the policy exists, the namespace may use it, and it is within the
+//! namespace's own policy. Violations use the same messages as admission. Resolution fails closed:
+//! without a policy, nothing is permitted. Performs no I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,16 +13,16 @@ use domicile_api::{Region, ResidencyPolicy, labels};
 use domicile_rules::residency::Permissions;
 use domicile_rules::residency::permissions::{beyond_ceiling, namespace_permitted};
 
-/// Why something can't be done as asked.
+/// A reason why a spec cannot be fulfilled, as reported in a condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// One word.
+    /// The condition reason.
     pub reason: &'static str,
-    /// What is wrong, where, and what to do.
+    /// What is wrong, where, and how to fix it.
     pub message: String,
 }
 
-/// All problems in one message, and the reason of the first.
+/// Returns the reason of the first problem, and the messages of all problems joined together.
 #[must_use]
 pub fn sum_up(problems: &[Problem]) -> (&'static str, String) {
     let messages: Vec<&str> = problems.iter().map(|p| p.message.as_str()).collect();
@@ -30,39 +30,37 @@ pub fn sum_up(problems: &[Problem]) -> (&'static str, String) {
     (reason, messages.join("; "))
 }
 
-/// An object that names a policy, and what surrounds it.
+/// An object's reference to a residency policy, with the cluster state that is needed to resolve
+/// it.
 #[derive(Clone, Copy, Debug)]
 pub struct Subject<'a> {
-    /// The policy's name.
     pub policy_name: &'a str,
-    /// The policy, if it exists.
+    /// The referenced policy, if it exists.
     pub policy: Option<&'a ResidencyPolicy>,
-    /// The policy that the namespace names as its ceiling, if it names one and that exists.
+    /// The policy that limits the namespace, if the namespace names one and it exists.
     pub ceiling: Option<&'a ResidencyPolicy>,
-    /// The namespace.
     pub namespace: &'a str,
-    /// Its labels.
     pub namespace_labels: &'a BTreeMap<String, String>,
-    /// Every Region.
+    /// All Regions in the cluster.
     pub regions: &'a [Arc<Region>],
 }
 
-/// What the policy comes to.
+/// The permissions that result from a policy in a namespace.
 #[derive(Clone, Debug)]
 pub struct Law {
-    /// What the policy permits by itself.
+    /// What the referenced policy permits on its own.
     pub own: Permissions,
-    /// What it permits within the namespace's ceiling.
+    /// What both the referenced policy and the namespace's policy permit.
     pub permissions: Permissions,
-    /// It permits more than the ceiling.
+    /// Set if the referenced policy permits more than the namespace's policy.
     pub beyond: Option<Problem>,
 }
 
 impl Subject<'_> {
-    /// What the policy permits.
+    /// Resolves the effective permissions.
     ///
-    /// # Errors
-    /// A [`Problem`] if there is no policy to go by; then nothing can be called lawful.
+    /// Fails if a policy is missing or the namespace may not use it. In that case, no region is
+    /// permitted.
     pub fn law(&self) -> Result<Law, Problem> {
         let name = self.policy_name;
         let Some(policy) = self.policy else {
@@ -113,7 +111,8 @@ impl Subject<'_> {
         })
     }
 
-    /// The policy within which the namespace must stay, if it has a label that says so.
+    /// Returns the policy that the namespace's label names, if it has that label. Fails if the
+    /// policy does not exist.
     fn ceiling(&self) -> Result<Option<&ResidencyPolicy>, Problem> {
         let Some(name) = self.namespace_labels.get(labels::RESIDENCY) else {
             return Ok(None);

@@ -1,22 +1,23 @@
-//! The three conditions that say how far a pass has brought an object: Ready, Reconciling and Stalled.
+//! Builds the three conditions that report reconcile progress: Ready, Reconciling and Stalled.
 
 use domicile_api::conditions::{self, ConditionDraft};
 
-/// How far an object is from what it should be.
+/// How far an object is from its desired state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// It is as specified.
+    /// The object matches its spec.
     Ready,
-    /// It comes to be so, or is being deleted.
+    /// The object is converging on its spec, or is being deleted.
     Reconciling,
-    /// A person must act.
+    /// A user must intervene.
     Stalled,
-    /// It is left alone.
+    /// The operator is deliberately leaving the object alone. All three conditions are false.
     Resting,
 }
 
 impl Progress {
-    /// The conditions, all with the same reason. Ready always has the message, each of the others only while it is true.
+    /// Returns the three conditions, all with the same reason. Ready always carries the message,
+    /// and the others only while they are true.
     #[must_use]
     pub fn conditions(self, reason: &'static str, message: &str) -> [ConditionDraft; 3] {
         [

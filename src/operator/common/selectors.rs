@@ -1,12 +1,10 @@
-//! Node selectors of Kubernetes, as requirements that can be held against what is known of nodes.
-//!
-//! Owns the translation only. Pure.
+//! Converts Kubernetes node selectors to the requirements that residency checks evaluate against
+//! nodes.
 
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorTerm, Pod};
 
 use domicile_rules::residency::violations::{Affinity, Requirement};
 
-/// A node selector, as requirements.
 #[must_use]
 pub fn affinity(selector: &NodeSelector) -> Affinity {
     selector.node_selector_terms.iter().map(term).collect()
@@ -17,7 +15,7 @@ fn term(term: &NodeSelectorTerm) -> Vec<Requirement> {
     let fields = term.match_fields.iter().flatten();
     labels
         .map(|e| (e.key.clone(), e))
-        // The only field there is: the node's name.
+        // `matchFields` supports only the node name, which is represented by an empty key.
         .chain(fields.map(|e| (String::new(), e)))
         .map(|(key, e)| Requirement {
             key,
@@ -27,7 +25,7 @@ fn term(term: &NodeSelectorTerm) -> Vec<Requirement> {
         .collect()
 }
 
-/// What a pod requires of its node. Empty: nothing.
+/// Returns the pod's required node affinity. An empty result means that any node matches.
 #[must_use]
 pub fn required_by(pod: &Pod) -> Affinity {
     let affinity = pod.spec.as_ref().and_then(|s| s.affinity.as_ref());

@@ -1,37 +1,38 @@
-//! What whoever installs the operator decides about it, as far as plans depend on it.
+//! The installation settings of the operator that affect planning.
 
 use domicile_api::secrets::SecretRef;
 use jiff::SignedDuration;
 
-/// What planning and building need beside the object and its surroundings.
+/// Installation-wide inputs for planning and for building manifests.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
-    /// The operator's own image: the init container takes the instance manager from it.
+    /// The operator's own image, from which an init container copies the instance manager.
     pub image: String,
     /// Whether the cluster's Services have IPv6 addresses.
     pub ipv6: bool,
-    /// Whether the platform says as whom pods run, and refuses those that say it themselves.
+    /// Whether the platform assigns user IDs to pods, and rejects pods that set their own.
     pub assigned_users: bool,
-    /// With what pods pull the operator's image where nobody names Secrets for them.
+    /// The default image pull Secrets, for resources that name none.
     pub pull_secrets: Vec<SecretRef>,
-    /// Whether stores and workflows bring policies that open the network for them, where it is closed by default.
+    /// Whether to create NetworkPolicies that allow the traffic of stores and workflows in a
+    /// default-deny cluster.
     pub open_network: bool,
-    /// Whether no store may be broken on purpose: drills are refused, in their status.
+    /// Whether failover drills are disabled. A drill then reports the refusal in its status.
     pub without_drills: bool,
-    /// What stores' lists of clusters call this one. Empty: it isn't said.
+    /// The name of this Kubernetes cluster in the stores' cluster lists. Empty if it is not
+    /// configured.
     pub cluster: String,
-    /// How much is borne before a copy or a store is stopped for the sake of residency.
     pub forbearance: Forbearance,
 }
 
 impl Settings {
-    /// As whom a pod says that it runs.
+    /// Returns the user ID for a pod's security context, or `None` if the platform assigns it.
     #[must_use]
     pub fn user(&self, own: i64) -> Option<i64> {
         (!self.assigned_users).then_some(own)
     }
 
-    /// With what pods pull their images for which these Secrets are named.
+    /// Returns `configured`, or the default pull Secrets if it is empty.
     #[must_use]
     pub fn pull_secrets<'a>(&'a self, named: &'a [SecretRef]) -> &'a [SecretRef] {
         if named.is_empty() {
@@ -42,12 +43,12 @@ impl Settings {
     }
 }
 
-/// How much the operator bears before it stops a copy or a store for the sake of residency.
+/// Limits on how quickly the operator stops data copies and stores to enforce residency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forbearance {
-    /// How long a copy goes on that a changed rule forbids.
+    /// How long a data copy keeps running after a rule change forbids it.
     pub grace: SignedDuration,
-    /// How many of a hundred stores may be stopped within a quarter of an hour.
+    /// The percentage of stores that may be stopped within 15 minutes.
     pub most_stopped: u8,
 }
 

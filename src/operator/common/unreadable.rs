@@ -1,7 +1,8 @@
-//! Objects that can't be understood: written by a newer version, or past their schema.
+//! Handles objects that fail to deserialize, because a newer version wrote them or they bypassed
+//! schema validation.
 //!
-//! Owns what is done about them, which is as good as nothing: they are told so, and let go when they are deleted.
-//! Never touches anything else of them.
+//! The operator only reports the error in their conditions, and removes its finalizer when they are
+//! deleted. It changes nothing else.
 
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -12,11 +13,8 @@ use serde_json::json;
 use super::context::{Context, bounded};
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 
-/// Says on an object that can't be understood that it can't. One that is being deleted loses our finalizer, if
-/// `may_go`.
-///
-/// # Errors
-/// As the API server's.
+/// Reports the parse error in the object's conditions. If the object is being deleted and
+/// `can_finalize` returns true, removes `finalizer` instead.
 pub async fn complain<K>(
     ctx: &Context,
     namespace: &str,

@@ -1,6 +1,6 @@
-//! The operator's ear to a drill's client.
+//! Sends heartbeats to a drill's client pod, and fetches its measurements.
 //!
-//! Owns the pace at which it is told to go on, whatever the API server is busy with. Never: decides.
+//! The heartbeats keep their own interval, regardless of how slow the Kubernetes API server is.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -14,21 +14,21 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use crate::common::ask::ask;
 
-/// Between two looks at everything, and between two orders to the client, which gives up after eight that are missing.
+/// Interval between polls of a drill's state, and between heartbeats. The client stops after eight
+/// missed heartbeats.
 pub const LOOK: Duration = Duration::from_millis(250);
-/// An hour of seconds, each of some 60 bytes.
+/// Enough for an hour of per-second samples of about 60 bytes each.
 const LARGEST: usize = 512 << 10;
 
-/// What a client said last.
+/// The latest response of the client.
 #[derive(Clone, Debug)]
 pub struct Heard {
-    /// Its answer.
     pub progress: Progress,
     at: Instant,
 }
 
 impl Heard {
-    /// Heard just now.
+    /// Creates a report that was received just now.
     #[must_use]
     pub fn now(progress: Progress) -> Self {
         Self {
@@ -37,14 +37,15 @@ impl Heard {
         }
     }
 
-    /// How long ago that was.
+    /// Returns the time since the report was received.
     #[must_use]
     pub fn ago(&self) -> SignedDuration {
         SignedDuration::try_from(self.at.elapsed()).unwrap_or(SignedDuration::MAX)
     }
 }
 
-/// Has the client go on for as long as this is awaited.
+/// Sends heartbeats that keep the client running until this future is dropped, and publishes each
+/// response to `reports`.
 pub async fn keep_going(orders: &Orders, heard: &watch::Sender<Option<Heard>>) {
     let mut beat = interval(LOOK);
     beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -52,7 +53,7 @@ pub async fn keep_going(orders: &Orders, heard: &watch::Sender<Option<Heard>>) {
         beat.tick().await;
         match orders.go_on().await {
             Ok(progress) => drop(heard.send_replace(Some(Heard::now(progress)))),
-            // How long it has been silent is looked at by whoever reads this.
+            // The receiver detects an unresponsive client by the age of the last report.
             Err(error) => {
                 tracing::debug!(error = format!("{error:#}"), "drill client did not respond");
             }
@@ -60,7 +61,7 @@ pub async fn keep_going(orders: &Orders, heard: &watch::Sender<Option<Heard>>) {
     }
 }
 
-/// All seconds that the client has counted. None, if it doesn't say.
+/// Fetches the client's per-second samples. Returns an empty list on failure.
 pub async fn course(address: IpAddr) -> Vec<Second> {
     let to = SocketAddr::new(address, HTTP_PORT);
     match timeout(Duration::from_secs(5), ask(to, COURSE, LARGEST)).await {

@@ -1,6 +1,7 @@
-//! What there is to do about a drill, by what it asks for and what its status says.
+//! Decides the next action for a drill from its spec and status.
 //!
-//! Owns that order: clean up first, then rest, then run. Pure. Never: looks at the store.
+//! Cleanup takes precedence over suspension, and suspension over starting a run. The state of the
+//! store is not considered here. Performs no I/O.
 
 use domicile_api::failover_drill::DrillPhase;
 use domicile_api::{FailoverDrill, labels};
@@ -8,20 +9,19 @@ use domicile_rules::drill::next_due;
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
-/// What there is to do about a drill that nobody carries out.
+/// The next action for a drill that has no active task in this process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Duty {
-    /// Nothing before it is due, if it ever is again.
+    /// Do nothing until the next scheduled time, if there is one.
     Rest(Option<Timestamp>),
-    /// It doesn't begin before a person has acted: what to do.
+    /// The drill cannot start until a user acts. Holds the message for the user.
     Held(String),
-    /// It has been due since then, and waits for a good moment.
+    /// The drill has been due since this time, and waits for its preconditions.
     Due(Timestamp),
-    /// A run was begun that nobody goes on with.
+    /// A run was started, but no task is executing it.
     CleanUp,
 }
 
-/// What there is to do now.
 #[must_use]
 pub fn duty(drill: &FailoverDrill, now: Timestamp) -> Duty {
     let status = drill.status.clone().unwrap_or_default();
@@ -50,7 +50,7 @@ pub fn duty(drill: &FailoverDrill, now: Timestamp) -> Duty {
     }
     let waited = status.next.filter(|_| waits).map(|at| at.0);
     let Some(schedule) = &spec.schedule else {
-        // Kept from the first look on, so that its patience ends.
+        // Keep the time at which the drill was first due, so that its start window can expire.
         return Duty::Due(waited.unwrap_or(now));
     };
     let current = status.observed_generation == drill.metadata.generation;
@@ -60,9 +60,9 @@ pub fn duty(drill: &FailoverDrill, now: Timestamp) -> Duty {
     let made = drill.metadata.creation_timestamp.as_ref().map(|at| at.0);
     let edited = status.observed_generation.is_some() && !current;
     let last = match waited {
-        // What it waits for is still due if the schedule still says so.
+        // The pending run stays due if the edited schedule still includes its time.
         Some(since) if edited => since.saturating_sub(SignedDuration::from_secs(1)).ok(),
-        // To change a drill doesn't begin one: no run of before is made up for.
+        // Editing a drill does not start it: earlier missed runs are not caught up.
         None if edited => Some(now),
         _ => status.ended_at.map(|at| at.0).or(made),
     };
@@ -74,7 +74,7 @@ pub fn duty(drill: &FailoverDrill, now: Timestamp) -> Duty {
     }
 }
 
-/// How long it waits for a good moment.
+/// Returns how long a due drill waits for its preconditions (`spec.startWithinMinutes`).
 #[must_use]
 pub fn patience(drill: &FailoverDrill) -> SignedDuration {
     SignedDuration::from_mins(i64::from(drill.spec.start_within_minutes))
@@ -160,7 +160,7 @@ mod tests {
         let later = Duty::Rest(Some(at("2027-01-01T02:00:00Z")));
         assert_eq!(look(&changed, &monthly, &waits), Duty::Due(at(NOW)));
         assert_eq!(look(&changed, &other, &waits), later);
-        // Whoever lifts `suspend` an hour after a run was due doesn't break a store by it.
+        // Clearing `suspend` an hour after a run was due must not inject a fault.
         let suspended = json!({ "phase": "Waiting", "observedGeneration": 1 });
         assert_eq!(look(&changed, &other, &suspended), later);
         let wrong = json!({ "schedule": "tomorrow" });

@@ -1,7 +1,8 @@
-//! The end of a run, whatever it came from.
+//! Completes a drill run, regardless of why it ended.
 //!
-//! Owns the order: what was measured is read, everything is removed, the report is kept, and only then it is said to be over. The
-//! finalizer goes last. Other drills wait until everything is removed, and no longer: each has a chain of reports of its own.
+//! The order is fixed: read the measurements, clean up, save the report, write the final status,
+//! and remove the finalizer. Other drills wait only until the cleanup has finished, because each
+//! drill has its own chain of reports.
 
 use std::time::Duration;
 
@@ -24,26 +25,27 @@ use super::run::{AGAIN, PATIENCE, Run};
 use crate::common::context::{bounded, words};
 use crate::common::owned_objects::{OwnedObjects, is_conflict, is_not_found};
 
-/// Between two looks at what is left.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
-/// For so long a store without a primary is waited for. The next one drops the drill's database, whoever waits for it.
+/// How long the cleanup waits for a store without a primary. The next primary drops the drill's
+/// database in any case.
 const PRIMARY_WITHIN: Duration = Duration::from_secs(300);
-/// Between two attempts to keep a report, once that has failed for a while: it may take a person to mend it.
+/// Retry interval for saving a report once it has been failing for a while. The fix may need an
+/// administrator.
 const KEEP_AGAIN: Duration = Duration::from_secs(10);
-/// How often the finalizer is tried to be taken off in a row.
 const ATTEMPTS: usize = 5;
-/// Seconds that a report has.
+/// Maximum number of per-second samples in a report.
 const SECONDS: usize = 600;
-/// So many of them before the fault.
+/// How many seconds before the fault a report's samples start.
 const BEFORE: i64 = 60;
 
-/// A run of which nothing is left. It has still to be reported.
+/// A run that has been cleaned up but not yet reported.
 pub struct EndedRun {
     run: Run,
     record: DrillRecord,
 }
 
-/// Ends a run: returns when nothing of it is left.
+/// Collects the measurements, cleans up and computes the verdict. Returns once the run's objects
+/// are deleted.
 pub async fn end(mut run: Run, end: RunEnd) -> EndedRun {
     let cause = match &end {
         RunEnd::Whole => "all steps completed".to_owned(),
@@ -59,7 +61,7 @@ pub async fn end(mut run: Run, end: RunEnd) -> EndedRun {
         Some(address) if run.client.is_some() => course(address).await,
         _ => Vec::new(),
     };
-    // The store as it was, before the cleaning up.
+    // Snapshot the store before the cleanup changes it.
     let store = run.store.clone();
     let left_behind = remove(&mut run, &end).await;
     let (verdict, reasons) = match &store {
@@ -78,13 +80,13 @@ pub async fn end(mut run: Run, end: RunEnd) -> EndedRun {
 }
 
 impl EndedRun {
-    /// Whose run it was.
     #[must_use]
     pub fn drill(&self) -> &FailoverDrill {
         self.run.drill()
     }
 
-    /// Keeps its report, however long that takes, and says that it is over.
+    /// Saves the report, writes the final status and removes the finalizer. Retries can take
+    /// indefinitely long.
     pub async fn report(self) {
         let Self { mut run, record } = self;
         let unkept = keep(&mut run, &record).await;
@@ -102,7 +104,7 @@ impl EndedRun {
     }
 }
 
-/// How one went whose store was never there, or is gone.
+/// Returns the verdict of a run whose store never existed or was deleted.
 fn without_store(end: RunEnd) -> (DrillVerdict, Vec<String>) {
     match end {
         RunEnd::NoGoodMoment(missing) => (DrillVerdict::Skipped, missing),
@@ -115,7 +117,8 @@ fn without_store(end: RunEnd) -> (DrillVerdict, Vec<String>) {
     }
 }
 
-/// Removes everything, however long that takes; but for a database that nobody can drop now, which is the answer.
+/// Deletes the run's objects, retrying indefinitely. Returns what had to be left behind: a database
+/// that no primary is available to drop.
 async fn remove(run: &mut Run, end: &RunEnd) -> Vec<String> {
     let mut removal = Removal::default();
     let begun = Instant::now();
@@ -146,7 +149,7 @@ async fn remove(run: &mut Run, end: &RunEnd) -> Vec<String> {
     }
 }
 
-/// What is kept of a run.
+/// Builds the report of a run.
 fn record(
     run: &Run,
     store: Option<&PrivacyDataStore>,
@@ -215,20 +218,21 @@ fn place(entry: &domicile_api::privacy_data_store::InstanceStatus) -> CopyPlace 
     }
 }
 
-/// What was measured, once the client has compared: before, it would say that nothing is lost.
+/// Returns the measurements once the client has verified its commits. Earlier values would wrongly
+/// show no data loss.
 fn measured(run: &Run) -> Option<DrillMeasured> {
     let client = run.client.as_ref()?;
     (client.phase == ClientPhase::Done).then(|| client.measured.clone())
 }
 
-/// The same of the invented people's requests.
+/// Like [`final_measurements`], for the requests of the synthetic data subjects.
 fn requests(run: &Run) -> Option<RequestsMeasured> {
     let client = run.client.as_ref()?;
     let compared = client.phase == ClientPhase::Done;
     client.requests.clone().filter(|_| compared)
 }
 
-/// The seconds around the fault, and when the first of them began.
+/// Returns the start time and the samples of the window around the fault.
 fn around(
     since: Option<MicroTime>,
     broken_at: Option<&MicroTime>,
@@ -245,7 +249,8 @@ fn around(
     (Some(MicroTime(from)), kept)
 }
 
-/// Has the report kept. If that isn't possible, why: the verdict is worth more than its signature.
+/// Saves the report, with retries. Returns the error if it gives up, because publishing the verdict
+/// matters more than signing it.
 async fn keep(run: &mut Run, record: &DrillRecord) -> Option<String> {
     let until = Instant::now() + PATIENCE;
     loop {
@@ -257,8 +262,8 @@ async fn keep(run: &mut Run, record: &DrillRecord) -> Option<String> {
         let (refused, late) = (reports::is_refused(&error), Instant::now() >= until);
         let deleted = run.is_deleted();
         let error = words(&error);
-        // Whatever else is the matter is over some day, or is mended for all drills. What this namespace's own rules forbid may stay so,
-        // and its people wait for a verdict.
+        // Other errors are transient, or get fixed for all drills. A denial by this namespace's
+        // admission rules may be permanent, and its users are waiting for the verdict.
         if refused && (late || deleted) || late && deleted {
             return Some(error);
         }
@@ -274,7 +279,7 @@ async fn keep(run: &mut Run, record: &DrillRecord) -> Option<String> {
     }
 }
 
-/// Says that it is over. False: the drill itself is gone.
+/// Writes the final status, with retries. Returns false if the drill no longer exists.
 async fn conclude(run: &mut Run, record: &DrillRecord, message: String) -> bool {
     let next = next(run.drill(), record.ended_at.0);
     loop {
@@ -304,7 +309,6 @@ async fn conclude(run: &mut Run, record: &DrillRecord, message: String) -> bool 
     }
 }
 
-/// When it is due again.
 fn next(drill: &FailoverDrill, ended: Timestamp) -> Option<MicroTime> {
     let spec = &drill.spec;
     let schedule = spec.schedule.as_ref().filter(|_| !spec.suspend)?;
@@ -312,13 +316,13 @@ fn next(drill: &FailoverDrill, ended: Timestamp) -> Option<MicroTime> {
     next.ok().map(MicroTime)
 }
 
-/// Takes the finalizer off, now that nothing is left. What can't be done now is the next pass' to do.
+/// Removes the finalizer after the cleanup. If all attempts fail, the next reconcile retries.
 pub async fn release(run: &Run) {
     let drill = run.drill();
     let namespace = drill.namespace().unwrap_or_default();
     let api: Api<FailoverDrill> = Api::namespaced(run.drills.ctx.client.clone(), &namespace);
     for _ in 0..ATTEMPTS {
-        // As it is now: it isn't taken off one that has changed.
+        // Read the latest version, because the removal is conditional on `resourceVersion`.
         match bounded("get the FailoverDrill", api.get_opt(&drill.name_any())).await {
             Ok(Some(found)) if found.uid() == drill.uid() => {
                 let ours = |f: &String| f == labels::FAILOVER_DRILL_FINALIZER;
@@ -346,7 +350,7 @@ pub async fn release(run: &Run) {
 }
 
 impl Run {
-    /// Whether somebody has deleted the drill.
+    /// Returns whether the drill has been deleted or is terminating.
     fn is_deleted(&self) -> bool {
         let current = self.drills.current(self.drill());
         current.is_none_or(|drill| drill.meta().deletion_timestamp.is_some())

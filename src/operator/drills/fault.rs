@@ -1,6 +1,7 @@
-//! The fault itself.
+//! Injects a drill's fault.
 //!
-//! Owns the moment: the guards are asked once more, it is written down what is broken, and then exactly that is done, or nothing.
+//! The preconditions are checked once more, and the victim is recorded in the status. Then exactly
+//! that fault is injected, or none at all.
 
 use std::time::Duration;
 
@@ -22,24 +23,25 @@ use crate::common::context::{self, bounded};
 use crate::common::owned_objects::OwnedObjects;
 use crate::store::{primary, successor};
 
-/// How often exactly this pod is deleted if nobody knows whether it was.
+/// How often to try deleting the pod when a call fails and its outcome is unknown.
 const ATTEMPTS: usize = 5;
 
-/// What is done.
+/// The concrete action that implements a fault.
 enum Act {
-    /// The primary's pod goes: its uid.
+    /// Force-delete the primary pod with this UID.
     Kill(String),
-    /// This instance is to be primary.
+    /// Switch over to this instance.
     Promote(String),
-    /// These instances stand still, for so long.
+    /// Freeze these instances for this duration.
     StandStill(Vec<String>, Duration),
 }
 
 impl Run {
-    /// Breaks the store if it is still in good condition. If it isn't, that is said, and nothing is done.
+    /// Injects the fault if the preconditions still hold. Otherwise reports the blockers and
+    /// returns without injecting.
     ///
-    /// # Errors
-    /// If the store wouldn't survive, or it can't be done.
+    /// Fails if the store would not survive the fault, if the blockers persist, or if the injection
+    /// fails.
     pub(super) async fn break_store(&mut self) -> Result<(), RunEnd> {
         let store = self.fresh_store().await?;
         let missing = self.in_the_way(&store).await?;
@@ -73,7 +75,7 @@ impl Run {
         if let Err(error) = self.write(DrillPhase::Broken, words).await {
             return Err(self.unbroken(&context::words(&error)));
         }
-        // A person may have ended it since the last look.
+        // A user may have canceled the drill since the last check.
         if let Err(end) = self.wanted() {
             self.broken = None;
             return Err(end);
@@ -101,13 +103,13 @@ impl Run {
         Ok(())
     }
 
-    /// The end of a run that has done nothing at the last moment.
+    /// Ends a run whose fault was called off at the last moment.
     fn unbroken(&mut self, why: &str) -> RunEnd {
         self.broken = None;
         RunEnd::NotMeasured(format!("no fault was injected: {why}"))
     }
 
-    /// What keeps the store from being broken now.
+    /// Returns the preconditions that currently prevent fault injection.
     async fn in_the_way(&mut self, store: &PrivacyDataStore) -> Result<Vec<String>, RunEnd> {
         let drill = self.drill().clone();
         let namespace = drill.namespace().unwrap_or_default();
@@ -129,7 +131,7 @@ impl Run {
         Ok(to_begin(store, &around, Timestamp::now()))
     }
 
-    /// Exactly what is to be done, by what is there.
+    /// Resolves the fault to a concrete action on the store's current instances.
     async fn choose(
         &mut self,
         fault: &DrillFault,
@@ -160,13 +162,13 @@ impl Run {
             .ok_or_else(|| self.unbroken(&format!("primary {victim} has no running pod to kill")))
     }
 
-    /// Says whether the pod was there.
+    /// Force-deletes the pod, with retries. Returns whether the pod existed.
     async fn kill(&self, store: &PrivacyDataStore, pod: &str, uid: &str) -> anyhow::Result<bool> {
         let owned = OwnedObjects::of(&self.drills.ctx, store, "store", labels::STORE);
         let mut attempt = 1;
         loop {
             match owned.kill(pod, uid).await {
-                // Gone after an attempt without an answer: that was it.
+                // If the pod is missing on a retry, an earlier attempt deleted it.
                 Ok(there) => return Ok(there || attempt > 1),
                 Err(error) if attempt == ATTEMPTS => return Err(error),
                 Err(error) => tracing::warn!(
@@ -179,7 +181,8 @@ impl Run {
         }
     }
 
-    /// Has instances stand still. They come back by themselves, or when the run's words are withdrawn.
+    /// Freezes the instances. They resume after `duration`, or when the run withdraws its
+    /// annotation.
     async fn stand_still(
         &self,
         store: &PrivacyDataStore,
@@ -199,8 +202,8 @@ impl Run {
         Ok(true)
     }
 
-    /// Takes the question for another primary back once there was an election: if it was lost, the store would be asked again, and each
-    /// attempt costs a gap.
+    /// Withdraws the switchover request once an election has taken place. If the candidate lost,
+    /// the request would trigger further attempts, and each one interrupts writes.
     pub(super) async fn ask_once(&mut self) {
         let (Some(asked), Some(store)) = (self.asked_in, self.store.clone()) else {
             return;
@@ -218,7 +221,7 @@ impl Run {
         }
     }
 
-    /// Asks for another primary, as `kubectl domicile promote` does.
+    /// Requests a switchover, as `kubectl domicile promote` does.
     async fn promote(&self, store: &PrivacyDataStore, next: &str) -> anyhow::Result<bool> {
         let run = self.name.clone().unwrap_or_default();
         let wanted = json!({ "metadata": { "annotations": { labels::PROMOTE: next } } });

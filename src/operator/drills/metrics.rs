@@ -1,7 +1,7 @@
-//! Metrics of failover drills.
+//! Prometheus metrics for failover drills.
 //!
-//! Owns their names. They come from the drills' statuses when somebody asks, so that metrics and `kubectl` say the same. Only the operator
-//! that leads shows any.
+//! The values are computed from the drills' statuses at scrape time, so they always agree with
+//! `kubectl`. Only the leader exports them.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -19,15 +19,15 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
 use super::status::reason;
 use crate::common::gauges::write_gauges;
 
-/// A drill that was due for so long and has proved nothing since is overdue.
+/// A drill is overdue if no run has passed or failed this long after its scheduled time.
 const LATE: SignedDuration = SignedDuration::from_hours(24);
-/// However long ago it was due: it is never let off.
+/// A start window so long that a missed run always stays due.
 const FOR_EVER: SignedDuration = SignedDuration::from_hours(24 * 366 * 10);
 
-/// The drills, once this process leads.
+/// The cache of all drills, which is set once this process becomes the leader.
 pub type Shown = Arc<OnceLock<Store<DeserializeGuard<FailoverDrill>>>>;
 
-/// Collects them.
+/// The Prometheus collector for drill metrics.
 #[derive(Clone, Default)]
 pub struct DrillMetrics(pub Shown);
 
@@ -52,16 +52,16 @@ struct VerdictLabels {
     verdict: &'static str,
 }
 
-/// What is shown of a drill.
+/// The metric values of one drill.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Line {
     of: DrillLabels,
-    /// Whether a run is under way, from its preparation until all of it is removed.
+    /// Whether a run is in progress, including its preparation and cleanup.
     running: bool,
     verdict: Option<&'static str>,
     /// Seconds since the latest run of the failover drill ended.
     age: Option<i64>,
-    /// Whether it is overdue, if it has a schedule.
+    /// `None` if the drill has no schedule or is suspended.
     overdue: Option<bool>,
 }
 
@@ -83,7 +83,8 @@ fn line(drill: &FailoverDrill, now: Timestamp) -> Line {
     }
 }
 
-/// Whether a run was due a day ago, and none has passed or failed since. `None`: it isn't to run again and again, or not now.
+/// Returns whether a run was due a day ago and none has passed or failed since. Returns `None` if
+/// the drill has no schedule or is suspended.
 fn overdue(drill: &FailoverDrill, now: Timestamp) -> Option<bool> {
     let schedule = drill
         .spec
@@ -99,7 +100,7 @@ fn overdue(drill: &FailoverDrill, now: Timestamp) -> Option<bool> {
     Some(
         match next_due(schedule, &drill.spec.except, since, FOR_EVER, then) {
             Ok(due) => due <= then,
-            // A schedule that can't be understood never brings one; the drill's own status says so.
+            // An invalid schedule never starts a run. The drill's status reports the error.
             Err(_) => since <= then,
         },
     )
@@ -175,7 +176,7 @@ mod tests {
         let proved = json!({ "verdict": "Failed", "provedAt": "2026-11-01T03:10:00.000000Z" });
         assert_eq!(monthly(&proved, "2026-11-30T00:00:00Z"), Some(false));
         assert_eq!(monthly(&proved, "2026-12-02T04:00:00Z"), Some(true));
-        // Skipped in December: it had its time, and has shown nothing.
+        // The December run was skipped, so it does not count.
         let skipped = json!({
             "verdict": "Skipped", "provedAt": "2026-11-01T03:10:00.000000Z", "endedAt": "2026-12-01T03:15:00.000000Z",
         });

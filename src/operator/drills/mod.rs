@@ -1,9 +1,11 @@
-//! The controller of `FailoverDrill`: a store is broken on purpose, and nothing is left of that.
+//! The `FailoverDrill` controller, which injects a fault into a store and cleans up afterwards.
 //!
-//! One run at a time in the cluster, each as one task from its beginning until nothing of it is left ([`mod@run`]); whoever waits is told
-//! for what ([`queue`]). Every end goes through the same cleaning up ([`removal`]). Reports are kept beside that ([`ending`]). A run that
-//! another operator has begun is never gone on with.
-//! Owns the drills' statuses, and what they have made. Never: reads or writes a row of the application's, or decides a failover.
+//! Only one run is active in the cluster at a time. It is a single task from preparation through
+//! cleanup ([`mod@run`]), and waiting drills report what they are waiting for ([`queue`]). Every
+//! run ends with the same cleanup, after which a separate task saves its report ([`completion`]). A
+//! run that another operator process started is cleaned up, never resumed.
+//!
+//! The controller never reads or writes application rows, and never decides a failover.
 
 pub mod client;
 pub mod duty;
@@ -39,23 +41,22 @@ use ending::EndedRun;
 use metrics::Shown;
 use queue::{AtWork, Queue};
 
-/// A drill as it comes: perhaps not understood.
+/// A watched drill that may have failed to deserialize.
 type Guarded = DeserializeGuard<FailoverDrill>;
 
-/// All drills, as their controller works on them.
+/// The controller's shared state.
 pub struct Drills {
-    /// What it shares with other controllers.
     pub ctx: Arc<Context>,
-    /// Every store and workflow.
+    /// Caches of all stores and workflows.
     pub references: Arc<References>,
-    /// Every drill.
+    /// Cache of all drills.
     all: Store<Guarded>,
-    /// This process, as no other is called: a container that was started again is another.
+    /// A unique ID of this process. A restarted container gets a new one.
     pub process: String,
 }
 
 impl Drills {
-    /// Those that can be understood.
+    /// Returns the drills that deserialized successfully.
     #[must_use]
     pub fn readable(&self) -> Vec<Arc<FailoverDrill>> {
         let all = self.all.state();
@@ -63,7 +64,7 @@ impl Drills {
         all.iter().filter_map(read).collect()
     }
 
-    /// A drill as it is now, if it is still there.
+    /// Returns the latest cached version of a drill, unless it was deleted or replaced.
     #[must_use]
     pub fn current(&self, drill: &FailoverDrill) -> Option<Arc<Guarded>> {
         let namespace = drill.namespace().unwrap_or_default();
@@ -73,7 +74,7 @@ impl Drills {
         found.filter(|found| found.uid() == drill.uid())
     }
 
-    /// The store that a drill is about.
+    /// Returns the store that a drill references.
     #[must_use]
     pub fn store_of(&self, drill: &FailoverDrill) -> Option<Arc<PrivacyDataStore>> {
         let namespace = drill.namespace().unwrap_or_default();
@@ -82,7 +83,6 @@ impl Drills {
         stores.get(&ObjectRef::new(name).within(&namespace))
     }
 
-    /// The workflows of a namespace.
     #[must_use]
     pub fn workflows_in(&self, namespace: &str) -> Vec<Arc<RightsWorkflow>> {
         let mut all = self.references.workflows.state();
@@ -91,7 +91,8 @@ impl Drills {
     }
 }
 
-/// Runs until the process ends. Only the leader does. `shown` is where metrics find the drills.
+/// Runs the controller until the process exits. Only the leader calls this. The drill cache is
+/// published to `metrics_cache` for the metrics collector.
 pub async fn run(ctx: Arc<Context>, references: Arc<References>, shown: Shown) {
     let (all, writer) = reflector::store();
     shown.get_or_init(|| all.clone());
@@ -142,7 +143,7 @@ pub async fn run(ctx: Arc<Context>, references: Arc<References>, shown: Shown) {
             }
             () = tokio::time::sleep(pause), if listed => {}
         }
-        // Before all are known, one that was begun could be overlooked.
+        // Until the initial list is complete, an interrupted run could be overlooked.
         if !listed {
             continue;
         }
@@ -164,14 +165,15 @@ pub async fn run(ctx: Arc<Context>, references: Arc<References>, shown: Shown) {
     }
 }
 
-/// What is logged in it is about this drill.
+/// Returns the tracing span for a drill's log messages.
 fn span(drill: &FailoverDrill) -> tracing::Span {
     let (namespace, name) = (drill.namespace(), drill.name_any());
     tracing::error_span!("reconcile", namespace, drill = name)
 }
 
 impl Drills {
-    /// Tells one that can't be understood so, and lets it go if it is deleted: what it has made goes with it.
+    /// Reports a drill that failed to deserialize. If it is being deleted, removes its finalizer,
+    /// and its objects are then garbage-collected.
     async fn complain(&self, event: Event<Guarded>) {
         let (Event::Apply(drill) | Event::InitApply(drill)) = event else {
             return;

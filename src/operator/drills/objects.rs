@@ -1,6 +1,7 @@
-//! The objects of a drill's run: its client's pod, the NetworkPolicy around that, and the metadata of all.
+//! Builds the objects of a drill run: the client pod, its NetworkPolicy, and their common metadata.
 //!
-//! Owns what is in them. Pure. Never: gives the client a right at the API server, or a row of anybody's.
+//! The client gets no Kubernetes API credentials and no access to application data. Performs no
+//! I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,14 +22,14 @@ use crate::common::settings::Settings;
 use crate::store::nodes::Witnesses;
 use crate::store::primary;
 
-/// Whom the image's processes run as.
+/// The user ID of the image's processes.
 const UID: i64 = 65532;
-/// The client ends by itself long before. This is for one whose operator has gone for good.
+/// The client normally exits much sooner. The deadline covers an operator that never comes back.
 const LONGEST_SECONDS: u32 = 3600;
-/// Name of the port for orders.
+/// The name of the port on which the client receives commands.
 const ORDERS: &str = "orders";
 
-/// Labels by which the objects of a drill are found.
+/// Returns the labels that select a drill's objects.
 fn labels_of(drill: &FailoverDrill) -> BTreeMap<&'static str, String> {
     BTreeMap::from([
         (labels::MANAGED_BY, labels::MANAGED_BY_VALUE.to_owned()),
@@ -36,7 +37,8 @@ fn labels_of(drill: &FailoverDrill) -> BTreeMap<&'static str, String> {
     ])
 }
 
-/// Metadata of every object of a run: they have its name, and go with the drill.
+/// Returns the metadata for any object of a run. The object is named after the run and owned by the
+/// drill.
 #[must_use]
 pub fn metadata(drill: &FailoverDrill, run: &str) -> Value {
     json!({
@@ -48,8 +50,10 @@ pub fn metadata(drill: &FailoverDrill, run: &str) -> Value {
     })
 }
 
-/// Where the client may run: where the store's policy permits a gateway, which has as little of anybody's. A policy that knows of no
-/// gateways permits it where the store's copies may be.
+/// Returns the Regions in which the client may run.
+///
+/// These are the Regions in which the policy permits a gateway, which likewise stores no personal
+/// data. If there are none, the Regions of the primary, and then of the standbys, are used.
 #[must_use]
 pub fn regions(permissions: &Permissions, known: &[Arc<Region>]) -> Vec<String> {
     let permitted = |data: Data| -> Vec<String> {
@@ -62,26 +66,21 @@ pub fn regions(permissions: &Permissions, known: &[Arc<Region>]) -> Vec<String> 
     all.find(|regions| !regions.is_empty()).unwrap_or_default()
 }
 
-/// What a client's pod is made from.
+/// The inputs for building the client pod.
 pub struct ClientPod<'a> {
-    /// The drill.
     pub drill: &'a FailoverDrill,
-    /// Name of the run.
+    /// The name of the run.
     pub run: &'a str,
-    /// The store.
     pub store: &'a PrivacyDataStore,
-    /// The store's instances, as an application tries them.
+    /// The instances' host names, in the order in which an application tries them.
     pub hosts: &'a [String],
-    /// Where it may run.
+    /// The Regions in which the pod may run.
     pub regions: &'a [String],
-    /// Every Region.
     pub known: &'a [Arc<Region>],
-    /// What the operator is told of itself and the cluster.
     pub settings: &'a Settings,
 }
 
 impl ClientPod<'_> {
-    /// The pod.
     #[must_use]
     pub fn build(&self) -> Value {
         let store = &self.store.spec;
@@ -100,7 +99,7 @@ impl ClientPod<'_> {
                     { "name": HTTP_PORT_NAME, "containerPort": HTTP_PORT, "protocol": "TCP" },
                     { "name": ORDERS, "containerPort": drill_progress::ORDERS_PORT, "protocol": "TCP" },
                 ],
-                // With limits, so that a quota which counts them lets it in.
+                // Set limits, so that a ResourceQuota that requires them admits the pod.
                 "resources": {
                     "requests": { "cpu": "100m", "memory": "64Mi" }, "limits": { "cpu": "1", "memory": "128Mi" },
                 },
@@ -115,7 +114,7 @@ impl ClientPod<'_> {
         if !pull_secrets.is_empty() {
             spec["imagePullSecrets"] = json!(pull_secrets);
         }
-        // No priority of the store's: nobody is to go for it.
+        // Do not use the store's priority class: the client must not preempt other pods.
         object_parts::schedule(&mut spec, &store.tolerations, None);
         json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": metadata(self.drill, self.run), "spec": spec,
@@ -135,7 +134,8 @@ impl ClientPod<'_> {
         all
     }
 
-    /// The region is required. The primary's zone and node are avoided: what takes them is no news of the client's.
+    /// Requires a permitted Region, and avoids the primary's zone and node, so that their failure
+    /// does not affect the client.
     fn affinity(&self) -> Value {
         let of = |region: &String| Witnesses::of(self.known, region).terms(region, &[]);
         let terms: Vec<Value> = self.regions.iter().flat_map(of).collect();
@@ -168,7 +168,8 @@ impl ClientPod<'_> {
     }
 }
 
-/// Lets the client out to the store, and the operator and whoever looks on in, where the network is closed by default.
+/// Builds a NetworkPolicy for default-deny clusters. It allows the client's egress to the store,
+/// and ingress from the operator and observers.
 #[must_use]
 pub fn network_policy(drill: &FailoverDrill, run: &str) -> Value {
     json!({

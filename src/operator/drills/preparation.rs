@@ -1,6 +1,8 @@
-//! What a run makes before anything is broken: the store's word for a database, a certificate, and the client's pod.
+//! Prepares a drill run before the fault: requests a database from the store, issues a certificate
+//! and creates the client pod.
 //!
-//! Owns the order: the finalizer and the name of the run are written before anything else is made. Never: logs a key, or keeps it.
+//! The finalizer and the run's name are written before anything is created. Private keys are never
+//! logged or cached.
 
 use std::net::IpAddr;
 
@@ -31,14 +33,11 @@ use crate::common::owned_objects::OwnedObjects;
 use crate::common::pods::{container_trouble, unscheduled};
 use crate::common::policy_use::Subject;
 
-/// Field manager of the finalizer alone, so that an apply of the status doesn't drop it.
+/// A separate field manager for the finalizer, so that applying the status does not drop it.
 const FINALIZER_MANAGER: &str = "domicile-operator-finalizer";
 
 impl Run {
-    /// Looks whether the store would survive, and makes what the run needs.
-    ///
-    /// # Errors
-    /// If it wouldn't, or something can't be made.
+    /// Checks that the store would survive the fault, and creates the run's objects.
     pub(super) async fn prepare(&mut self) -> Result<(), RunEnd> {
         let store = self.fresh_store().await?;
         let drill = self.drill().clone();
@@ -73,7 +72,8 @@ impl Run {
             .await
     }
 
-    /// Writes down what is about to be made, so that anybody can remove it.
+    /// Records the run in the status before anything is created, so that any operator process can
+    /// clean it up.
     async fn intend(&mut self, run: &str, expected: &str) -> Result<(), RunEnd> {
         let until = Instant::now() + PATIENCE;
         loop {
@@ -99,16 +99,13 @@ impl Run {
         }
     }
 
-    /// The stores of the drill's namespace.
+    /// Returns the store API in the drill's namespace.
     pub(super) fn stores(&self) -> Api<PrivacyDataStore> {
         let namespace = self.drill().namespace().unwrap_or_default();
         Api::namespaced(self.drills.ctx.client.clone(), &namespace)
     }
 
-    /// The store as it is now, not as a cache has it.
-    ///
-    /// # Errors
-    /// If it can't be read, or is gone.
+    /// Reads the store from the API server, bypassing the cache. Fails if it was deleted.
     pub(super) async fn fresh_store(&mut self) -> Result<PrivacyDataStore, RunEnd> {
         let (stores, name) = (self.stores(), self.drill().spec.store_ref.name.clone());
         let store = self
@@ -117,10 +114,7 @@ impl Run {
         store.ok_or_else(|| RunEnd::ByPerson("the store was deleted".to_owned()))
     }
 
-    /// The way to the client, once its pod has an address.
-    ///
-    /// # Errors
-    /// If it doesn't get one, with the reason.
+    /// Waits until the client pod has an IP address, and returns a handle for sending it commands.
     pub(super) async fn find_client(&mut self) -> Result<Orders, RunEnd> {
         let until = Instant::now() + MEETS_WITHIN;
         let address = loop {
@@ -149,10 +143,10 @@ impl Run {
         .await
     }
 
-    /// Looks at the client's pod, says what it waits for, and returns its address if it has one.
+    /// Polls the client pod once, reports what it is waiting for, and returns its IP address if it
+    /// has one.
     ///
-    /// # Errors
-    /// If it has ended, or its time is over.
+    /// Fails if the pod has terminated or was deleted, or if `deadline` has passed.
     pub(super) async fn await_client(&mut self, until: Instant) -> Result<Option<IpAddr>, RunEnd> {
         let namespace = self.drill().namespace().unwrap_or_default();
         let run = self.name.clone().unwrap_or_default();
@@ -195,7 +189,7 @@ impl Run {
     }
 }
 
-/// Why a client's pod doesn't run.
+/// Returns why the client pod is not running.
 fn trouble(pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let of_container = container_trouble(status);
@@ -209,7 +203,8 @@ fn owned<'a>(ctx: &'a Context, drill: &'a FailoverDrill) -> OwnedObjects<'a> {
     OwnedObjects::of(ctx, drill, "drill", labels::FAILOVER_DRILL)
 }
 
-/// Issues the run's certificate: by it the client logs in, and client and operator know each other.
+/// Issues the run's certificate. The client uses it to log in to PostgreSQL, and the client and the
+/// operator use it to authenticate each other.
 async fn certify(
     ctx: &Context,
     drill: &FailoverDrill,
@@ -234,7 +229,6 @@ async fn certify(
     Ok(())
 }
 
-/// Makes the client's pod.
 async fn start_client(
     ctx: &Context,
     drill: &FailoverDrill,
@@ -271,7 +265,7 @@ fn without_port(host: &str) -> String {
         .to_owned()
 }
 
-/// What the store's policy permits, within that of its namespace.
+/// Returns what the store's residency policy permits within the namespace's policy.
 async fn permissions(ctx: &Context, store: &PrivacyDataStore) -> anyhow::Result<Permissions> {
     let namespace = store.namespace().unwrap_or_default();
     let api: Api<Namespace> = Api::all(ctx.client.clone());

@@ -1,7 +1,8 @@
-//! Which drill is next.
+//! Selects the next drill to run, and reports in the other drills' statuses what they are waiting
+//! for.
 //!
-//! Owns the order: who was begun by another operator is cleaned up first, then the one that has been due for longest among those whose
-//! store is in good condition. Says of each of the others what it waits for. Never: breaks anything.
+//! Runs that another operator process started are cleaned up first. Next comes the drill that has
+//! been due the longest, among those whose preconditions hold. This module never injects a fault.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -25,19 +26,20 @@ use super::removal;
 use super::status::DrillStatus;
 use crate::common::context::{bounded, words};
 
-/// What only a list of objects tells is asked for so often, and only when nothing else is in the way.
+/// How long the result of the list calls is cached. They are only made when no other precondition
+/// fails.
 const SURVEY: Duration = Duration::from_secs(5);
-/// After something couldn't be written.
+/// The delay after a failed API call.
 const AGAIN: Duration = Duration::from_secs(5);
-/// The longest pause: clocks are set.
+/// The longest delay between polls, in case the system clock is adjusted.
 const LONGEST: Duration = Duration::from_secs(600);
 
-/// The drills that this operator is at work on, by their uids.
+/// The drills that have a task in this process, by UID.
 #[derive(Default)]
 pub struct AtWork {
-    /// Whose run is carried out, until nothing of it is left: one in the cluster.
+    /// The drill that is running or being cleaned up. There is at most one in the cluster.
     pub run: Option<String>,
-    /// Whose runs are being reported.
+    /// The drills whose reports are being saved.
     pub reports: BTreeMap<String, AbortHandle>,
 }
 
@@ -48,41 +50,40 @@ impl AtWork {
     }
 }
 
-/// What the queue remembers. All of it can be lost.
+/// The queue's in-memory state. It is safe to lose.
 #[derive(Default)]
 pub struct Queue {
-    /// Since when nothing has been in the way of a drill, by its uid.
+    /// Since when each drill's preconditions have held, by UID.
     good: HashMap<String, Instant>,
-    /// What was found around a store last.
+    /// The last result of the list calls for each drill, by UID.
     surveys: HashMap<String, (Instant, Survey)>,
 }
 
-/// What of a store's surroundings only lists tell.
+/// Activity that conflicts with a drill and can only be found by listing objects.
 #[derive(Clone, Debug, Default)]
 pub struct Survey {
-    /// Runs of which objects are left.
+    /// The names of runs whose objects still exist.
     left_over: Vec<String>,
-    /// A test restore is under way.
     test_restore: bool,
 }
 
-/// What comes of a look at the queue.
+/// The result of polling the queue.
 pub struct Turn {
-    /// Who is to begin, or to be cleaned up behind.
+    /// The drill to start or to clean up.
     pub next: Option<Next>,
-    /// When to look again, if nothing is heard.
+    /// The delay until the next poll, unless an event arrives first.
     pub pause: Duration,
 }
 
-/// Whose turn it is.
+/// The drill that the queue selected.
 pub struct Next {
-    /// The drill.
     pub drill: Arc<FailoverDrill>,
-    /// How it ends, if it is given up.
+    /// If set, the drill does not run and ends with this result.
     pub given_up: Option<RunEnd>,
 }
 
-/// How long the good condition must have lasted: a hand-over only does what maintenance does.
+/// Returns how long the preconditions must hold before a drill starts. The period is shorter for a
+/// switchover, which is routine maintenance.
 fn steadiness(drill: &FailoverDrill) -> Duration {
     Duration::from_secs(match drill.spec.fault.kind {
         FaultKind::HandOver => 10,
@@ -93,7 +94,7 @@ fn steadiness(drill: &FailoverDrill) -> Duration {
 }
 
 impl Drills {
-    /// Looks at every drill that nobody is at work on.
+    /// Evaluates every drill that has no active task, and selects the next one.
     pub async fn turn(&self, queue: &mut Queue, at_work: &AtWork) -> Turn {
         let now = Timestamp::now();
         let mut turn = Turn {
@@ -160,7 +161,8 @@ impl Drills {
         turn
     }
 
-    /// Whether a drill that is due begins now. If not, its status says why.
+    /// Returns the due drill if it should start or be given up now. Otherwise writes the reason for
+    /// waiting to its status.
     async fn wait(
         &self,
         queue: &mut Queue,
@@ -213,7 +215,7 @@ impl Drills {
         Ok(None)
     }
 
-    /// What is missing before a drill may begin.
+    /// Returns the preconditions of a drill that are not met.
     async fn missing(
         &self,
         queue: &mut Queue,
@@ -255,10 +257,8 @@ impl Drills {
         Ok(to_begin(&store, &around, now))
     }
 
-    /// What is left of other runs than this one, and whether a test restore is under way.
-    ///
-    /// # Errors
-    /// As the API server's.
+    /// Lists the leftover objects of runs other than `run`, and checks whether the store has a
+    /// restore test running.
     pub async fn survey(
         &self,
         namespace: &str,
@@ -286,11 +286,11 @@ impl Drills {
         })
     }
 
-    /// Notes when a drill is due that isn't yet.
+    /// Records the next scheduled time of a drill that is not due.
     async fn rests(&self, drill: Arc<FailoverDrill>, at: Option<Timestamp>) -> anyhow::Result<()> {
         let status = drill.status.as_ref();
         let known = status.and_then(|s| s.next.as_ref()).map(|at| at.0);
-        // Which change was looked at last decides what a later one makes up for.
+        // The observed generation determines which missed runs are caught up after a later edit.
         let looked = status.and_then(|s| s.observed_generation) == drill.metadata.generation;
         if known == at && looked || drill.metadata.deletion_timestamp.is_some() {
             return Ok(());
@@ -300,7 +300,7 @@ impl Drills {
             .write(|s| {
                 s.next = at.map(MicroTime);
                 if s.phase == Some(DrillPhase::Waiting) {
-                    // Its schedule was changed while it waited.
+                    // The schedule was edited while the drill was waiting.
                     s.phase = None;
                     s.message = None;
                 }
@@ -308,7 +308,7 @@ impl Drills {
             .await
     }
 
-    /// Says what a drill waits for.
+    /// Records what a drill is waiting for.
     async fn waits(
         &self,
         drill: Arc<FailoverDrill>,
@@ -328,10 +328,8 @@ impl Drills {
             .await
     }
 
-    /// Withdraws from stores what drills have said there that nobody knows any more: somebody has taken their finalizer off.
-    ///
-    /// # Errors
-    /// As the API server's.
+    /// Removes from stores the requests of runs that no drill references. This happens if a user
+    /// removes a drill's finalizer.
     pub async fn withdraw_orphans(&self) -> anyhow::Result<()> {
         let drills = self.readable();
         for store in self.references.stores.state() {
@@ -356,7 +354,7 @@ impl Drills {
 }
 
 impl Survey {
-    /// Adds this to what is known already.
+    /// Adds this activity to the inputs of the precondition check.
     pub fn add_to<'a>(&'a self, around: &mut Surroundings<'a>) {
         around.left_over = &self.left_over;
         around.test_restore = self.test_restore;

@@ -1,7 +1,7 @@
-//! The cleaning up, through which every end of a run goes.
+//! Removes the resources of a drill run, however the run ended.
 //!
-//! Owns what counts as left. Can be done again at any time, by anybody. Never: takes a request for a withdrawal, or what nobody can
-//! look at for gone.
+//! Cleanup is idempotent and any operator replica can repeat it. A resource counts as gone only
+//! once its absence is observed: neither a request to remove it nor an unknown state is enough.
 
 use std::time::Duration;
 
@@ -19,19 +19,22 @@ use crate::common::context::{Context, bounded};
 use crate::common::owned_objects::{OwnedObjects, is_not_found};
 use crate::store::primary;
 
-/// For so long a pod may end by itself. On a node that is gone it never would, and a client without orders does nothing any more.
+/// How long a pod may take to terminate before it is force-deleted. A pod on a lost node never
+/// terminates, and a drill client that receives no commands is already idle.
 const ENDS_WITHIN: Duration = Duration::from_secs(10);
-/// A primary that was just told of a run may be about to make its database. After so long without one it has heard that it isn't to.
+/// How long to wait for a drill database that was never reported. A primary that has just seen the
+/// run may be about to create the database, but after this time it has also seen the withdrawal.
 const SETTLED: Duration = Duration::from_secs(3);
 
-/// The removal of one run, as far as it has come.
+/// The cleanup progress of one run.
 pub struct Removal {
     began: Instant,
-    /// The primary has named the database: from then on its silence means that it is dropped.
+    /// Whether the primary has reported the drill database. If so, its absence from later reports
+    /// means that it was dropped.
     named: bool,
-    /// Since when nothing is left.
+    /// Since when no resources have remained.
     clear: Option<Instant>,
-    /// What the primary had yet to drop when that was waited for last.
+    /// Describes the database that the primary had not yet dropped when cleanup last waited for it.
     pub undropped: Option<String>,
 }
 
@@ -47,13 +50,12 @@ impl Default for Removal {
 }
 
 impl Removal {
-    /// Removes what can be removed, and says what is still there. Nothing: it is all gone.
+    /// Deletes what can be deleted now and describes the resources that remain. An empty result
+    /// means that cleanup is complete.
     ///
-    /// `waits`: whether the database counts. Somebody who deletes a drill doesn't wait for a broken store, whose primary drops the
-    /// database as soon as there is one.
-    ///
-    /// # Errors
-    /// As the API server's: then nobody knows.
+    /// `wait_for_database` selects whether the drill database counts as a remaining resource.
+    /// Deleting a drill does not wait for a broken store, because the next primary drops the
+    /// database anyway.
     pub async fn step(
         &mut self,
         ctx: &Context,
@@ -65,7 +67,8 @@ impl Removal {
         let stores: Api<PrivacyDataStore> = Api::namespaced(ctx.client.clone(), owned.namespace());
         let store = stores.get_opt(&drill.spec.store_ref.name);
         let store = bounded("get the store", store).await?;
-        // Its volumes go with it, or nobody serves them any more.
+        // There is no need to wait for a store that is being deleted: its volumes are deleted or no
+        // longer served.
         let goes = |s: &PrivacyDataStore| s.metadata.deletion_timestamp.is_some();
         let waits = waits && store.as_ref().is_some_and(|s| !goes(s));
         let mut left = Vec::new();
@@ -97,7 +100,8 @@ impl Removal {
         Ok(left)
     }
 
-    /// Pods, Secrets, NetworkPolicies and twins of the drill, of whichever run.
+    /// Deletes the pods, Secrets, NetworkPolicies and shadow workflows of all runs of the drill,
+    /// and returns those that still existed.
     async fn objects(&self, owned: &OwnedObjects<'_>) -> anyhow::Result<Vec<String>> {
         let ours = format!(
             "{}={},{}={}",
@@ -131,14 +135,12 @@ impl Removal {
     }
 }
 
-/// What the primary says of a run's database.
+/// The state of a run's database, as reported by the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Database {
-    /// It is there.
     There,
-    /// It isn't.
     Gone,
-    /// Nobody can say.
+    /// The store has no ready primary.
     Unknown,
 }
 
@@ -167,10 +169,8 @@ fn database(store: &PrivacyDataStore, run: &str) -> Database {
     }
 }
 
-/// Takes back all that was said to a store under a run's name: that it needs a database, and that another instance is to be primary.
-///
-/// # Errors
-/// As the API server's; not if the store is gone.
+/// Withdraws the fields that the run's field manager owns on the store: the request for a drill
+/// database and the switchover request. Succeeds if the store no longer exists.
 pub async fn withdraw(
     stores: &Api<PrivacyDataStore>,
     store: &PrivacyDataStore,
@@ -185,25 +185,23 @@ pub async fn withdraw(
         } else {
             Part::Annotations
         };
-        // Not an empty status: that would stay as something said.
+        // Omit the status entirely: the field manager would still own an empty `status`.
         say(stores, store, run, part, json!({})).await?;
     }
     Ok(())
 }
 
-/// Where something is said to a store.
+/// The part of a store that a drill run patches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// In its status.
     Status,
-    /// By an annotation.
     Annotations,
 }
 
-/// Says something to a store under a run's name, instead of what was said before: in its status, or in its annotations.
+/// Server-side applies `content` to the store as the run's field manager, replacing what the run
+/// applied before.
 ///
-/// # Errors
-/// As the API server's, if somebody else says something different; not if the store is gone.
+/// Fails if another field manager owns a conflicting value. Succeeds if the store no longer exists.
 pub async fn say(
     stores: &Api<PrivacyDataStore>,
     store: &PrivacyDataStore,
@@ -213,7 +211,7 @@ pub async fn say(
 ) -> anyhow::Result<()> {
     content["apiVersion"] = json!(format!("{GROUP}/{VERSION}"));
     content["kind"] = json!("PrivacyDataStore");
-    // The uid: an apply would otherwise bring it onto a namesake.
+    // The UID keeps the patch from applying to a recreated store of the same name.
     content["metadata"]["uid"] = json!(store.uid());
     let (name, params) = (store.name_any(), PatchParams::apply(&field_manager(run)));
     let patch = Patch::Apply(content);

@@ -1,8 +1,8 @@
-//! What is kept of failover drills: a chain of signed records in the ConfigMap `DRILL-reports`.
+//! Stores drill reports as a chain of signed records in the ConfigMap `DRILL-reports`.
 //!
-//! Owns that ConfigMap. It has no owner, so that it outlives the drill; a drill of the same name goes on with it. How the records are
-//! bound to each other is decided in `rules::drill::reports`.
-//! Never writes over what another hand wrote, and never touches a ConfigMap that isn't the drill's.
+//! The ConfigMap has no owner reference, so it outlives the drill, and a new drill of the same name
+//! continues the chain. `rules::drill::reports` defines how records are linked. Concurrent writes
+//! are never overwritten, and a ConfigMap that does not belong to the drill is never modified.
 
 use anyhow::Context as _;
 use kube::{Api, ResourceExt as _};
@@ -17,15 +17,14 @@ use domicile_rules::drill::reports::PAYLOAD_TYPE;
 use domicile_rules::residency::attestation::chain::{BUDGET, surplus};
 use domicile_rules::residency::attestation::seal::Envelope;
 
-/// Signs the record of a run that has ended, and keeps it behind those before. `number` and `previous` are filled in here:
-/// whatever they were doesn't matter.
+/// Signs the record of a finished run and appends it to the chain, overwriting its `number` and
+/// `previous` fields.
 ///
-/// A drill isn't over before this has succeeded. It may be called again after an error or a restart: what is kept last already (the same
-/// run, due at the same time, with the same verdict) isn't kept twice.
+/// A drill is not complete until this succeeds. It is safe to retry after an error or a restart: a
+/// record with the same run, due time and verdict as the latest one is not stored again.
 ///
-/// # Errors
-/// If it can't be signed or kept now, with words for the drill's status; [`is_refused`] tells whether that needs a person. Not if
-/// the namespace is being deleted: what is kept there goes with it.
+/// Errors are worded for the drill's status, and [`is_refused`] identifies those that need user
+/// action. In a terminating namespace the record is discarded without an error.
 pub async fn keep(ctx: &Context, drill: &FailoverDrill, record: DrillRecord) -> anyhow::Result<()> {
     match Reports::of(ctx, drill).keep(ctx, &record).await {
         Err(error) if is_namespace_ending(&error) => Ok(()),
@@ -33,17 +32,16 @@ pub async fn keep(ctx: &Context, drill: &FailoverDrill, record: DrillRecord) -> 
     }
 }
 
-/// Whether somebody in the drill's namespace has to act before its reports can be kept: another ConfigMap has the name, or a quota or a
-/// policy forbids one.
+/// Returns whether a user must act before reports can be saved: another ConfigMap has the same
+/// name, or a quota or policy forbids creating it.
 #[must_use]
 pub fn is_refused(error: &anyhow::Error) -> bool {
     error.is::<NotOurs>() || owned_objects::is_refused(error)
 }
 
-/// The reports of one drill.
+/// The report chain of one drill.
 struct Reports {
     map: EnvelopesMap,
-    /// How many are kept.
     most: usize,
 }
 
@@ -94,7 +92,7 @@ impl Reports {
         let gone = too_many(&sizes, adding, self.most);
         let data = kept.changes(gone, entry, &signer.public());
         self.map.write(found.as_ref(), data).await?;
-        // The log is a second place for the hash: with it a reader knows that nothing is missing at the end.
+        // The log holds a second copy of the hash, which lets an auditor detect a truncated chain.
         // The manual tells auditors to search their logs for this message, so it must not change.
         tracing::info!(
             drill = %record.drill, namespace = %record.namespace, number = record.number, %hash, verdict = ?record.verdict,
@@ -104,19 +102,21 @@ impl Reports {
     }
 }
 
-/// How many of the oldest must go, of these sizes, so that one of `adding` bytes has room and there are no more than `most`.
+/// Returns how many of the oldest entries to remove so that a new entry of `added_bytes` fits the
+/// size budget and at most `max_reports` remain.
 fn too_many(sizes: &[usize], adding: usize, most: usize) -> usize {
     let sizes: Vec<(usize, bool)> = sizes.iter().map(|size| (*size, true)).collect();
     let beyond = (sizes.len() + 1).saturating_sub(most);
     surplus(&sizes, adding, BUDGET).max(beyond)
 }
 
-/// The last report that is kept.
+/// The newest stored report.
 #[derive(Default)]
 struct Last {
-    /// Its number; 0 if there is none.
+    /// The sequence number, or 0 if there is no report.
     number: u64,
-    /// The digest of its payload. `None`, too, if it can't be read any more: then the gap shows.
+    /// The payload digest. `None` also if the report is unreadable, which leaves a visible gap in
+    /// the chain.
     digest: Option<String>,
     record: Option<DrillRecord>,
 }
@@ -145,7 +145,6 @@ impl Last {
     }
 }
 
-/// Nothing can be made in the namespace any more.
 fn is_namespace_ending(error: &anyhow::Error) -> bool {
     let Some(kube::Error::Api(status)) = error.downcast_ref::<kube::Error>() else {
         return false;

@@ -1,7 +1,8 @@
-//! One run of a drill, from its beginning to its end.
+//! Executes one run of a failover drill.
 //!
-//! Owns the order of its steps. Each can be left at any moment, for the same end ([`super::ending`]). Never: breaks a store that
-//! wouldn't survive, or goes on with another operator's run.
+//! A run can be aborted at any step, and always finishes through [`super::ending`]. It never
+//! injects a fault that the store would not survive, and never resumes a run that another operator
+//! process started.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -27,43 +28,44 @@ use super::{Drills, ending};
 use crate::common::context::{bounded, words};
 use crate::common::owned_objects::{Taken, is_forbidden, is_refused};
 
-/// How long something is tried that the API server doesn't do.
+/// How long a failing API request or a blocked step is retried.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-/// Between two attempts.
 pub const AGAIN: Duration = Duration::from_secs(1);
-/// How long the client may take to answer for the first time: its image may have to be pulled, or a node be added.
+/// How long the drill client or the shadow workflow may take to start. An image pull or a new node
+/// may be needed.
 pub const MEETS_WITHIN: Duration = Duration::from_secs(300);
-/// How long the client compares. It looks for a primary for two minutes before it gives up.
+/// How long the client may take to check for lost commits. It searches for a primary for up to two
+/// minutes.
 const COMPARES_WITHIN: Duration = Duration::from_secs(240);
-/// Whoever hasn't answered for so long is gone: its network may have been cut with the primary's.
+/// A client that has not responded for this long is considered lost. It may have been partitioned
+/// along with the primary.
 const SILENT: Duration = Duration::from_secs(30);
 
-/// What is known of a run.
+/// The state of one drill run.
 pub struct Run {
-    /// All drills.
+    /// State shared by all drills.
     pub drills: Arc<Drills>,
-    /// The drill, and what is said of it.
+    /// The drill and its status.
     pub status: DrillStatus,
-    /// Since when it is due.
+    /// When the run became due.
     pub due: Timestamp,
-    /// Its name, once anything is made.
+    /// The name of the run. Set once it starts creating resources.
     pub name: Option<String>,
-    /// The store, as it was seen last.
+    /// The most recently observed version of the store.
     pub store: Option<Arc<PrivacyDataStore>>,
-    /// The primary that is broken, and since when.
+    /// The primary into which the fault was injected, and the time of injection.
     pub broken: Option<(String, MicroTime)>,
-    /// What the client said last.
+    /// The latest progress report of the drill client.
     pub client: Option<Progress>,
-    /// Where the client is.
     pub address: Option<IpAddr>,
-    /// Since when the store could be broken, but for what is in the way.
+    /// Since when fault injection has been blocked although the load is steady.
     pub steady: Option<Instant>,
-    /// The term whose primary is asked to hand over, while it is.
+    /// The term in which a switchover was requested, while the request is outstanding.
     pub asked_in: Option<i64>,
 }
 
-/// Carries out whatever there is to do about a drill, by what the API server says of it now. If that was a run, it has still to be
-/// reported.
+/// Re-reads the drill from the API server and performs the work that is due. Returns the finished
+/// run, if any, which the caller must still report.
 pub async fn carry_out(drills: Arc<Drills>, next: Next) -> Option<EndedRun> {
     let Next { drill, given_up } = next;
     let namespace = drill.namespace().unwrap_or_default();
@@ -116,7 +118,7 @@ pub async fn carry_out(drills: Arc<Drills>, next: Next) -> Option<EndedRun> {
             run.broken = known.broken.clone().zip(known.broken_at.clone());
             given_over(&drill, known)
         }
-        // The cache was behind.
+        // The cache was stale.
         Duty::Rest(_) | Duty::Held(_) => {
             sleep(LOOK).await;
             return None;
@@ -125,7 +127,7 @@ pub async fn carry_out(drills: Arc<Drills>, next: Next) -> Option<EndedRun> {
     Some(ending::end(run, end).await)
 }
 
-/// Why a run ends that this process hasn't begun.
+/// Returns the end reason for a run that this process did not start.
 fn given_over(drill: &FailoverDrill, status: &FailoverDrillStatus) -> RunEnd {
     if drill.metadata.deletion_timestamp.is_some() {
         return RunEnd::ByPerson(DELETED.to_owned());
@@ -139,13 +141,12 @@ fn given_over(drill: &FailoverDrill, status: &FailoverDrillStatus) -> RunEnd {
 const DELETED: &str = "the FailoverDrill was deleted";
 
 impl Run {
-    /// The drill.
     #[must_use]
     pub fn drill(&self) -> &Arc<FailoverDrill> {
         &self.status.drill
     }
 
-    /// The whole way, or why it ended before.
+    /// Executes all steps of the run. The error is the reason for an early end.
     async fn go(&mut self) -> Result<(), RunEnd> {
         let original = self.original().await?;
         self.prepare().await?;
@@ -158,7 +159,8 @@ impl Run {
             went = self.under_load(&hears) => went,
             () = keep_going(&orders, &says) => Ok(()),
         };
-        // However it went: whether something is lost is what matters most.
+        // Check for lost commits even if the load phase failed, because data loss is the most
+        // important result.
         let by_person = matches!(went, Err(RunEnd::ByPerson(_)));
         if self.broken.is_none() || by_person {
             return went;
@@ -167,10 +169,8 @@ impl Run {
         went.and(compared)
     }
 
-    /// Why it must end, whatever it is at.
-    ///
-    /// # Errors
-    /// If a person wants so.
+    /// Refreshes the cached store, and fails if a user has canceled the run by deleting or
+    /// suspending the drill, making it unparsable, or deleting the store.
     pub fn wanted(&mut self) -> Result<(), RunEnd> {
         let by_person = |words: &str| Err(RunEnd::ByPerson(words.to_owned()));
         let Some(current) = self.drills.current(self.drill()) else {
@@ -202,10 +202,9 @@ impl Run {
         }
     }
 
-    /// Tries something until the API server has done it.
+    /// Retries an API operation until it succeeds.
     ///
-    /// # Errors
-    /// If it will not, or isn't there for a minute, or nobody wants the drill any more.
+    /// Gives up on a permanent error, after [`RETRY_TIMEOUT`], or when the run is canceled.
     pub async fn insist<T, F>(&mut self, attempt: impl Fn() -> F + Send + Sync) -> Result<T, RunEnd>
     where
         F: Future<Output = anyhow::Result<T>> + Send,
@@ -227,10 +226,7 @@ impl Run {
         }
     }
 
-    /// Writes how far it is.
-    ///
-    /// # Errors
-    /// As the API server's.
+    /// Writes the phase, the message and the injected fault to the drill's status.
     pub async fn write(&mut self, phase: DrillPhase, message: String) -> anyhow::Result<()> {
         let (broken, at) = self.broken.clone().unzip();
         let written = self.status.write(|s| {
@@ -242,7 +238,8 @@ impl Run {
         written.await
     }
 
-    /// Says how far it is. What can't be said now is said with the next words.
+    /// Like [`Self::write_status`], but only logs a failure. The next update includes the missed
+    /// state.
     pub async fn tell(&mut self, phase: DrillPhase, message: String) {
         if let Err(error) = self.write(phase, message).await {
             tracing::warn!(
@@ -252,7 +249,8 @@ impl Run {
         }
     }
 
-    /// While rows are committed: waits until they flow, breaks the store, and waits until that is over.
+    /// Waits for the load to become steady, injects the fault, and waits for the failover to
+    /// complete.
     async fn under_load(&mut self, hears: &watch::Receiver<Option<Heard>>) -> Result<(), RunEnd> {
         let until = Instant::now() + MEETS_WITHIN;
         while hears.borrow().is_none() {
@@ -278,7 +276,8 @@ impl Run {
         Ok(())
     }
 
-    /// Looks at everything, and says whether the failover is over.
+    /// Evaluates the store, the workflows and the client's progress, and returns whether the
+    /// failover is complete.
     fn look(
         &mut self,
         hears: &watch::Receiver<Option<Heard>>,
@@ -313,7 +312,7 @@ impl Run {
         verdict
     }
 
-    /// Has the client compare what was acknowledged with what is there.
+    /// Has the client verify that every acknowledged commit is in the database.
     async fn compare(&mut self, orders: &Orders) -> Result<(), RunEnd> {
         let until = Instant::now() + COMPARES_WITHIN;
         let (mut heard, mut last) = (Instant::now(), String::new());

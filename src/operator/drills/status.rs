@@ -1,6 +1,7 @@
-//! What is said of a drill, in its status.
+//! Writes the status of a `FailoverDrill` and derives its `Ended` condition.
 //!
-//! Owns the condition and every write. Never: writes what is there already, or onto a namesake.
+//! An unchanged status is not written, and a write never applies to a recreated drill of the same
+//! name.
 
 use std::sync::Arc;
 
@@ -14,21 +15,20 @@ use serde_json::json;
 
 use crate::common::context::{Context, bounded};
 
-/// The longest message that the schema takes.
+/// The maximum message length that the CRD schema accepts.
 const MESSAGE_MAX: usize = 2048;
 
-/// The status of one drill, as it was written last.
+/// Writes the status of one drill and remembers the last version written.
 #[derive(Clone)]
 pub struct DrillStatus {
     ctx: Arc<Context>,
-    /// The drill, as it was read.
     pub drill: Arc<FailoverDrill>,
-    /// What is written.
     written: FailoverDrillStatus,
 }
 
 impl DrillStatus {
-    /// Of a drill that was read just now.
+    /// Creates a writer. `drill` must be freshly read, because its status is the baseline for
+    /// detecting changes.
     #[must_use]
     pub fn of(ctx: Arc<Context>, drill: Arc<FailoverDrill>) -> Self {
         Self {
@@ -38,16 +38,13 @@ impl DrillStatus {
         }
     }
 
-    /// What is written.
     #[must_use]
     pub fn written(&self) -> &FailoverDrillStatus {
         &self.written
     }
 
-    /// Writes what `change` makes of it, and the condition that follows.
-    ///
-    /// # Errors
-    /// As the API server's, also if the drill is gone.
+    /// Applies `change` to the status, recomputes the condition, and writes the result if it
+    /// differs. Fails if the drill no longer exists.
     pub async fn write(
         &mut self,
         change: impl FnOnce(&mut FailoverDrillStatus) + Send,
@@ -70,7 +67,7 @@ impl DrillStatus {
         let api: Api<FailoverDrill> = Api::namespaced(self.ctx.client.clone(), &namespace);
         let patch = json!({
             "apiVersion": format!("{GROUP}/{VERSION}"), "kind": "FailoverDrill",
-            // The uid: an apply would otherwise bring it onto a namesake.
+            // The UID keeps the patch from applying to a recreated drill of the same name.
             "metadata": { "uid": drill.uid() }, "status": new,
         });
         let params = PatchParams::apply(names::OPERATOR_FIELD_MANAGER).force();
@@ -85,7 +82,8 @@ impl DrillStatus {
     }
 }
 
-/// Forgets the run before, but for when it ended: the next one is due after that, and overdue by when one last proved something.
+/// Clears the previous run from the status. Keeps `ended_at`, from which the next run is scheduled,
+/// and `proved_at`, from which the drill is judged overdue.
 pub fn begin_anew(status: &mut FailoverDrillStatus) {
     *status = FailoverDrillStatus {
         conditions: std::mem::take(&mut status.conditions),
@@ -97,7 +95,7 @@ pub fn begin_anew(status: &mut FailoverDrillStatus) {
     };
 }
 
-/// Whether it is over. Nothing is said of one that has never been due.
+/// Returns the `Ended` condition, or `None` for a drill that has never been due.
 fn condition(status: &FailoverDrillStatus) -> Option<ConditionDraft> {
     let message = status.message.clone().unwrap_or_default();
     let (ended, reason) = match (status.phase?, status.verdict) {
@@ -113,7 +111,7 @@ fn condition(status: &FailoverDrillStatus) -> Option<ConditionDraft> {
     ))
 }
 
-/// A verdict in a word: as the reason of a condition, in metrics and in reports.
+/// Returns the name of a verdict as used in condition reasons, metrics and reports.
 #[must_use]
 pub fn reason(verdict: DrillVerdict) -> &'static str {
     match verdict {

@@ -1,8 +1,9 @@
-//! The twin of a workflow, which takes invented people's requests while a drill goes on.
+//! Creates the shadow workflow that processes requests for synthetic data subjects during a drill.
 //!
-//! Owns what is in it: the same laws, limits, gateways and workers, in the same regions, with its ledger in the same store; and one
-//! target, the table of invented people in the drill's own database. What else knows of twins asks [`RightsWorkflow::is_twin`].
-//! Never: names a target of the real workflow, or a Secret of one; begins before the twin takes requests.
+//! The shadow workflow has the same regimes, limits, gateways, workers, regions and ledger store as
+//! the original. Its only target is the table of synthetic subjects in the drill database, and it
+//! never references the original's targets or their Secrets. The drill does not start until the
+//! shadow workflow accepts requests. Other code recognizes it with `RightsWorkflow::is_twin`.
 
 use std::collections::BTreeSet;
 
@@ -25,17 +26,14 @@ use super::run::{MEETS_WITHIN, Run};
 use crate::common::context::bounded;
 use crate::common::owned_objects::OwnedObjects;
 
-/// The twin's one target, and the one identifier of invented people.
+/// The name of the shadow workflow's only target.
 const TARGET: &str = "people";
-/// As what a request names them.
+/// The only identifier of synthetic data subjects.
 const IDENTIFIER: &str = "number";
 
-/// The twin of this workflow, with the metadata of a drill's run.
-///
-/// # Errors
-/// None at present: every workflow can be written.
+/// Builds the manifest of the shadow workflow for `workflow`, with the metadata of a drill run.
 pub fn twin_of(workflow: &RightsWorkflow, metadata: &Value) -> serde_json::Result<Value> {
-    // Nobody looks at invented requests.
+    // Synthetic requests need no web console.
     let spec = RightsWorkflowSpec {
         desk: None,
         ..workflow.spec.clone()
@@ -49,9 +47,11 @@ pub fn twin_of(workflow: &RightsWorkflow, metadata: &Value) -> serde_json::Resul
             "erase": [{ "table": PEOPLE, "where": { IDENTIFIER: IDENTIFIER } }],
         },
     }]);
-    // A row that isn't found was erased before: the client counts that. Nobody looks for the person.
+    // A missing row was erased earlier, and the client counts that case, so close the request
+    // without review.
     spec["nobodyFound"] = json!({ "requests": "Close", "lists": "Close" });
-    // What is left out on purpose of the whole store, such as its server's log, is so here, too.
+    // Accepted omissions that concern the whole store, such as the server log, also apply to this
+    // target.
     let mut seen = BTreeSet::new();
     let accepted = workflow.spec.accepted_omissions.iter();
     let accepted = accepted.filter(|a| seen.insert(&a.omission)).cloned();
@@ -66,7 +66,7 @@ pub fn twin_of(workflow: &RightsWorkflow, metadata: &Value) -> serde_json::Resul
     }))
 }
 
-/// What the drill's client is told of the twin.
+/// Returns the drill client's command-line arguments for the shadow workflow, if the drill has one.
 #[must_use]
 pub fn arguments(drill: &FailoverDrill, run: &str) -> Vec<String> {
     if drill.spec.workflow_ref.is_none() {
@@ -91,10 +91,9 @@ impl Run {
         Api::namespaced(self.drills.ctx.client.clone(), &namespace)
     }
 
-    /// The workflow of which the drill is to have a twin, if it is.
+    /// Fetches the workflow to shadow, if the drill references one.
     ///
-    /// # Errors
-    /// If there is no such workflow, or its requests are in another store.
+    /// Fails if the workflow does not exist or its ledger is in another store.
     pub(super) async fn original(&mut self) -> Result<Option<RightsWorkflow>, RunEnd> {
         let drill = self.drill().clone();
         let Some(reference) = &drill.spec.workflow_ref else {
@@ -121,10 +120,8 @@ impl Run {
         Ok(Some(workflow))
     }
 
-    /// Makes the twin, and waits until it takes requests and has workers.
-    ///
-    /// # Errors
-    /// If it isn't ready in time, with what it lacks.
+    /// Creates the shadow workflow and waits up to [`STARTUP_TIMEOUT`] until it accepts requests
+    /// and has workers.
     pub(super) async fn make_twin(&mut self, original: &RightsWorkflow) -> Result<(), RunEnd> {
         let (ctx, drill) = (self.drills.ctx.clone(), self.drill().clone());
         let run = self.name.clone().unwrap_or_default();
@@ -164,10 +161,8 @@ impl Run {
     }
 }
 
-/// What is left of a run's twin beside the workflow itself. All of it goes with that; nobody waits for what its pods are at.
-///
-/// # Errors
-/// As the API server's.
+/// Returns the remaining pods and Secrets of a run's shadow workflow, which are deleted along with
+/// it. Force-deletes terminating pods, because their work is no longer needed.
 pub async fn remains(owned: &OwnedObjects<'_>, run: &str) -> anyhow::Result<Vec<String>> {
     let ours = format!(
         "{}={},{}={run}",

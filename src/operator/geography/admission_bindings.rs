@@ -1,9 +1,10 @@
-//! The bindings by which the API server keeps pods of labelled namespaces where their policy permits.
+//! Plans the ValidatingAdmissionPolicyBindings that restrict pods in labeled namespaces to
+//! permitted nodes.
 //!
-//! The admission policies are installed with Domicile; a binding for each ResidencyPolicy is made and removed here,
-//! since policies come and go.
-//! Pure. Fails closed at every step: a namespace that names a policy without a binding of its own is held by the
-//! binding for unknown ones, which lets go of a policy's namespaces only after the policy's own binding was seen.
+//! The admission policies are installed with Domicile, but the operator manages one binding per
+//! ResidencyPolicy. Planning is pure and fails closed: a namespace whose policy has no binding is
+//! matched by the catch-all binding for unknown policies, which excludes a policy only after that
+//! policy's own binding has been observed.
 
 use k8s_openapi::api::admissionregistration::v1::{
     MatchResources, ParamRef, ValidatingAdmissionPolicyBinding as Binding,
@@ -19,20 +20,22 @@ use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::labels;
 use domicile_rules::residency::binding::MOST_NODES;
 
-/// The admission policy that reads a ResidencyPolicy's status where pods are bound.
+/// The admission policy that checks pod bindings against the status of a ResidencyPolicy.
 pub const BINDING: &str = "domicile-binding";
-/// The admission policy that refuses every pod of a namespace that names a policy which doesn't exist.
+/// The admission policy that rejects all pods in a namespace that names a nonexistent
+/// ResidencyPolicy.
 pub const UNKNOWN: &str = "domicile-unknown-residency";
 
-/// The first version of Kubernetes that shows admission the region of the node where a pod is bound.
+/// The first Kubernetes version that exposes the node's region to admission control when a pod is
+/// bound.
 const REGION_AT_BINDING: (u32, u32) = (1, 35);
 
-/// What the API server offers.
+/// The admission control features that the API server provides.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gate {
-    /// Both admission policies are there.
+    /// Whether both admission policies are installed.
     pub installed: bool,
-    /// Kubernetes' version: major, minor.
+    /// The Kubernetes version as (major, minor).
     pub version: (u32, u32),
 }
 
@@ -41,14 +44,15 @@ impl Gate {
         self.version >= REGION_AT_BINDING
     }
 
-    /// Whether a policy with this many nodes (`None`: too many to name) can be enforced where pods are bound.
+    /// Returns whether a policy that permits `nodes` can be enforced when pods are bound. `None`
+    /// means that there are too many nodes to list.
     #[must_use]
     pub fn enforces(&self, nodes: Option<&[String]>) -> bool {
         self.installed && (nodes.is_some() || self.shows_region())
     }
 }
 
-/// "1" and "35+" as numbers.
+/// Parses a Kubernetes version, ignoring vendor suffixes such as the `+` in `35+`.
 #[must_use]
 pub fn version(major: &str, minor: &str) -> Option<(u32, u32)> {
     let number = |text: &str| {
@@ -60,7 +64,8 @@ pub fn version(major: &str, minor: &str) -> Option<(u32, u32)> {
     Some((number(major)?, number(minor)?))
 }
 
-/// What can be said of a policy: whether the API server refuses what it forbids.
+/// Returns the policy's `Enforced` condition, which reports whether the API server rejects pods
+/// that violate it.
 #[must_use]
 pub fn verdict(gate: &Gate, policy: &str, nodes: Option<&[String]>) -> ConditionDraft {
     let what = format!(
@@ -110,7 +115,8 @@ pub fn verdict(gate: &Gate, policy: &str, nodes: Option<&[String]>) -> Condition
     ConditionDraft::new(conditions::ENFORCED, holds, reason, message)
 }
 
-/// The name of a policy's binding. No policy has a '.' in its name, so that it can't be another's.
+/// Returns the name of a policy's binding. Policy names cannot contain `.`, so the names cannot
+/// collide.
 #[must_use]
 pub fn name(policy: &str) -> String {
     format!("{BINDING}.{policy}")
@@ -132,7 +138,8 @@ fn object(name: &str, spec: ValidatingAdmissionPolicyBindingSpec) -> Binding {
     binding
 }
 
-/// Every field that the API server would fill in is given, so that what is there can be compared.
+/// Builds a binding spec with all server-side defaults set explicitly, so that it compares equal to
+/// the stored object.
 fn spec(
     admission: &str,
     params: Option<ParamRef>,
@@ -182,8 +189,10 @@ fn of_others(known: &BTreeSet<&str>) -> Binding {
     object(UNKNOWN, spec(UNKNOWN, None, labelled))
 }
 
-/// What must be written so that every policy in `enforced` has its binding, those in `waived` (which can't be
-/// enforced here) have none and are no unknown ones either, and no other has one.
+/// Returns the writes after which exactly the policies in `enforced` have a binding.
+///
+/// The policies in `unenforceable` get no binding, and are also excluded from the catch-all
+/// binding.
 #[must_use]
 pub fn plan(
     gate: &Gate,
@@ -220,7 +229,7 @@ pub fn plan(
         .iter()
         .filter(|b| ours(b) && !wanted.contains_key(&b.name_any()))
         .filter(|b| b.metadata.deletion_timestamp.is_none());
-    // Removed only once the one for unknown policies holds their namespaces.
+    // Delete obsolete bindings only after the catch-all binding covers their namespaces.
     let held = !gate.installed || wanted.get(UNKNOWN).is_some_and(is);
     writes.extend(surplus.filter(|_| held).map(|b| Write::Unbind {
         name: b.name_any(),
@@ -254,7 +263,7 @@ mod tests {
         }
     }
 
-    /// Whether a namespace with this label is held by some binding: its policy's, or that of the unknown ones.
+    /// Returns whether any binding matches a namespace with this residency label.
     fn held(there: &[Arc<Binding>], label: &str) -> bool {
         there.iter().any(|b| {
             let resources = b.spec.match_resources.clone().unwrap();
@@ -342,8 +351,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(2_000))]
 
-        /// Policies come and go, any prefix of the writes is executed before the world is seen again: no namespace
-        /// is ever without a binding that holds it, and in the end everything is as wanted.
+        /// While policies are added and removed, and only a prefix of each plan is executed, every
+        /// labeled namespace stays covered by a binding and the bindings converge.
         #[test]
         fn no_labelled_namespace_is_ever_free(
             steps in proptest::collection::vec((proptest::sample::subsequence(&["a", "b", "c"][..], 0..=3), 0usize..4), 1..8),

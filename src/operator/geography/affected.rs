@@ -1,8 +1,9 @@
-//! Which stores and workflows a change of Regions, policies, nodes or of other stores concerns.
+//! Determines which stores and workflows to reconcile after a change to Regions, policies, nodes or
+//! stores.
 //!
-//! Owns the mark by which that is told: whatever of the geography bears on an object is in its mark, so that a node that
-//! comes and goes costs a pass over the stores of its region, and not over all.
-//! Pure but for the stream at the end. Never the only reason to look at an object: each is looked at every minute anyway.
+//! Each object has a fingerprint of the topology that affects it, so a node change triggers
+//! reconciliation only for the stores in its region. This is an optimization: every object is also
+//! resynced once a minute. Everything except [`changed_objects`] is pure.
 
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -19,19 +20,17 @@ use crate::common::context::Context;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels};
 use domicile_rules::residency::{NodeFacts, Whereabouts, locate, told_by_labels};
 
-/// Everything that may concern a store or a workflow.
+/// The cluster-scoped state that can affect a store or a workflow.
 pub struct Geography<'a> {
-    /// Every Region.
     pub regions: &'a [Arc<Region>],
-    /// Every policy.
     pub policies: &'a [Arc<ResidencyPolicy>],
-    /// Every node.
     pub nodes: &'a [NodeFacts],
-    /// The labels of each namespace that has a ceiling: they say which, and which policies it may use.
+    /// The labels of each namespace that has a namespace policy. They name that policy and
+    /// determine which policies the namespace may use.
     pub namespaces: &'a BTreeMap<String, BTreeMap<String, String>>,
 }
 
-/// A store or workflow: namespace and name.
+/// The namespace and name of a store or workflow.
 pub type Key = (String, String);
 
 fn hash(of: impl Hash) -> u64 {
@@ -40,7 +39,7 @@ fn hash(of: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// The geography, in a form in which what bears on one object is found at once.
+/// A [`Topology`] with node fingerprints indexed by region and by node name.
 struct Surroundings<'a> {
     geography: &'a Geography<'a>,
     by_region: BTreeMap<String, Vec<u64>>,
@@ -61,7 +60,7 @@ impl<'a> Surroundings<'a> {
             let mark = hash((node, &claimed));
             by_node.insert(&node.name, mark);
             let mut all: BTreeSet<String> = claimed.into_iter().collect();
-            // Nothing is placed in a region while a node outside bears its stamp.
+            // A stale verified region label on a node blocks placement in the region that it names.
             all.extend(node.labels.get(labels::NODE_REGION).cloned());
             for region in all {
                 by_region.entry(region).or_default().push(mark);
@@ -77,8 +76,9 @@ impl<'a> Surroundings<'a> {
         }
     }
 
-    /// The mark of an object: its policy and its namespace's, the Regions that they and the object name, the nodes that
-    /// are in those or claimed by them, and the nodes where it is, wherever that is.
+    /// Hashes everything that affects one object: its policy and its namespace's policy, the
+    /// Regions that they or the object name, the nodes that match those Regions, and the nodes on
+    /// which the object runs.
     fn mark<'b>(
         &'b self,
         namespace: &str,
@@ -110,7 +110,7 @@ impl<'a> Surroundings<'a> {
             .map(|name| {
                 let mut all = self.geography.regions.iter();
                 let region = all.find(|r| r.name_any() == name);
-                // What pods ask of a node may depend on the other Regions, too.
+                // A pod's node affinity can also depend on the other Regions.
                 let others = || self.geography.regions.iter().map(AsRef::as_ref);
                 (
                     name,
@@ -129,8 +129,8 @@ fn key(object: &impl ResourceExt) -> Option<Key> {
     Some((object.namespace()?, object.name_any()))
 }
 
-/// The mark of each store. Two are equal only if nothing that bears on the store differs. Not in it: nodes that are
-/// known by a kept volume alone.
+/// Returns the fingerprint of each store. Nodes that are related to a store only through a retained
+/// volume are not included.
 #[must_use]
 pub fn marks(geography: &Geography<'_>, stores: &[Arc<PrivacyDataStore>]) -> HashMap<Key, u64> {
     let surroundings = Surroundings::of(geography);
@@ -146,7 +146,8 @@ pub fn marks(geography: &Geography<'_>, stores: &[Arc<PrivacyDataStore>]) -> Has
     stores.iter().filter_map(|s| mark(s)).collect()
 }
 
-/// The mark of each workflow: beside the geography, what it takes from the stores that it names.
+/// Returns the fingerprint of each workflow, which covers the topology and the stores that the
+/// workflow references.
 #[must_use]
 pub fn workflow_marks(
     geography: &Geography<'_>,
@@ -162,7 +163,7 @@ pub fn workflow_marks(
         let spec = &workflow.spec;
         let named = spec.workers.pools.iter().map(|p| p.region.as_str());
         let key = key(workflow)?;
-        // A workflow's pods run in regions that are permitted, and those are named by the policy.
+        // Workflow pods run only in permitted regions, which the policy already names.
         let geography = surroundings.mark(
             &key.0,
             &spec.residency_policy_ref.name,
@@ -181,7 +182,7 @@ pub fn workflow_marks(
     workflows.iter().filter_map(|w| mark(w)).collect()
 }
 
-/// What of a store bears on the workflows that name it.
+/// Hashes the parts of a store that affect the workflows that reference it.
 fn store_facts(store: &PrivacyDataStore) -> u64 {
     let status = store.status.as_ref();
     let mut instances: Vec<_> = status
@@ -195,7 +196,7 @@ fn store_facts(store: &PrivacyDataStore) -> u64 {
     hash((generation(store), instances, rights))
 }
 
-/// Those whose mark is another than before.
+/// Returns the keys whose fingerprint is new or has changed.
 #[must_use]
 pub fn concerned(before: &HashMap<Key, u64>, now: &HashMap<Key, u64>) -> Vec<Key> {
     now.iter()
@@ -204,7 +205,8 @@ pub fn concerned(before: &HashMap<Key, u64>, now: &HashMap<Key, u64>) -> Vec<Key
         .collect()
 }
 
-/// The objects that are concerned, by their marks, with each item of `changes`; at the first all.
+/// Returns a stream that yields, for each item of `changes`, the objects whose fingerprint has
+/// changed. The first item yields all objects.
 pub fn stream<K>(
     ctx: Arc<Context>,
     references: Arc<References>,
@@ -288,8 +290,8 @@ mod tests {
         ))
     }
 
-    /// Who is concerned when the nodes, Regions and policies become others: a store of the west, one of the east, and
-    /// one of the west whose instance is in the north.
+    /// Returns the stores affected by `change`. The fixture has a store in the west (`w`), one in
+    /// the east (`e`), and a western store whose instance runs in the north (`n`).
     fn concerned_by(
         change: impl FnOnce(&mut Vec<NodeFacts>, &mut Vec<Arc<Region>>),
     ) -> Vec<String> {
@@ -337,10 +339,10 @@ mod tests {
             concerned_by(|nodes, _| nodes.push(node("w2", "west"))),
             ["n", "w"]
         );
-        // Nobody may be in the north; one is.
+        // No policy permits the north, but one instance runs there.
         assert_eq!(concerned_by(|nodes, _| nodes[2].usable = false), ["n"]);
         assert_eq!(concerned_by(|nodes, _| nodes[3].usable = false), none);
-        // From the north into the east, and away from the east.
+        // A node moves into the east, and a node moves out of it.
         assert_eq!(
             concerned_by(|nodes, _| nodes[3] = node("n2", "east")),
             ["e"]
@@ -378,7 +380,7 @@ mod tests {
         };
         let mut west = (*region("west")).clone();
         let plain = of(&[Arc::new(west.clone())], &[]);
-        assert_eq!(concerned(&plain, &of(&[], &[])), [], "it isn't named");
+        assert_eq!(concerned(&plain, &of(&[], &[])), [], "the policy does not reference the Region");
         west.spec.jurisdictions = vec!["US".into()];
         let listed = of(&[Arc::new(west.clone())], &[]);
         assert_eq!(concerned(&plain, &listed).len(), 1);

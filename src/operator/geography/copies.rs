@@ -1,8 +1,9 @@
-//! The copies that admission has to know of: whoever changes a Region or narrows a policy is told which stores that hits.
+//! Summarizes data copies for the status of Regions and policies, so that admission control can
+//! report which stores a change would affect.
 //!
-//! Owns what is published of them, and its bounds: an object in etcd is sent whole at every change. Counts copies whose
-//! node is verified to be in a Region; of others nothing can be said.
-//! Pure. Never names a person or what a store holds, only namespace and name.
+//! The summaries are bounded, because an object is transferred in full on every change. Only copies
+//! on nodes with a verified Region are counted. Stores appear by namespace and name, never with
+//! personal data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,33 +16,30 @@ use domicile_api::residency_policy::{Data, PolicyCopies};
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, labels};
 use domicile_rules::residency::{NodeFacts, has_prefix, locate};
 
-/// How many stores are named. The others are counted.
+/// The maximum number of stores listed by name. The rest are only counted.
 const NAMED: usize = 10;
-/// How many labels of nodes are published.
 const LABELS: usize = 64;
-/// How many lists of jurisdictions are published.
 const NEEDS: usize = 16;
-/// How many kinds of copies are published of a policy.
+/// The maximum number of (data kind, region) groups in a policy's status.
 const KINDS: usize = 128;
 
-/// One copy of a store.
+/// One data copy of a store.
 #[derive(Clone, Debug)]
 struct StoreCopy<'a> {
-    /// NAMESPACE/NAME.
+    /// The store as `NAMESPACE/NAME`.
     store: String,
     data: Data,
     region: String,
     node: &'a NodeFacts,
-    /// The store's policy, and its namespace's.
+    /// The store's policy and its namespace's policy.
     policies: [Option<&'a str>; 2],
 }
 
-/// Every copy that is known to be in a Region.
+/// All data copies whose Region is known.
 #[derive(Clone, Debug)]
 pub struct Copies<'a>(Vec<StoreCopy<'a>>);
 
 impl<'a> Copies<'a> {
-    /// What is there.
     #[must_use]
     pub fn of(seen: &'a ClusterSeen) -> Self {
         let mut located: BTreeMap<&str, Option<(String, &NodeFacts)>> = BTreeMap::new();
@@ -74,7 +72,7 @@ impl<'a> Copies<'a> {
         Self(all)
     }
 
-    /// Of those in a Region.
+    /// Summarizes the copies in a Region. Returns `None` if there are none.
     #[must_use]
     pub fn in_region(&self, region: &Region, seen: &ClusterSeen) -> Option<RegionCopies> {
         let name = region.name_any();
@@ -102,7 +100,7 @@ impl<'a> Copies<'a> {
         })
     }
 
-    /// Of those that a policy holds.
+    /// Summarizes the copies that a policy governs, grouped by data kind and region.
     #[must_use]
     pub fn under_policy(&self, policy: &str, seen: &ClusterSeen) -> Vec<PolicyCopies> {
         let mut kinds: BTreeMap<(Data, &str), Vec<&str>> = BTreeMap::new();
@@ -131,21 +129,22 @@ impl<'a> Copies<'a> {
     }
 }
 
-/// The nodes on which a store has instances, and what these hold.
+/// Returns the data kind and the node of each scheduled instance of a store.
 fn instances(store: &PrivacyDataStore) -> impl Iterator<Item = (Data, &str)> {
     let status = store.status.as_ref();
     let primary = status.and_then(|s| s.primary.as_deref());
     let total: i32 = store.spec.instances_everywhere();
     let all = status.into_iter().flat_map(|s| &s.instances);
     all.filter_map(move |instance| {
-        // Another copy of a store of one is a standby that is to go.
+        // In a single-instance store, an instance other than the primary is a standby that is being
+        // removed.
         let leads = primary.map_or(total <= 1, |name| name == instance.name);
         let data = if leads { Data::Primary } else { Data::Standby };
         Some((data, instance.node.as_deref()?))
     })
 }
 
-/// How many different ones there are, and the first of them.
+/// Returns the number of distinct stores and the first [`MAX_STORE_NAMES`] names.
 fn named<'a>(stores: impl Iterator<Item = &'a str>) -> (i32, Vec<String>) {
     let all: BTreeSet<&str> = stores.collect();
     let count = i32::try_from(all.len()).unwrap_or(i32::MAX);
@@ -153,7 +152,8 @@ fn named<'a>(stores: impl Iterator<Item = &'a str>) -> (i32, Vec<String>) {
     (count, first)
 }
 
-/// The jurisdictions by which policies permit a copy in this Region: of each list one has to stay.
+/// Returns, for each policy that permits the copy only by jurisdiction, the Region's matching
+/// jurisdictions. The Region must keep at least one from each list.
 fn needs(copy: &StoreCopy<'_>, region: &Region, seen: &ClusterSeen) -> Vec<Vec<String>> {
     let of = |name: &str| seen.policies.iter().find(|p| p.name_any() == name);
     let need = |policy: &ResidencyPolicy| {
@@ -171,12 +171,13 @@ fn needs(copy: &StoreCopy<'_>, region: &Region, seen: &ClusterSeen) -> Vec<Vec<S
     policies.filter_map(|policy| need(policy)).collect()
 }
 
-/// The labels that all nodes have: those that a Region goes by, or may well, first, since these must not be left out.
+/// Returns the labels that all nodes share. Labels that a Region selects on, or is likely to, come
+/// first so that the limit does not drop them.
 fn common_labels(regions: &[Arc<Region>], nodes: &[&NodeFacts]) -> BTreeMap<String, String> {
     let Some((first, others)) = nodes.split_first() else {
         return BTreeMap::new();
     };
-    // The operator's own conclusion witnesses nothing.
+    // The verified region label is set by the operator, so it is no evidence of location.
     let common = first.labels.iter().filter(|(key, value)| {
         *key != labels::NODE_REGION && others.iter().all(|n| n.labels.get(*key) == Some(*value))
     });
@@ -195,7 +196,7 @@ fn common_labels(regions: &[Arc<Region>], nodes: &[&NodeFacts]) -> BTreeMap<Stri
         .collect()
 }
 
-/// The longest prefix that all providerIDs meet.
+/// Returns the longest provider ID prefix that matches all nodes.
 fn common_prefix(nodes: &[&NodeFacts]) -> Option<String> {
     let ids: Option<Vec<&str>> = nodes.iter().map(|n| n.provider_id.as_deref()).collect();
     let ids = ids?;
@@ -284,7 +285,7 @@ mod tests {
         assert_eq!(west.provider_id_prefix.as_deref(), Some("aws:///us-west-2"));
         assert_eq!(west.permitted_by, [["US".to_owned()]]);
         assert_eq!(of(&seen, 1), None);
-        // No prefix ends in the middle of a number.
+        // A prefix must not end in the middle of a number.
         seen.stores.push(store("three", "w3", "w3"));
         let prefix = of(&seen, 0).unwrap().provider_id_prefix;
         assert_eq!(prefix.as_deref(), Some("aws:///us-west-"));

@@ -1,9 +1,8 @@
-//! Regions, policies and nodes: caches for everyone, and the controller that keeps what they say true.
+//! Shared caches of Regions, policies and nodes, and the controller that reconciles them.
 //!
-//! Owns the watches on the cluster-scoped kinds, the stamp on nodes, the statuses of `Region` and
-//! `ResidencyPolicy`, and the bindings of the admission policies that read those.
-//! Never trusts an object it can't read: an unreadable Region or policy counts as not there, which permits
-//! nothing.
+//! The controller maintains the verified region label on nodes, the status of each `Region` and
+//! `ResidencyPolicy`, and the admission policy bindings that read those statuses. A Region or
+//! policy that cannot be parsed is treated as nonexistent, and therefore permits nothing.
 
 pub mod admission_bindings;
 pub mod affected;
@@ -35,37 +34,36 @@ use domicile_api::{
     GROUP, PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, VERSION, labels, names,
 };
 
-/// A watch that hears nothing for this long is opened anew; a dead connection is noticed then.
+/// Watches are reopened after this time, which detects dead connections.
 const WATCH_SECONDS: u32 = 60;
-/// Changes that come together are looked at together.
+/// The delay that batches a burst of changes into one reconciliation.
 const DEBOUNCE: Duration = Duration::from_millis(100);
 
-/// The caches.
+/// The reflector caches that all controllers share.
 pub struct Caches {
-    /// Every Region.
     pub regions: Store<Region>,
-    /// Every policy.
     pub policies: Store<ResidencyPolicy>,
-    /// Every node.
     pub nodes: Store<Node>,
-    /// Every store, for counting references.
+    /// All stores, for counting references.
     pub stores: Store<PrivacyDataStore>,
-    /// Every workflow, for counting references.
+    /// All workflows, for counting references.
     pub workflows: Store<RightsWorkflow>,
-    /// The namespaces that name a policy as their ceiling.
+    /// The namespaces that have a namespace policy, which is the upper bound for policies used in
+    /// them.
     pub namespaces: Store<PartialObjectMeta<Namespace>>,
-    /// Our admission policies.
+    /// Domicile's admission policies.
     pub admission: Store<ValidatingAdmissionPolicy>,
-    /// Their bindings.
+    /// The bindings of `admission_policies`.
     pub bindings: Store<ValidatingAdmissionPolicyBinding>,
 }
 
-/// Starts the watches and waits until each has been filled once. `changed` is pulled whenever something that
-/// matters to placement has changed, or which stores there are, `counted` whenever a reference to a policy may have.
-/// `cluster`: what stores call this one.
+/// Starts the watches and waits for their initial sync.
 ///
-/// # Errors
-/// If a watch ends before it was filled, which it does only when the process ends.
+/// `placement_changed` fires when an input to placement or the set of stores changes.
+/// `references_changed` fires when a reference to a policy may have changed. `cluster` is the name
+/// of this cluster in `spec.clusters`.
+///
+/// Fails if a watch ends before it has synced, which happens only at shutdown.
 pub async fn start(
     client: &Client,
     cluster: &str,
@@ -91,12 +89,13 @@ pub async fn start(
         config(),
     );
     let stores = stores.modify(move |store| {
-        // The store's own pass says what is wrong with its list.
+        // The store's own reconciliation reports an invalid cluster list.
         let _ = look_from_here(&mut store.spec, &here);
     });
     let stores = keep(stores, [changed, counted]);
     let workflows = keep(guarded(Api::all(client.clone()), config()), [counted]);
-    // Nodes change all the time: heartbeats, images, capacities.
+    // Nodes change constantly (heartbeats, images, capacity), so only placement-related changes
+    // fire the triggers.
     let slim = watcher(Api::<Node>::all(client.clone()), config())
         .default_backoff()
         .modify(|node| {
@@ -128,7 +127,8 @@ pub async fn start(
     workflows.wait_until_ready().await?;
     nodes.wait_until_ready().await?;
     namespaces.wait_until_ready().await?;
-    // Not waited for: where the API server has no such kinds, everything else must go on.
+    // Do not wait for the admission caches: the operator must also work on API servers that lack
+    // these kinds.
     Ok(Caches {
         regions,
         policies,
@@ -141,7 +141,8 @@ pub async fn start(
     })
 }
 
-/// A watch that one unreadable object can't stop: such an object counts as deleted.
+/// Watches a kind and treats objects that fail to parse as deleted, so that one bad object cannot
+/// stop the watch.
 fn guarded<K>(
     api: Api<DeserializeGuard<K>>,
     config: watcher::Config,
@@ -152,8 +153,8 @@ where
     DeserializeGuard<K>:
         Resource<DynamicType = K::DynamicType> + Clone + Debug + DeserializeOwned + Send + 'static,
 {
-    // The last readable version of each, so that its removal can be told once it isn't readable any more:
-    // what is kept otherwise may permit more than what is written now.
+    // Keep the last parsable version of each object in order to emit a delete event for it.
+    // Otherwise the cache would retain a version that may permit more than the current one.
     let mut readable: HashMap<Option<String>, K> = HashMap::new();
     watcher(api, config)
         .default_backoff()
@@ -167,7 +168,7 @@ where
                 Ok(Event::InitDone) => Some(Ok(Event::InitDone)),
                 Ok(Event::InitApply(guard)) => match read(guard, &mut readable) {
                     Ok(object) => Some(Ok(Event::InitApply(object))),
-                    // Not there: the list that is being made doesn't have it.
+                    // Omit the object from the list that is being rebuilt.
                     Err(_) => None,
                 },
                 Ok(Event::Apply(guard)) => match read(guard, &mut readable) {
@@ -187,7 +188,8 @@ where
         })
 }
 
-/// The object, or the last readable version of one that isn't readable now.
+/// Returns the parsed object and remembers it. If parsing failed, returns the last parsable version
+/// as the error.
 fn read<K: Resource + Clone>(
     guard: DeserializeGuard<K>,
     readable: &mut HashMap<Option<String>, K>,
@@ -242,7 +244,8 @@ async fn follow<K>(
     }
 }
 
-/// As [`keep`], but `affected` are pulled only when what `facts` makes of an object is other than before.
+/// Spawns a reflector that fires `on_change` only when the projection of an object changes, and
+/// `on_any_event` for every event outside the initial list.
 fn keep_if_changed<K, F>(
     events: impl Stream<Item = watcher::Result<Event<K>>> + Send + 'static,
     facts: impl Fn(&K) -> F + Send + 'static,
@@ -278,8 +281,9 @@ where
     store
 }
 
-/// What of a Region or policy bears on where copies may be: its status is ours, and a pass over every store for
-/// each status written would be work that makes work.
+/// Returns the metadata that identifies a version of an object's spec. The status is excluded
+/// because the operator writes it, and each write would otherwise trigger reconciliation of every
+/// store.
 fn generation<K: Resource>(object: &K) -> (Option<String>, Option<i64>, bool) {
     let meta = object.meta();
     (
@@ -289,22 +293,20 @@ fn generation<K: Resource>(object: &K) -> (Option<String>, Option<i64>, bool) {
     )
 }
 
-/// What [`run`] looks at beside the context's caches.
+/// The caches that [`run`] needs in addition to those of the [`Context`].
 pub struct References {
-    /// Every store.
     pub stores: Store<PrivacyDataStore>,
-    /// Every workflow.
     pub workflows: Store<RightsWorkflow>,
-    /// The namespaces that name a policy as their ceiling.
+    /// The namespaces that have a namespace policy.
     pub namespaces: Store<PartialObjectMeta<Namespace>>,
-    /// Our admission policies.
+    /// Domicile's admission policies.
     pub admission: Store<ValidatingAdmissionPolicy>,
-    /// Their bindings.
+    /// The bindings of `admission_policies`.
     pub bindings: Store<ValidatingAdmissionPolicyBinding>,
 }
 
 impl References {
-    /// The store that has a workflow's requests.
+    /// Returns the store that holds a workflow's ledger.
     #[must_use]
     pub fn ledger_of(&self, workflow: &RightsWorkflow) -> Option<Arc<PrivacyDataStore>> {
         self.stores.find(|store| {
@@ -313,8 +315,8 @@ impl References {
         })
     }
 
-    /// What the API server offers; nothing is said while one of the watches has not been filled yet: a binding
-    /// that merely wasn't read is not missing.
+    /// Returns the admission features of the API server, or `None` if they cannot be determined. An
+    /// unsynced cache gives `None`, so that an unread binding is not mistaken for a missing one.
     async fn gate(&self, client: &Client, patience: Duration) -> Option<admission_bindings::Gate> {
         let filled = async {
             self.admission.wait_until_ready().await.ok()?;
@@ -358,11 +360,12 @@ impl References {
     }
 }
 
-/// Keeps stamps, statuses and bindings true until the process ends. Only the leader runs this.
+/// Reconciles node labels, statuses and admission bindings until the process exits. Runs only on
+/// the leader.
 pub async fn run(ctx: Arc<Context>, references: Arc<References>, triggers: Triggers) {
     let changes = triggers.stream();
     pin_mut!(changes);
-    // The first pass comes right after the start; later ones don't wait for watches that don't answer.
+    // Only the first reconciliation waits for the admission caches to sync.
     let mut patience = Duration::from_secs(2);
     loop {
         let gate = references.gate(&ctx.client, patience).await;
@@ -390,7 +393,8 @@ pub async fn run(ctx: Arc<Context>, references: Arc<References>, triggers: Trigg
                 continue;
             }
             if let Err(error) = execute(&ctx.client, &write).await {
-                // Some clusters let nobody label nodes. One refusal is enough to know.
+                // Some clusters forbid labeling nodes. Skip the remaining labels after the first
+                // refusal.
                 unlabelled |= stamps && is_forbidden(&error);
                 failed |= !unlabelled;
                 tracing::warn!(
@@ -405,7 +409,7 @@ pub async fn run(ctx: Arc<Context>, references: Arc<References>, triggers: Trigg
         } else {
             Duration::from_secs(60)
         };
-        // The pause ends early with the next change; without one it is the safety net.
+        // Wait for the next change, with a periodic resync as a fallback.
         let heard = tokio::time::timeout(pause, changes.next()).await;
         if let Ok(None) = heard {
             return;
@@ -414,7 +418,7 @@ pub async fn run(ctx: Arc<Context>, references: Arc<References>, triggers: Trigg
     }
 }
 
-/// The kind and name of the object that a write changes, for the log.
+/// Returns the kind and name of the object that a write changes, for logging.
 fn target(write: &plan::Write) -> String {
     let binding = "ValidatingAdmissionPolicyBinding";
     match write {
@@ -502,7 +506,6 @@ fn is_forbidden(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 403)
 }
 
-/// Somebody else was first.
 fn is_gone(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.is_not_found())
 }

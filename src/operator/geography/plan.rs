@@ -1,7 +1,9 @@
-//! What the cluster-scoped objects should say: stamps on nodes, statuses of Regions and policies, bindings.
+//! Plans the writes to cluster-scoped objects: node labels, the status of Regions and policies, and
+//! admission bindings.
 //!
-//! Pure. Never stamps a node whose whereabouts are not certain: an old stamp is removed the moment a witness
-//! disagrees, so that nothing new is scheduled there.
+//! Planning is pure. A node has the verified region label only while its location is certain. The
+//! label is removed as soon as one location signal disagrees, so that no new pods are scheduled
+//! there.
 
 use jiff::Timestamp;
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicyBinding;
@@ -18,49 +20,42 @@ use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, la
 use domicile_rules::residency::binding::{self, Published};
 use domicile_rules::residency::{NodeFacts, Permissions, forbidden, locate};
 
-/// One write.
+/// One write to the API server.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Write {
-    /// Set or remove the label that says in which Region a node was verified to be.
+    /// Sets or removes the verified region label of a node.
     Stamp {
-        /// The node.
         node: String,
-        /// The Region; `None` removes the label.
+        /// The name of the Region, or `None` to remove the label.
         region: Option<String>,
     },
-    /// A Region's status.
+    /// Updates the status of the named Region.
     Region(String, RegionStatus),
-    /// A policy's status.
+    /// Updates the status of the named ResidencyPolicy.
     Policy(String, Box<ResidencyPolicyStatus>),
-    /// A binding of an admission policy.
+    /// Creates or updates an admission policy binding.
     Bind(Box<ValidatingAdmissionPolicyBinding>),
-    /// A binding that nobody needs any more.
+    /// Deletes an obsolete admission policy binding.
     Unbind {
-        /// Its name.
         name: String,
-        /// Its uid, so that a successor of the same name is left alone.
+        /// A precondition that protects a recreated binding of the same name.
         uid: String,
     },
 }
 
-/// What is known.
+/// The cached cluster state that planning is based on.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterSeen {
-    /// Every Region.
     pub regions: Vec<Arc<Region>>,
-    /// Every policy.
     pub policies: Vec<Arc<ResidencyPolicy>>,
-    /// Every node.
     pub nodes: Vec<NodeFacts>,
-    /// Every store.
     pub stores: Vec<Arc<PrivacyDataStore>>,
-    /// Every workflow.
     pub workflows: Vec<Arc<RightsWorkflow>>,
-    /// The namespaces that name a policy as their ceiling: namespace, policy.
+    /// The name of each namespace's policy, by namespace.
     pub ceilings: BTreeMap<String, String>,
-    /// What the API server offers; `None`: not known, so that nothing is done about it.
+    /// `None` if unknown, in which case the bindings are left unchanged.
     pub gate: Option<Gate>,
-    /// The bindings of our admission policies.
+    /// The bindings of Domicile's admission policies.
     pub bindings: Vec<Arc<ValidatingAdmissionPolicyBinding>>,
 }
 
@@ -73,7 +68,7 @@ impl ClusterSeen {
         Permissions::resolve(policy, self.regions())
     }
 
-    /// What `policy` permits in a namespace, under the ceiling that the namespace names.
+    /// Returns what `policy` permits in a namespace, restricted by the namespace's policy.
     fn permissions_in(&self, policy: &ResidencyPolicy, namespace: &str) -> Permissions {
         let own = self.permissions(policy);
         let above = self.ceilings.get(namespace);
@@ -85,8 +80,10 @@ impl ClusterSeen {
     }
 }
 
-/// Everything that isn't yet as it should be. Stamps that are no longer true come off first, new ones come last: where nodes
-/// can't be labelled, nothing else is to wait for that.
+/// Returns the writes that bring the cluster to the desired state.
+///
+/// Stale node labels are removed first. New labels come last, so that nothing else waits for them
+/// in clusters where nodes cannot be labeled.
 #[must_use]
 pub fn plan(seen: &ClusterSeen, now: Timestamp) -> Vec<Write> {
     let stamps = seen.nodes.iter().filter_map(|node| {
@@ -130,9 +127,11 @@ pub fn plan(seen: &ClusterSeen, now: Timestamp) -> Vec<Write> {
     writes
 }
 
-/// How many policies that are in use name this Region, and how many stores and workflows name it or are in it. A policy that
-/// nobody uses holds nothing: both may go in any order. Nor does one that permits its jurisdiction, unless a bucket of backups
-/// may be there, which isn't counted otherwise.
+/// Counts the policies, stores and workflows that use a Region.
+///
+/// An unused policy does not count, so that it and the Region can be deleted in either order. A
+/// policy that permits the Region only by jurisdiction counts only if a backup bucket may be there,
+/// because buckets are not counted otherwise.
 fn users_of_region(region: &Region, seen: &ClusterSeen) -> usize {
     let name = &region.name_any();
     let policies = seen.policies.iter().filter(|p| {
@@ -253,7 +252,7 @@ fn policy_status(
     }
 }
 
-/// How many stores, workflows and namespaces refer to this policy.
+/// Counts the stores, workflows and namespaces that reference a policy.
 fn users_of_policy(name: &str, seen: &ClusterSeen) -> usize {
     let stores = seen
         .stores
@@ -270,10 +269,12 @@ fn users_of_policy(name: &str, seen: &ClusterSeen) -> usize {
         .count()
 }
 
-/// How much of what is outside is spelt out in the condition; `kubectl domicile explain policy` shows all.
+/// The maximum number of violations in the condition message. `kubectl domicile explain policy`
+/// shows all of them.
 const SHOWN: usize = 8;
 
-/// What the policy forbids of what is there.
+/// Returns the policy's `Respected` condition, which lists the existing data copies that violate
+/// it.
 fn respected(policy: &ResidencyPolicy, seen: &ClusterSeen) -> ConditionDraft {
     let name = policy.name_any();
     let mut found: Vec<String> = Vec::new();
@@ -440,7 +441,7 @@ mod tests {
             respected.message
         );
         let binds = writes.iter().filter(|w| matches!(w, Write::Bind(_)));
-        assert_eq!(binds.count(), 3, "two policies, and the unknown ones");
+        assert_eq!(binds.count(), 3, "two policy bindings and the catch-all binding");
         world.gate = None;
         let silent = plan(&world, Timestamp::UNIX_EPOCH);
         assert!(

@@ -1,8 +1,9 @@
-//! What people ask of a store by annotation: a switchover, and to go on though data may be lost.
+//! Tracks the requests that users make by annotating a store: switchover and acceptance of data
+//! loss.
 //!
-//! Owns the end of a request: it is removed once it is met, or can't be, with the reason as an event. The
-//! instances are who act on it; `domicile.dev/fence` stays until a person removes it.
-//! Pure. Never decides who becomes primary.
+//! The instances act on these requests and decide which instance becomes primary. This module only
+//! plans the removal of an annotation once its request is fulfilled or cannot be, with an event
+//! that gives the reason. `domicile.dev/fence` stays until a user removes it.
 
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
@@ -17,10 +18,11 @@ use domicile_api::privacy_data_store::{InstanceStatus, failover_reasons};
 use domicile_api::residency_policy::Data;
 use domicile_api::{PrivacyDataStore, labels};
 
-/// A request that isn't met by then is given up: it must not be met by surprise a day later.
+/// Pending requests expire after this time, so that they cannot take effect unexpectedly much
+/// later.
 const PATIENCE: SignedDuration = SignedDuration::from_mins(10);
 
-/// Removes requests that are met or can't be.
+/// Plans the removal of request annotations that are fulfilled or cannot be fulfilled.
 pub fn answer(
     observed: &Observed,
     lawful: &Lawful,
@@ -39,7 +41,7 @@ pub fn answer(
     }
 }
 
-/// How a request ended: with something to tell, or quietly.
+/// How a finished request is reported.
 enum Over {
     Quietly,
     WithEvent(&'static str, String),
@@ -47,7 +49,7 @@ enum Over {
 
 fn close(annotation: &'static str, value: &str, over: Option<Over>, steps: &mut Vec<Step>) {
     let Some(over) = over else { return };
-    // The event first: a record twice is better than none.
+    // Emit the event first: a duplicate event is better than a lost one.
     if let Over::WithEvent(reason, note) = over {
         steps.push(Step::Tell {
             reason,
@@ -66,6 +68,7 @@ fn entry<'a>(store: &'a PrivacyDataStore, name: &str) -> Option<&'a InstanceStat
     status.instances.iter().find(|e| e.name == name)
 }
 
+/// Returns the outcome of a switchover request, or `None` while it is pending.
 fn promoted(
     observed: &Observed,
     lawful: &Lawful,
@@ -132,6 +135,7 @@ fn promoted(
     None
 }
 
+/// Returns the outcome of a request to accept data loss, or `None` while it is pending.
 fn loss_accepted(
     store: &PrivacyDataStore,
     leader: Leader<'_>,
@@ -196,15 +200,15 @@ fn loss_accepted(
     None
 }
 
-/// Whether the annotation that fences names the instance.
+/// Returns whether the fence annotation lists the instance.
 #[must_use]
 pub fn fenced(store: &PrivacyDataStore, instance: &str) -> bool {
     let value = store.annotations().get(labels::FENCE);
     value.is_some_and(|v| v.split(',').any(|n| n.trim() == instance))
 }
 
-/// Whether an annotation has been there for too long. When it was set, the API server has noted with whoever set
-/// it.
+/// Returns whether an annotation is older than [`REQUEST_TIMEOUT`], according to the timestamp of
+/// its field manager in `managedFields`.
 fn expired(store: &PrivacyDataStore, annotation: &str, now: Timestamp) -> bool {
     let field = format!("f:{annotation}");
     let set = store

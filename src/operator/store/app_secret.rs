@@ -1,7 +1,7 @@
-//! The application's Secret: who it connects as, where to, and the strings by which its driver does.
+//! Builds and validates the application's connection Secret: credentials, hosts and connection
+//! URIs.
 //!
-//! Owns its keys and their spelling. Pure.
-//! Never makes a password, and never puts one into a hash.
+//! This module is pure. It never generates a password and never includes one in a hash.
 
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
@@ -14,25 +14,24 @@ use crate::common::object_parts::hash;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_rules::placement::Placed;
 
-/// The application's Secret without its password: everything else follows from the store and its instances.
+/// The content of the application Secret, except for the password and the CA bundle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppSecret {
-    /// Name of the role, the database.
+    /// The name of the PostgreSQL role.
     pub username: String,
-    /// Name of the database.
     pub database: String,
-    /// Stable names of the instances' Services: those that may be primary first. Then how those of other clusters are reached.
+    /// The DNS names of the per-instance Services, with primary candidates first, followed by the
+    /// hosts of instances in remote clusters.
     pub hosts: Vec<String>,
-    /// Name of the read-write Service.
+    /// The DNS name of the read-write Service.
     pub service: String,
-    /// Where an application mounts the Secret, so that its driver finds `ca.crt`.
+    /// The path at which applications are expected to mount the Secret. The URIs refer to `ca.crt`
+    /// in it.
     pub mount: String,
 }
 
-/// The key with the password.
 pub const PASSWORD: &str = "password";
 
-/// The keys of the application's Secret.
 const KEYS: [&str; 10] = [
     "username",
     PASSWORD,
@@ -46,18 +45,17 @@ const KEYS: [&str; 10] = [
     "ca.crt",
 ];
 
-/// The keys whose value has the password in it, and what stands around it there.
+/// The keys whose URI embeds the password, with the delimiters before and after the password.
 const CARRIERS: [(&str, char, char); 3] = [
     ("uri", ':', '@'),
     ("database-url", ':', '@'),
     ("jdbc-uri", '=', '&'),
 ];
 
-/// The password under a key of a Secret, as roles and drivers take it: without the line feeds at its end, which `echo` and
-/// editors put there. `None`: there is none.
+/// Reads the password under `key`, without the trailing line breaks that `echo` and editors add.
+/// Returns `None` if it is missing or empty.
 ///
-/// # Errors
-/// If it can't be one, in words that don't repeat it.
+/// Fails if the value is not a valid password. The error message never contains the value.
 pub fn password(secret: &Secret, key: &str) -> Result<Option<String>, String> {
     let Some(bytes) = secret.data.as_ref().and_then(|d| d.get(key)) else {
         return Ok(None);
@@ -76,17 +74,20 @@ pub fn password(secret: &Secret, key: &str) -> Result<Option<String>, String> {
     Ok((!password.is_empty()).then(|| password.to_owned()))
 }
 
-/// What is wrong with the password that a person has set.
+/// A problem with a user-supplied password.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unusable {
-    /// In words that don't repeat it.
+    /// Describes the problem without revealing the password.
     pub words: String,
-    /// Whether the application's Secret has another, with which the store goes on.
+    /// Whether the application Secret has another password that the store keeps using.
     pub goes_on: bool,
 }
 
 impl Unusable {
-    /// `named`: the password of the Secret that the store names, if it names one. `existing`: the application's Secret.
+    /// Returns the problem with the application's password, if there is one.
+    ///
+    /// `referenced` is the password from the Secret that the store's spec references, if any.
+    /// `existing` is the application Secret.
     #[must_use]
     pub fn of(named: Option<&Result<String, String>>, existing: Option<&Secret>) -> Option<Self> {
         let own = existing.map_or(Ok(None), |s| password(s, PASSWORD));
@@ -99,8 +100,8 @@ impl Unusable {
     }
 }
 
-/// Whether the application's Secret has all its keys, and its URIs its password. `named`: the one that it should have, if
-/// the store names another Secret for that.
+/// Returns whether the application Secret has all its keys and its URIs contain its password. If
+/// the store references a password, the Secret must also match `referenced`.
 #[must_use]
 pub fn coherent(secret: &Secret, named: Option<&str>) -> bool {
     let text = |key: &str| {
@@ -110,7 +111,7 @@ pub fn coherent(secret: &Secret, named: Option<&str>) -> bool {
     let Ok(Some(password)) = password(secret, PASSWORD) else {
         return false;
     };
-    // Changed by hand it would be nobody's: the role's name can't change.
+    // The role name is immutable, so a manually edited `username` would name no role.
     let user = text("username").map(|name| format!("postgresql://{name}:"));
     let same_user = text("uri")
         .zip(user)
@@ -126,7 +127,7 @@ pub fn coherent(secret: &Secret, named: Option<&str>) -> bool {
         && CARRIERS.into_iter().all(carried)
 }
 
-/// What stands for itself in every part of a URI (RFC 3986, section 2.3).
+/// All characters except the unreserved ones of RFC 3986, section 2.3.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
@@ -137,21 +138,26 @@ pub(super) fn encoded(text: &str) -> String {
     utf8_percent_encode(text, RESERVED).to_string()
 }
 
-/// How long libpq waits. `connect_timeout` (seconds for one host; 2 is libpq's least) is what a silently dead host costs
-/// before the next is tried; `tcp_user_timeout` (milliseconds) ends a connection whose peer acknowledges nothing any more.
-/// No `load_balance_hosts`: libpq before 16 refuses a URI that has it.
+/// Timeouts for libpq.
+///
+/// `connect_timeout` (seconds per host; 2 is libpq's minimum) bounds the delay that an unresponsive
+/// host causes before the next is tried. `tcp_user_timeout` (milliseconds) closes a connection
+/// whose peer stops acknowledging. `load_balance_hosts` is omitted because libpq before 16 rejects
+/// it.
 const URI_OPTIONS: &str = "connect_timeout=2&tcp_user_timeout=3000";
-/// How libpq finds the primary: it goes by the last of several. `primary` it knows since version 14 only.
+/// Selects the primary in libpq, which uses the last occurrence of the option and supports
+/// `primary` only since version 14.
 const READ_WRITE: &str = "target_session_attrs=read-write";
-/// How postgres.js does, which goes by the first: its version 3 takes a standby for `read-write`.
+/// Selects the primary in postgres.js, which uses the first occurrence of the option. Its version 3
+/// accepts a standby as `read-write`.
 const PRIMARY: &str = "target_session_attrs=primary";
-/// The same for pgJDBC. `hostRecheckSeconds`: it remembers which host was the primary, and for that long (10 s
-/// unless told) it would not even try the others for one.
+/// Primary selection and timeouts for pgJDBC. The driver caches each host's role for
+/// `hostRecheckSeconds` (10 by default) and does not try other hosts as primary during that time.
 const JDBC_OPTIONS: &str =
     "targetServerType=primary&connectTimeout=2&tcpKeepAlive=true&hostRecheckSeconds=1";
 
 impl AppSecret {
-    /// What it should say for the instances `placed`.
+    /// Returns the desired content for the instances in `placed`.
     #[must_use]
     pub fn new(
         store: &PrivacyDataStore,
@@ -175,13 +181,13 @@ impl AppSecret {
         }
     }
 
-    /// Hash of everything but the password, with the authority that `ca.crt` holds.
+    /// Hashes the content without the password, together with the fingerprint of the CA bundle.
     #[must_use]
     pub fn hash(&self, authority: &str) -> String {
         hash(&json!([self.data("", ""), authority]))
     }
 
-    /// The Secret's content.
+    /// Returns the Secret's keys and values.
     #[must_use]
     pub fn data(&self, password: &str, ca: &str) -> BTreeMap<String, String> {
         let port = names::POSTGRES_PORT;
@@ -194,7 +200,7 @@ impl AppSecret {
         let (user, database, service) = (&self.username, &self.database, &self.service);
         let secret = encoded(password);
         let verified = format!("sslmode=verify-full&sslrootcert={}/ca.crt", self.mount);
-        // With one host there is nobody else to find, and some who read such a URI take no option twice.
+        // A single host needs no primary selection, and some URI parsers reject a repeated option.
         let target = if self.hosts.len() > 1 {
             format!("{PRIMARY}&{READ_WRITE}")
         } else {
@@ -296,13 +302,14 @@ mod tests {
     #[test]
     fn a_password_that_a_person_has_set_is_taken_up() {
         assert!(coherent(&with(b"pw"), None));
-        // As `echo` writes it: the URIs would be right, but who reads the key itself would be refused.
+        // With a trailing newline from `echo`, the URIs are correct, but a client that reads the
+        // key directly fails to authenticate.
         assert!(!coherent(&with(b"pw\n"), None));
         assert!(!coherent(&with(b"other"), None));
         assert!(!coherent(&with(b""), None));
         assert!(!coherent(&with(b"pw"), Some("named")));
         assert!(coherent(&with(b"pw"), Some("pw")));
-        // Part of the password that the URIs have.
+        // A prefix of the password in the URIs.
         assert!(!coherent(&with(b"p"), None));
         let mut renamed = with(b"pw");
         let data = renamed.data.as_mut().unwrap();
@@ -335,7 +342,8 @@ mod tests {
     }
 
     proptest! {
-        /// No password can be taken for another part of a URI, and each comes out of it as it went in.
+        /// Every password survives a round trip through each URI and cannot be mistaken for another
+        /// URI component.
         #[test]
         fn a_uri_carries_any_password(password in "\\PC{1,40}") {
             let data = wanted(&["s-1.ns.svc", "s-2.ns.svc"]).data(&password, "CA");

@@ -1,7 +1,8 @@
-//! Executes a plan's steps, in order, and stops at the first failure that others rest on.
+//! Executes the steps of a plan in order.
 //!
-//! Owns every write to a store's children (`secrets`: those that need keys or randomness).
-//! Never decides, never deletes without a uid, and never takes over an object that isn't this store's.
+//! All writes to a store's child objects happen here; [`secrets`] has those that need keys or
+//! randomness. This module makes no planning decisions, always deletes with a UID precondition, and
+//! never adopts an object that belongs to something else.
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret};
 use k8s_openapi::api::events::v1::Event;
@@ -29,12 +30,12 @@ pub use crate::common::owned_objects::ApplyError;
 
 mod secrets;
 
-/// Executes `steps`.
+/// Executes `steps` in order and returns the first error.
 ///
-/// # Errors
-/// The first step that fails; those behind it are not tried, since each relies on those before it. Only a pod that the
-/// cluster refuses is relied on by none: all else goes on, or a quota would in time cost the other instances their
-/// certificates.
+/// A failure normally skips the remaining steps, because they depend on the earlier ones. Execution
+/// continues after a failure that no other step depends on: a rejected pod, an update of an
+/// existing application Secret, or a step that only affects clients. Otherwise a quota could
+/// eventually prevent certificate renewal for the other instances.
 pub async fn apply(
     stores: &Stores,
     store: &PrivacyDataStore,
@@ -57,11 +58,13 @@ pub async fn apply(
             Err(source) => {
                 let error = ApplyError::new(step.to_string(), source);
                 let pod = matches!(step, Step::Create(Object::Pod, _));
-                // Applications go on with what they have; certificates and pods must not wait for it.
+                // Applications keep using the existing Secret, so certificates and pods must not
+                // wait for it.
                 let kept = matches!(step, Step::WriteAppSecret(_))
                     && error.reason != reasons::NAME_TAKEN
                     && writer.has_app_secret().await;
-                // More requested than may be used, for example: that is found only when one is made.
+                // Some errors, such as resource requests above the limits, appear only when the pod
+                // is created.
                 let refusal =
                     pod && (error.reason == reasons::REFUSED || is_invalid(&error.source));
                 if !(kept || refusal || step.is_for_clients(&writer.name)) {
@@ -74,6 +77,7 @@ pub async fn apply(
     refused.map_or(Ok(()), Err)
 }
 
+/// Executes the steps for one store.
 struct Writer<'a> {
     stores: &'a Stores,
     ctx: &'a Context,
@@ -173,7 +177,8 @@ impl Writer<'_> {
         term: i64,
         instead_of: Option<&str>,
     ) -> anyhow::Result<()> {
-        // Conditional on what was read: two operators, or a stale one, can't both found.
+        // Compare and swap, so that two operator replicas, or a stale one, cannot both choose a
+        // bootstrap primary.
         let current = bounded("read the store", self.api_of_stores().get(&self.name)).await?;
         anyhow::ensure!(
             current.uid() == self.store.uid(),
@@ -217,7 +222,7 @@ impl Writer<'_> {
     async fn update(&self, resource: &ApiResource, wanted: &DynamicObject) -> anyhow::Result<()> {
         let mut wanted = wanted.clone();
         if resource.kind == "EndpointSlice" {
-            // Where it leads is the primary's to say.
+            // The primary manages the endpoints.
             if let Value::Object(data) = &mut wanted.data {
                 data.remove("endpoints");
             }
@@ -285,13 +290,15 @@ impl Writer<'_> {
         )
         .await;
         match done {
-            // It may just have got its volume: then it's kept.
+            // A conflict can mean that the PVC has just been bound, in which case it is kept.
             Err(error) if !is_not_found(&error) && !is_conflict(&error) => Err(error),
             _ => Ok(()),
         }
     }
 
-    /// A refusal (a quota, a driver that can't) is told and fails nothing else: the store serves with what it has.
+    /// Requests a larger size for a PVC. A failure, for example from a quota or a driver without
+    /// expansion support, only emits an event, because the store keeps serving with its current
+    /// volume.
     async fn enlarge_volume(&self, name: &str, uid: &str, size: &str) {
         let patch = json!({
             "metadata": { "uid": uid }, "spec": { "resources": { "requests": { "storage": size } } },
@@ -311,7 +318,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Under a name of its own, so that another operator, or this one after a restart, doesn't announce it again.
+    /// Creates the failover event. Its name is deterministic, so that another replica or a
+    /// restarted operator does not create a duplicate.
     async fn announce_failover(&self, failover: &Announcement) -> anyhow::Result<()> {
         let event = json!({
             "apiVersion": "events.k8s.io/v1", "kind": "Event",
@@ -355,5 +363,5 @@ impl Writer<'_> {
     }
 }
 
-/// Field manager of the finalizer alone, so that an apply of the status doesn't drop it.
+/// A separate field manager for the finalizer, so that applying the status does not remove it.
 const FINALIZER_MANAGER: &str = "domicile-operator-finalizer";

@@ -1,8 +1,7 @@
-//! The objects of a store, as they should be.
+//! Builds the desired Kubernetes objects of a store.
 //!
-//! Owns their content. Pure and infallible: what reaches here has been validated, and the same input gives
-//! the same bytes.
-//! Never puts a secret or personal data into an object's name, label or annotation.
+//! The builders are pure, deterministic and infallible, because their input has been validated.
+//! Names, labels and annotations never contain secrets or personal data.
 
 use kube::ResourceExt;
 use kube::api::DynamicObject;
@@ -22,10 +21,10 @@ use domicile_rules::placement::Placed;
 
 pub use crate::common::object_parts::{HASH, hash};
 
-/// Where the init container sees the folder that the main container sees as [`paths::BIN`].
+/// The init container's mount path for the volume that the main container mounts at [`paths::BIN`].
 const INJECT: &str = "/inject";
 
-/// Labels of every object of a store.
+/// Returns the labels that every object of a store carries.
 #[must_use]
 pub fn store_labels(store: &PrivacyDataStore) -> BTreeMap<String, String> {
     BTreeMap::from([
@@ -37,7 +36,7 @@ pub fn store_labels(store: &PrivacyDataStore) -> BTreeMap<String, String> {
     ])
 }
 
-/// The owner reference by which the API server removes a store's objects with it.
+/// Returns the owner reference through which a store's objects are garbage-collected with it.
 #[must_use]
 pub fn owner(store: &PrivacyDataStore) -> Value {
     json!({
@@ -47,7 +46,7 @@ pub fn owner(store: &PrivacyDataStore) -> Value {
     })
 }
 
-/// Metadata of an owned object.
+/// Returns the metadata of an object that the store owns.
 #[must_use]
 pub fn metadata(store: &PrivacyDataStore, name: &str, extra: &[(&str, &str)]) -> Value {
     let mut all = store_labels(store);
@@ -62,7 +61,8 @@ pub fn metadata(store: &PrivacyDataStore, name: &str, extra: &[(&str, &str)]) ->
     })
 }
 
-/// Every child but pods, volume claims and Secrets, for the instances `placed`. `evictable`: one of them may be evicted now.
+/// Builds all child objects except pods, PVCs and Secrets. `evictable` is whether an instance may
+/// be evicted now.
 #[must_use]
 pub fn children(
     store: &PrivacyDataStore,
@@ -87,7 +87,8 @@ pub fn children(
                 "rules": [
                     { "apiGroups": [GROUP], "resources": ["privacydatastores"], "resourceNames": [name], "verbs": ["get", "list", "watch"] },
                     { "apiGroups": [GROUP], "resources": ["privacydatastores/status"], "resourceNames": [name], "verbs": ["patch"] },
-                    // Also with an odd number: the witness stays until the instances have let go of it.
+                    // Also needed with an odd number of instances: the witness votes until the
+                    // instances have removed it.
                     { "apiGroups": [""], "resources": ["configmaps"], "resourceNames": [names::witness(&name)], "verbs": ["get", "update"] },
                     { "apiGroups": ["discovery.k8s.io"], "resources": ["endpointslices"], "resourceNames": [names::rw(&name), names::ro(&name)], "verbs": ["get", "patch", "update"] },
                 ],
@@ -107,8 +108,9 @@ pub fn children(
         ),
     ];
     if placed.len() > 1 {
-        // No data here: it's made empty, and what it holds is the instances' business. An odd number needs it too: once
-        // one of three has to go, the other two must not depend on each other.
+        // The witness ConfigMap is created empty, and the instances manage its content. An odd
+        // number of instances needs it too: when one of three is removed, the other two must not
+        // depend on each other.
         all.push((
             ChildKind::ConfigMap,
             json!({ "metadata": metadata(store, &names::witness(&name), &[]) }),
@@ -116,7 +118,8 @@ pub fn children(
     }
     if settings.open_network {
         let mut peers = json!({ "ports": [port_rule(names::PEER_PORT)] });
-        // From other clusters everybody comes by a gateway; certificates say who it is.
+        // Peers in other clusters connect through a gateway and are authenticated by their
+        // certificates.
         if store.spec.other_clusters().is_empty() {
             peers["from"] = json!([{ "podSelector": { "matchLabels": selector } }]);
         }
@@ -128,11 +131,12 @@ pub fn children(
                     "podSelector": { "matchLabels": selector },
                     "policyTypes": ["Ingress", "Egress"],
                     "ingress": [
-                        // Applications are anywhere, and so is who reads metrics.
+                        // Applications and metrics scrapers can run anywhere.
                         { "ports": [port_rule(names::POSTGRES_PORT), port_rule(names::HTTP_PORT)] },
                         peers,
                     ],
-                    // Each other, DNS, and the API server, whose address nobody can know here.
+                    // Instances connect to each other, to DNS and to the API server, whose address
+                    // is not known here.
                     "egress": [{}],
                 },
             }),
@@ -144,7 +148,7 @@ pub fn children(
                 ChildKind::NetworkPolicy,
                 json!({
                     "metadata": metadata(store, &names::drill_policy(&name), &[]),
-                    // The bucket may be anywhere. Nobody has business with them.
+                    // Restore tests need no ingress, and their bucket can be anywhere.
                     "spec": { "podSelector": { "matchLabels": drills }, "policyTypes": ["Ingress", "Egress"], "egress": [{}] },
                 }),
             ));
@@ -154,7 +158,8 @@ pub fn children(
         all.push((
             ChildKind::Service,
             json!({
-                // No selector: the primary itself writes where these lead, so that a failover needs no operator.
+                // No selector: the primary writes the endpoints itself, so that a failover does not
+                // need the operator.
                 "metadata": metadata(store, &service, &[]),
                 "spec": { "type": "ClusterIP", "ports": [postgres] },
             }),
@@ -179,8 +184,8 @@ pub fn children(
         all.push((ChildKind::Service, json!({
             "metadata": metadata(store, &instance, &[(labels::INSTANCE, &instance)]),
             "spec": {
-                // Also while not ready: a standby must be reachable to become ready, and a client that tries
-                // every host must be refused at once rather than wait.
+                // Publish unready pods: a standby must be reachable to become ready, and a client
+                // that tries each host must be refused immediately instead of waiting.
                 "type": "ClusterIP", "publishNotReadyAddresses": true, "selector": selector,
                 "ports": [postgres, { "name": names::HTTP_PORT_NAME, "port": names::HTTP_PORT, "targetPort": names::HTTP_PORT, "protocol": "TCP" }],
             },
@@ -191,19 +196,22 @@ pub fn children(
         .collect()
 }
 
-/// Whether commits would wait as soon as one instance is evicted: of two, each has every commit.
+/// Returns whether evicting any instance would block commits, which is the case for two instances
+/// with `Required` durability.
 #[must_use]
 pub fn needs_all(store: &PrivacyDataStore) -> bool {
     let total: i32 = store.spec.instances_everywhere();
     total == 2 && store.spec.durability == Durability::Required
 }
 
-/// What to do before a node is emptied that has one of two instances.
+/// Advice on how to drain a node that runs one of two required instances.
 pub const SPARE_ONE: &str =
     "add an instance to the store's placement, or temporarily set its spec.durability to Preferred";
 
-/// How many instances evictions leave alone. Not maxUnavailable: that asks the pods' controller for its scale, which a store
-/// has none of, and then no eviction is ever allowed.
+/// Builds the PodDisruptionBudget.
+///
+/// It uses `minAvailable` because `maxUnavailable` requires a scale subresource on the pods'
+/// controller. A store has none, so no eviction would ever be allowed.
 fn disruption_budget(
     store: &PrivacyDataStore,
     total: i32,
@@ -214,7 +222,7 @@ fn disruption_budget(
         let words = format!(
             "commits require both instances, so neither can be evicted: before you drain a node, {SPARE_ONE}"
         );
-        // One that isn't ready carries no commit, and keeps nobody from emptying its node.
+        // An unready instance acknowledges no commits, so it must not block a drain.
         (total, "AlwaysAllow", words)
     } else if !evictable {
         let words = "only one instance is evicted at a time across all Kubernetes clusters: an instance can be evicted once its node \
@@ -235,8 +243,10 @@ fn disruption_budget(
     })
 }
 
-/// An instance's volume claim. No owner: it outlives the store unless the deletion policy says otherwise,
-/// and then it is deleted by name and uid.
+/// Builds an instance's PVC.
+///
+/// The PVC has no owner reference, so it outlives the store. If the deletion policy requires it,
+/// the operator deletes the PVC by name and UID.
 #[must_use]
 pub fn claim(store: &PrivacyDataStore, place: &Placed, primary_term: Option<i64>) -> Value {
     let instance = names::instance(&store.name_any(), place.slot);
@@ -261,13 +271,14 @@ pub fn claim(store: &PrivacyDataStore, place: &Placed, primary_term: Option<i64>
     });
     if let Some(class) = &store.spec.storage.storage_class_name {
         spec["storageClassName"] = json!(class);
-        // Whoever takes the name back wants the default, which this claim would never come to have.
+        // Record that the class was explicit. If the user removes it from the spec, this PVC would
+        // never get the default class.
         metadata["annotations"][labels::STORAGE_CLASS] = json!(class);
     }
     json!({ "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec })
 }
 
-/// Hash of everything that makes a running pod out of date when it changes.
+/// Returns the hash of the pod template. A running pod with another hash is outdated.
 #[must_use]
 pub fn pod_hash(store: &PrivacyDataStore, place: &Placed, settings: &Settings) -> String {
     hash(&pod_spec(
@@ -279,15 +290,17 @@ pub fn pod_hash(store: &PrivacyDataStore, place: &Placed, settings: &Settings) -
     ))
 }
 
-/// Hash of the PostgreSQL parameters. Not part of [`pod_hash`]: most take effect without a restart, and the
-/// instance says which don't.
+/// Returns the hash of the PostgreSQL parameters. It is separate from [`pod_hash`] because most
+/// parameters apply without a restart, and the instance reports those that do not.
 #[must_use]
 pub fn parameters_hash(store: &PrivacyDataStore) -> String {
     parameters::fingerprint(&store.spec.postgres.with_libraries())
 }
 
-/// An instance's pod. `bound`: its volume exists, so the scheduler has no choice left. `witnesses`: what
-/// its node must carry beside the stamp; not part of the hash, so that an edited Region restarts nobody.
+/// Builds an instance's pod.
+///
+/// `pvc_bound` is whether the volume exists and therefore constrains scheduling.
+/// `node_requirements` are excluded from the pod hash, so that editing a Region restarts no pods.
 #[must_use]
 pub fn pod(
     store: &PrivacyDataStore,
@@ -316,7 +329,8 @@ pub fn pod(
     })
 }
 
-/// Tells a pod on which disk its volume is. Not part of the hash: it is known only once there is one.
+/// Passes the ID of the volume's disk to the pod. The ID is excluded from the pod hash because it
+/// is known only once the volume exists.
 pub fn tell_disk(pod: &mut Value, disk: &str) {
     if let Some(env) = pod["spec"]["containers"][0]["env"].as_array_mut() {
         env.push(json!({ "name": env::DISK, "value": disk }));
@@ -340,14 +354,16 @@ fn pod_spec(
         "automountServiceAccountToken": true,
         "enableServiceLinks": false,
         "restartPolicy": "Always",
-        // A primary hands over first (5 s at most), then PostgreSQL stops by itself (45 s), then at once (10 s).
+        // Covers a switchover (up to 5 s), a clean PostgreSQL shutdown (45 s) and an immediate
+        // shutdown (10 s).
         "terminationGracePeriodSeconds": 75,
         "securityContext": security,
         "affinity": affinity(store, place, bound, witnesses),
         "topologySpreadConstraints": [{
             "topologyKey": labels::NODE_HOSTNAME, "maxSkew": 1,
-            // Strict only while the choice is open: a volume that exists decides the node, and a strict rule
-            // could then keep its pod from ever starting again after another node has joined.
+            // Strict only while the PVC is unbound. An existing volume determines the node, so a
+            // strict constraint could keep the pod from ever starting again after another node
+            // joins.
             "whenUnsatisfiable": if bound { "ScheduleAnyway" } else { "DoNotSchedule" },
             "nodeAffinityPolicy": "Honor", "nodeTaintsPolicy": "Honor",
             "labelSelector": { "matchLabels": { labels::STORE: name, labels::REGION: place.region } },
@@ -356,10 +372,12 @@ fn pod_spec(
         "containers": [container(store, &instance)],
         "volumes": [
             { "name": "data", "persistentVolumeClaim": { "claimName": instance } },
-            // For the program itself, several times over: beyond it the kubelet evicts the pod, a minute after each start.
+            // Several times the size of the binary. If the limit is exceeded, the kubelet evicts
+            // the pod a minute after each start.
             { "name": "bin", "emptyDir": { "sizeLimit": "512Mi" } },
             { "name": "run", "emptyDir": { "medium": "Memory", "sizeLimit": "16Mi" } },
-            // Apart, so that many long ones take no room from configuration and keys.
+            // A separate volume, so that many long statements cannot use up the space for
+            // configuration and keys.
             { "name": "statements", "emptyDir": { "medium": "Memory", "sizeLimit": "64Mi" } },
             { "name": "tmp", "emptyDir": { "medium": "Memory", "sizeLimit": "64Mi" } },
             { "name": "shm", "emptyDir": { "medium": "Memory" } },
@@ -368,7 +386,7 @@ fn pod_spec(
                 "secretName": names::app_secret(&name), "defaultMode": 0o440,
                 "items": [{ "key": "username", "path": "username" }, { "key": "password", "path": "password" }],
             } },
-            // Come and go with what they are for, without a restart.
+            // Optional, so that these Secrets can be added and removed without a restart.
             { "name": "roles", "secret": {
                 "secretName": names::roles_secret(&name), "defaultMode": 0o440, "optional": true,
             } },
@@ -377,7 +395,7 @@ fn pod_spec(
             } },
         ],
     });
-    // Only where there is to be one: every other pod stays as it is described.
+    // Added only when needed, so that the pod hash of other stores does not change.
     if asks_bucket(store)
         && let Some(volumes) = spec["volumes"].as_array_mut()
     {
@@ -389,15 +407,18 @@ fn pod_spec(
     spec
 }
 
-/// Whether instances need the way to the witness's bucket: as long as it votes, also if it isn't to any more. Without it they couldn't even
-/// agree on that.
+/// Returns whether the instances need credentials for the witness bucket.
+///
+/// They do for as long as the witness votes, even after it is removed from the spec, because they
+/// may need its vote to agree on the removal.
 #[must_use]
 pub fn asks_bucket(store: &PrivacyDataStore) -> bool {
     let agreed = store.status.as_ref().and_then(|s| s.configuration.as_ref());
     store.spec.witness.is_some() || agreed.is_some_and(AgreedConfiguration::has_witness_in_bucket)
 }
 
-/// Says in the description of one of the store's pods by what its images are pulled, which taints it tolerates and how important it is.
+/// Sets the image pull Secrets, tolerations and priority class in the spec of one of the store's
+/// pods.
 pub fn admit(spec: &mut Value, store: &PrivacyDataStore, settings: &Settings) {
     let pull_secrets = settings.pull_secrets(&store.spec.postgres.image_pull_secrets);
     if !pull_secrets.is_empty() {
@@ -410,8 +431,10 @@ pub fn admit(spec: &mut Value, store: &PrivacyDataStore, settings: &Settings) {
     );
 }
 
-/// Brings this program into a pod of any image. `main`: what the main container may use; with the same a pod asks for no more, and
-/// whatever a quota or a LimitRange demands of containers, both have it or neither.
+/// Builds the init container that copies the `domicile` binary into the pod.
+///
+/// It uses the same resources as the main container. That does not increase the pod's requests, and
+/// either both containers or neither satisfy a quota or LimitRange.
 pub fn install(main: Option<&Resources>, settings: &Settings) -> Value {
     json!({
         "name": "install", "image": settings.image, "imagePullPolicy": "IfNotPresent",
@@ -449,7 +472,8 @@ fn container(store: &PrivacyDataStore, instance: &str) -> Value {
             { "name": names::HTTP_PORT_NAME, "containerPort": names::HTTP_PORT, "protocol": "TCP" },
             { "name": names::PEER_PORT_NAME, "containerPort": names::PEER_PORT, "protocol": "TCP" },
         ],
-        // A clone of a large store takes hours: the manager says for itself whether it still makes progress.
+        // Cloning a large store takes hours, so the instance manager itself reports whether it is
+        // making progress.
         "startupProbe": { "httpGet": probe("/startupz"), "periodSeconds": 1, "timeoutSeconds": 3, "failureThreshold": 600 },
         "livenessProbe": { "httpGet": probe("/livez"), "periodSeconds": 10, "timeoutSeconds": 5, "failureThreshold": 6 },
         "readinessProbe": { "httpGet": probe("/readyz"), "periodSeconds": 2, "timeoutSeconds": 3, "failureThreshold": 2 },
@@ -462,12 +486,14 @@ fn container(store: &PrivacyDataStore, instance: &str) -> Value {
     container
 }
 
-/// What a container with PostgreSQL sees: what all of them do, and `given` to read.
+/// Returns the volume mounts that every PostgreSQL container needs, plus the `read_only` mounts
+/// given as (volume, path).
 pub fn mounts(given: &[(&str, &str)]) -> Vec<Value> {
     let mut all = vec![
         json!({ "name": "data", "mountPath": paths::VOLUME }),
         json!({ "name": "bin", "mountPath": paths::BIN, "readOnly": true }),
-        // initdb refuses a user without a name, and the image's own list is not ours to change.
+        // initdb requires the user to have a name, and the image's own passwd file cannot be
+        // modified.
         json!({ "name": "bin", "mountPath": "/etc/passwd", "subPath": "passwd", "readOnly": true }),
         json!({ "name": "bin", "mountPath": "/etc/group", "subPath": "group", "readOnly": true }),
         json!({ "name": "run", "mountPath": paths::RUN }),

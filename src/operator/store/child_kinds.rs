@@ -1,6 +1,4 @@
-//! The kinds of objects that a store is made of, beside pods, volume claims and Secrets.
-//!
-//! Owns their list and how they are addressed; never touches one.
+//! The kinds of a store's child objects, other than pods, PVCs and Secrets.
 
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, Service, ServiceAccount};
@@ -10,31 +8,30 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::{Role, RoleBinding};
 use kube::core::ApiResource;
 
-/// A kind of child that the operator keeps as specified.
+/// A kind of child object that the operator reconciles. The `Debug` output appears in messages as
+/// the Kubernetes kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ChildKind {
-    /// Identity of the store's pods.
+    /// The identity of the store's pods.
     ServiceAccount,
-    /// What that identity may do: read its own store, write its own status and endpoints.
+    /// Allows the pods to read their store and to write its status and endpoints.
     Role,
-    /// Binds the two.
     RoleBinding,
-    /// Stable names.
     Service,
-    /// Where `-rw` and `-ro` lead; their content belongs to the primary.
+    /// The endpoints of the `-rw` and `-ro` Services. The primary manages their content.
     EndpointSlice,
-    /// The witness of a store with an even number of instances; its content belongs to the instances.
+    /// The quorum witness. The instances manage its content.
     ConfigMap,
-    /// At most one instance down by an eviction at a time.
+    /// Allows at most one eviction at a time.
     PodDisruptionBudget,
-    /// Who may connect to instances, where nobody may unless a policy says so.
+    /// Allows the store's traffic in namespaces with a default-deny policy.
     NetworkPolicy,
-    /// The poolers.
+    /// The connection pooler.
     Deployment,
 }
 
 impl ChildKind {
-    /// All, in the order in which they are made: what pods need comes before what pods use later.
+    /// All kinds in creation order. The kinds that pods need in order to start come first.
     pub const ALL: [Self; 9] = [
         Self::ServiceAccount,
         Self::Role,
@@ -47,7 +44,6 @@ impl ChildKind {
         Self::Deployment,
     ];
 
-    /// How the API addresses it.
     #[must_use]
     pub fn resource(self) -> ApiResource {
         match self {

@@ -1,7 +1,8 @@
-//! Whether a store has the databases, roles and extensions that its spec declares.
+//! Computes the `Declared` condition: whether the databases, roles and extensions in the spec
+//! exist.
 //!
-//! Owns the words of `Declared`, and what of it keeps a store from being Ready. They come from what the primary says of itself. Pure.
-//! Never: has a pod replaced, or anything else wait.
+//! The result is based on the primary's report and also feeds into the `Ready` condition. It never
+//! causes a pod replacement or delays other steps.
 
 use super::elsewhere;
 use super::lifecycle::entry;
@@ -12,24 +13,26 @@ use domicile_api::PrivacyDataStore;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::privacy_data_store::declared_fingerprint;
 
-/// What isn't as declared.
+/// Describes why the declared objects do not match the spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Undone {
-    /// Whether it doesn't come to be so by itself.
+    /// Whether the mismatch persists until a user acts.
     pub needs_a_person: bool,
-    /// What, and what to do.
+    /// The problem and its remedy.
     pub words: String,
 }
 
-/// Whether the store declares anything, or has databases that it declared once.
+/// Returns whether the store declares any objects, or retains databases that it once declared.
 #[must_use]
 pub fn concerns(store: &PrivacyDataStore) -> bool {
     let mut said = store.status.iter().flat_map(|s| &s.instances);
     declared_fingerprint(&store.spec).is_some() || said.any(|i| !i.left_databases.is_empty())
 }
 
-/// What the primary has yet to make, or can't. `changes`: it is yet to run with the image and the parameters of the spec, with which it can
-/// perhaps.
+/// Returns the declarations that the primary has not applied yet or cannot apply.
+///
+/// `update_pending` is whether the primary has yet to pick up the image or parameters in the spec,
+/// which may resolve its errors.
 #[must_use]
 pub fn undone(observed: &Observed, leader: Leader<'_>, changes: bool) -> Option<Undone> {
     let store = &observed.store;
@@ -55,7 +58,8 @@ pub fn undone(observed: &Observed, leader: Leader<'_>, changes: bool) -> Option<
             },
         });
     }
-    // A new primary has yet to look; what was there is there.
+    // A new primary has not checked yet, but the objects that the previous primary created still
+    // exist.
     let yet_to_look = seen.is_none() && was_complete(store);
     (seen != Some(&wanted) && !yet_to_look).then(|| Undone {
         needs_a_person: false,
@@ -68,14 +72,14 @@ pub fn undone(observed: &Observed, leader: Leader<'_>, changes: bool) -> Option<
     })
 }
 
-/// Whether the primary before had made all that the spec declares.
+/// Returns whether the `Declared` condition was already true for the current generation.
 fn was_complete(store: &PrivacyDataStore) -> bool {
     let said = store.status.iter().flat_map(|s| &s.conditions);
     let mut said = said.filter(|c| c.type_ == conditions::DECLARED);
     said.any(|c| c.status == "True" && c.observed_generation == store.metadata.generation)
 }
 
-/// The condition. `None`: nothing is declared, nor was.
+/// Returns the `Declared` condition, or `None` if the store has no declarations.
 #[must_use]
 pub fn verdict(observed: &Observed, leader: Leader<'_>, changes: bool) -> Option<ConditionDraft> {
     let store = &observed.store;

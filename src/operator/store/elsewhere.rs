@@ -1,7 +1,9 @@
-//! A store's other clusters, as this cluster's operator knows them.
+//! The local operator's view of the other Kubernetes clusters of a multi-cluster store.
 //!
-//! Each operator tends the instances of its own cluster, and reads of others what instances here have heard. Owns which cluster is its
-//! own, and whose turn it is. Pure. Never: makes, judges or removes anything of another cluster.
+//! Each operator manages only the instances in its own cluster, and knows remote instances only
+//! from what the local ones report. It never creates, assesses or removes anything in another
+//! cluster. To avoid simultaneous disruptions, the clusters replace instances in rotating time
+//! slots. This module is pure.
 
 use std::collections::BTreeSet;
 
@@ -14,20 +16,22 @@ use super::primary::instance_of;
 use domicile_api::privacy_data_store::{Cluster, InstanceElsewhere, PrivacyDataStoreSpec};
 use domicile_api::{PrivacyDataStore, names};
 
-/// So long each cluster may begin to replace an instance, one cluster after the other.
+/// The length of each cluster's time slot for replacing an instance.
 const TURN: i64 = 60;
-/// Nobody begins later in their turn: others have to know of it before theirs. Clocks may differ by some of the rest.
+/// A replacement may start only this early in a slot, so that the other clusters learn of it before
+/// their own slots. The rest of the slot also absorbs some clock skew.
 const BEGINNING: i64 = 20;
 
-/// Brings the operator's own cluster to the front of a store's list.
+/// Moves the local cluster to the front of `spec.clusters`.
 ///
-/// # Errors
-/// In words, if it isn't there, or the operator doesn't know which it is.
+/// Fails with a user-facing message if the cluster is not listed or the operator has no cluster
+/// name.
 pub fn look_from_here(spec: &mut PrivacyDataStoreSpec, here: &str) -> Result<(), String> {
     let listed: Vec<String> = spec.clusters.iter().map(|c| c.name.clone()).collect();
     match (listed.len(), here) {
         (0, _) => Ok(()),
-        // Whatever it is called: it is meant for clients outside, unless there are to be more.
+        // A single entry only configures external access, so its name is irrelevant unless more
+        // clusters are planned.
         (1, here) if here.is_empty() || spec.shared_secret_ref.is_none() => Ok(()),
         (_, "") => Err(format!(
             "the store spans several Kubernetes clusters ({}), but the operator has no cluster name configured: set the Helm value cluster",
@@ -42,7 +46,8 @@ pub fn look_from_here(spec: &mut PrivacyDataStoreSpec, here: &str) -> Result<(),
     }
 }
 
-/// Whether `instance` is the name of an instance in another cluster. False for a name that is not of the form `STORE-N`.
+/// Returns whether `instance` names an instance in another cluster. Returns false for a name that
+/// is not of the form `STORE-N`.
 #[must_use]
 pub fn is_elsewhere(store: &PrivacyDataStore, instance: &str) -> bool {
     let here = store.spec.cluster().map(|cluster| cluster.first() / 100);
@@ -51,13 +56,14 @@ pub fn is_elsewhere(store: &PrivacyDataStore, instance: &str) -> bool {
             .is_some_and(|cluster| Some(cluster) != here)
 }
 
-/// The instances of other clusters that serve.
+/// Returns the remote instances that are ready.
 pub fn serving(store: &PrivacyDataStore) -> impl Iterator<Item = &InstanceElsewhere> {
     let all = store.status.iter().flat_map(|s| &s.elsewhere);
     all.filter(|entry| entry.ready == Some(true))
 }
 
-/// The database that the cluster which makes it has, if another one does. It may be made by another instance than was thought here.
+/// Returns the system identifier of the bootstrap cluster, if that cluster is remote. Any of its
+/// instances may have run `initdb`, not only the expected one.
 #[must_use]
 pub fn database(store: &PrivacyDataStore) -> Option<String> {
     let founder = names::cluster_of(&store.name_any(), &founder(store)?);
@@ -66,7 +72,7 @@ pub fn database(store: &PrivacyDataStore) -> Option<String> {
     there.find_map(|e| e.system_identifier.clone())
 }
 
-/// The fingerprint of the Secret that this cluster shares with others, if there are any.
+/// Returns the fingerprint of the shared Secret of a multi-cluster store.
 #[must_use]
 pub fn shared_secret(observed: &Observed) -> Option<&str> {
     let several = !observed.store.spec.other_clusters().is_empty();
@@ -74,7 +80,7 @@ pub fn shared_secret(observed: &Observed) -> Option<&str> {
     shared.as_ref().ok().map(|s| s.fingerprint.as_str())
 }
 
-/// That other clusters have other passwords in the Secret that they share with this one.
+/// Returns a message if the shared Secret has different passwords in another cluster.
 #[must_use]
 pub fn differing_secret(observed: &Observed) -> Option<String> {
     let (store, ours) = (&observed.store, shared_secret(observed)?);
@@ -96,7 +102,7 @@ pub fn differing_secret(observed: &Observed) -> Option<String> {
     })
 }
 
-/// Whether the witness in a bucket doesn't answer an instance, wherever that is.
+/// Returns whether any local or remote instance cannot reach the bucket witness.
 fn is_witness_silent(store: &PrivacyDataStore) -> bool {
     let status = store.status.iter();
     let here = status.clone().flat_map(|s| &s.instances);
@@ -107,7 +113,8 @@ fn is_witness_silent(store: &PrivacyDataStore) -> bool {
     all.any(|silent| silent == Some(true))
 }
 
-/// That the witness which a store needs doesn't vote: half of the instances couldn't go on without the other.
+/// Returns a message if the store needs its bucket witness but the witness is not voting, so that
+/// losing half of the instances would lose the quorum.
 #[must_use]
 pub fn lacks_witness(store: &PrivacyDataStore) -> Option<String> {
     store.spec.witness.as_ref()?;
@@ -140,14 +147,15 @@ pub fn workflow_conflict(store: &PrivacyDataStore) -> Option<String> {
     })
 }
 
-/// What is known of an instance in another cluster.
+/// Returns the last known status of a remote instance.
 #[must_use]
 pub fn entry<'a>(store: &'a PrivacyDataStore, instance: &str) -> Option<&'a InstanceElsewhere> {
     let mut all = store.status.iter().flat_map(|s| &s.elsewhere);
     all.find(|entry| entry.name == instance)
 }
 
-/// Who makes a new store's database, if that is in another cluster: nobody is recorded here before it is heard.
+/// Returns the expected bootstrap primary of a new store, if it is in another cluster. It is not
+/// recorded as the primary here until a local instance has had contact with it.
 #[must_use]
 pub fn founder(store: &PrivacyDataStore) -> Option<String> {
     let founding = store.spec.founding_cluster()?;
@@ -155,7 +163,7 @@ pub fn founder(store: &PrivacyDataStore) -> Option<String> {
     elsewhere.then(|| names::instance(&store.name_any(), founding.first()))
 }
 
-/// The replication slots of other clusters' instances.
+/// Returns the names of the replication slots of remote instances.
 #[must_use]
 pub fn slots(store: &PrivacyDataStore) -> BTreeSet<String> {
     let all = store.status.iter().flat_map(|s| &s.elsewhere);
@@ -163,14 +171,15 @@ pub fn slots(store: &PrivacyDataStore) -> BTreeSet<String> {
         .collect()
 }
 
-/// The hosts by which instances of other clusters are reached.
+/// Returns the host names of the remote instances.
 #[must_use]
 pub fn hosts(store: &PrivacyDataStore) -> Vec<String> {
     let name = store.name_any();
     let mut others: Vec<&Cluster> = store.spec.other_clusters().iter().collect();
     others.sort_by_key(|cluster| cluster.first());
     let of_cluster = |cluster: &&Cluster| {
-        // As they say, since one may have got another number.
+        // Prefer the reported instance names, because an instance may have been given another
+        // number.
         let its = |e: &&InstanceElsewhere| {
             names::cluster_of(&name, &e.name) == Some(cluster.first() / 100)
         };
@@ -186,8 +195,11 @@ pub fn hosts(store: &PrivacyDataStore) -> Vec<String> {
     others.iter().flat_map(of_cluster).collect()
 }
 
-/// Whether an instance may be taken down for a new one, as far as other clusters go: while all theirs serve, and in this cluster's turn.
-/// They can't agree on one at a time, since each operator knows of the others only what was so a moment ago.
+/// Returns whether the other clusters allow a local instance to be taken down now: all remote
+/// voters are ready, and this cluster's time slot has just started.
+///
+/// Time slots are used because each operator has only a delayed view of the others, so they cannot
+/// agree on one disruption at a time.
 #[must_use]
 pub fn lets_one_go(observed: &Observed, now: Timestamp) -> bool {
     let store = &observed.store;
@@ -202,13 +214,13 @@ pub fn lets_one_go(observed: &Observed, now: Timestamp) -> bool {
     let clusters = i64::try_from(others.len() + 1).unwrap_or(1);
     let at = now.as_second();
     let ours = (at / TURN) % clusters == i64::try_from(before).unwrap_or(0);
-    // Whoever doesn't vote yet may still be on their way: that holds up nobody.
+    // Only voters are considered. An instance that is still joining blocks nothing.
     let agreed = store.status.as_ref().and_then(|s| s.configuration.as_ref());
     let Some(agreed) = agreed else {
         return false;
     };
-    // The vote of one that is replaced would be missing beside the witness's. One that doesn't vote yet may wait for just that: pods of
-    // before don't know the way to it.
+    // If a voting witness is unreachable, replacing an instance would lose a second vote. A witness
+    // that does not vote yet must not block replacements, because older pods lack its credentials.
     if agreed.has_witness_in_bucket() && is_witness_silent(store) {
         return false;
     }
@@ -221,7 +233,8 @@ pub fn lets_one_go(observed: &Observed, now: Timestamp) -> bool {
     ours && at % TURN < BEGINNING && away.all(serves)
 }
 
-/// Whether evictions may take an instance: in a store over several clusters only while its node is being emptied, in this cluster's turn.
+/// Returns whether an instance may be evicted. A multi-cluster store allows this only while one of
+/// its nodes is cordoned and [`allows_disruption`] is true.
 #[must_use]
 pub fn lets_one_be_evicted(observed: &Observed, now: Timestamp) -> bool {
     observed.store.spec.other_clusters().is_empty()
@@ -234,11 +247,11 @@ fn is_being_emptied(observed: &Observed) -> bool {
     nodes.any(|node| observed.emptied.contains(&node))
 }
 
-/// When to look again whether it is this cluster's turn, if it waits for that.
+/// Returns the requeue delay if the store is waiting for this cluster's time slot.
 #[must_use]
 pub fn until_turn(observed: &Observed, outdated: bool) -> Option<std::time::Duration> {
     let several = !observed.store.spec.other_clusters().is_empty();
     let several = several && (outdated || is_being_emptied(observed));
-    // Within each turn's beginning.
+    // Shorter than the start window, so that no slot is missed.
     several.then(|| std::time::Duration::from_secs(10))
 }

@@ -1,7 +1,8 @@
-//! How clients outside the cluster reach a store's instances: their Services, their names, and whether they have addresses.
+//! Builds the Services through which clients outside the cluster reach a store's instances, and
+//! checks that they have addresses.
 //!
-//! Pure. Nobody is reached from outside whose store doesn't ask for it. Never: chooses a kind of load balancer, since most clouds' are
-//! public.
+//! Instances are exposed only if the store requests it. The operator never chooses a load balancer
+//! type, because the default is public in most clouds.
 
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
@@ -19,19 +20,19 @@ use domicile_api::privacy_data_store::{Cluster, ExternalService, ExternalService
 use domicile_api::{PrivacyDataStore, labels, names};
 use domicile_rules::placement::Placed;
 
-/// Within this a cloud has made a load balancer.
+/// How long a cloud provider may take to provision a load balancer.
 const CLOUDS_PATIENCE: SignedDuration = SignedDuration::from_mins(10);
-/// By which ExternalDNS learns a Service's name.
+/// The annotation from which ExternalDNS reads a Service's host name.
 const HOSTNAME: &str = "external-dns.alpha.kubernetes.io/hostname";
 
-/// The name of an instance outside the cluster, for its certificate.
+/// Returns the external host name of an instance, for its certificate.
 #[must_use]
 pub fn name_of(store: &PrivacyDataStore, instance: &str) -> Option<String> {
     names::slot(&store.name_any(), instance)?;
     store.spec.cluster()?.address_of(instance)
 }
 
-/// A Service for each instance.
+/// Builds an external Service for each instance, if the store requests them.
 #[must_use]
 pub fn objects(store: &PrivacyDataStore, placed: &[Placed]) -> Vec<(ChildKind, DynamicObject)> {
     let asked = store.spec.cluster();
@@ -70,7 +71,8 @@ fn build(
         ports.push(port(names::PEER_PORT_NAME, names::PEER_PORT));
     }
     let mut spec = json!({
-        // Also while not ready: a client that tries every host is to be refused at once rather than wait.
+        // Publish unready pods, so that a client that tries each host is refused immediately
+        // instead of waiting.
         "publishNotReadyAddresses": true, "selector": selector,
         "ports": ports,
     });
@@ -92,12 +94,12 @@ fn build(
     json!({ "metadata": metadata, "spec": spec })
 }
 
-/// Whether a Service can only come to be as it is asked for if it is made anew.
+/// Returns whether an external Service must be recreated because an immutable field differs.
 #[must_use]
 pub fn is_of_another_kind(wanted: &DynamicObject, found: &DynamicObject) -> bool {
     let headless = |service: &DynamicObject| service.data["spec"]["clusterIP"] == "None";
     let class = |service: &DynamicObject| service.data["spec"]["loadBalancerClass"].clone();
-    // One that the cluster has chosen by itself stays.
+    // Keep a load balancer class that the cluster has defaulted.
     is_one(wanted)
         && (headless(wanted) != headless(found)
             || (!class(wanted).is_null() && class(wanted) != class(found)))
@@ -107,7 +109,8 @@ fn is_one(service: &DynamicObject) -> bool {
     service.name_any().ends_with(names::EXTERNAL)
 }
 
-/// Has an update take out who may connect, if that isn't asked for any more.
+/// Sets `loadBalancerSourceRanges` to null if the spec no longer has it, so that the update removes
+/// the restriction.
 pub fn open_again(wanted: &mut DynamicObject, found: &DynamicObject) {
     let field = "loadBalancerSourceRanges";
     if is_one(wanted) && found.data["spec"].get(field).is_some() {
@@ -116,7 +119,7 @@ pub fn open_again(wanted: &mut DynamicObject, found: &DynamicObject) {
     }
 }
 
-/// Removes the Services that aren't asked for any more.
+/// Plans the deletion of external Services that are no longer desired.
 pub fn remove(observed: &Observed, wanted: &[(ChildKind, DynamicObject)], steps: &mut Vec<Step>) {
     let unwanted = |(kind, name): &(ChildKind, String)| {
         *kind == ChildKind::Service
@@ -129,7 +132,7 @@ pub fn remove(observed: &Observed, wanted: &[(ChildKind, DynamicObject)], steps:
     steps.extend(left.map(|((kind, _), found)| Step::delete_child(*kind, found)));
 }
 
-/// What keeps clients outside from reaching an instance.
+/// Returns the reason why external clients cannot reach every instance, if there is one.
 #[must_use]
 pub fn trouble(observed: &Observed, instances: &[Instance<'_>]) -> Option<Unreached> {
     let cluster = observed.store.spec.cluster()?;
@@ -167,16 +170,16 @@ pub fn trouble(observed: &Observed, instances: &[Instance<'_>]) -> Option<Unreac
     })
 }
 
-/// That clients outside can't reach every instance.
+/// The reason why external clients cannot reach every instance.
 #[derive(Debug)]
 pub struct Unreached {
-    /// In words.
     pub words: String,
     since: Option<Timestamp>,
 }
 
 impl Unreached {
-    /// Whether a cloud would have done its part by now.
+    /// Returns whether a Service has been waiting for an address for longer than
+    /// [`LOAD_BALANCER_TIMEOUT`].
     #[must_use]
     pub fn needs_a_person(&self, now: Timestamp) -> bool {
         self.since

@@ -1,7 +1,8 @@
-//! The event of a failover: who, why, and how long each part took.
+//! Builds the Kubernetes event for a failover, with the new primary, the reason and the time of
+//! each phase.
 //!
-//! Pure. Never tells one twice: the event's name has the term, and one that is older than events are kept is
-//! not told any more.
+//! Each failover is reported once: the event name contains the term, and a failover whose event may
+//! already have expired is not reported.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -10,25 +11,26 @@ use kube::ResourceExt;
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{LastFailover, failover_reasons};
 
-/// The last milestone may come late, or never while the API server is away: the rest is told then.
+/// How long to wait for the last milestone (`routed_at`), which can be late or never arrive during
+/// an API server outage.
 const PATIENCE: SignedDuration = SignedDuration::from_secs(30);
-/// API servers keep events for an hour: within this time one that was told is still there.
+/// Older failovers are not reported. API servers retain events for an hour, so within this time an
+/// earlier event still exists and prevents a duplicate.
 const STALE: SignedDuration = SignedDuration::from_mins(30);
 
-/// An event with a name of its own.
+/// A failover event with a deterministic name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Announcement {
-    /// The term, which is announced once.
+    /// The term of the new primary.
     pub term: i64,
-    /// Name of the Event object.
+    /// The name of the Event object.
     pub name: String,
-    /// The words.
     pub note: String,
-    /// Nobody asked for it.
+    /// Whether the failover was unplanned or lost logical replication slots.
     pub warning: bool,
 }
 
-/// The event to write now, unless that of this term was written already.
+/// Returns the event to emit now, or `None` if none is due or this term was already reported.
 #[must_use]
 pub fn due(
     store: &PrivacyDataStore,
@@ -57,7 +59,7 @@ pub fn due(
             return None;
         }
     }
-    // Another store of the same name counts its own terms.
+    // Include the UID, because a recreated store of the same name starts its terms over.
     let uid = store.uid().unwrap_or_default();
     let uid: String = uid.chars().take(8).collect();
     Some(Announcement {
@@ -146,7 +148,7 @@ mod tests {
         assert!(event.warning);
         assert_eq!(due(&whole, Some(5), second(2)), None);
         assert!(due(&whole, Some(4), second(2)).is_some());
-        assert_eq!(due(&whole, None, second(3600)), None, "long past");
+        assert_eq!(due(&whole, None, second(3600)), None, "the failover is too old");
     }
 
     #[test]

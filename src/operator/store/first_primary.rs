@@ -1,7 +1,7 @@
-//! Who is the first primary of a store.
+//! Chooses the first primary of a store.
 //!
-//! Pure. Never guesses which of several volumes holds the last data, and never names a primary in a region
-//! that the policy doesn't permit for one.
+//! The operator never guesses which of several volumes has the latest data, and never chooses a
+//! region in which the policy does not permit a primary.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
@@ -13,22 +13,21 @@ use domicile_api::residency_policy::Data;
 use domicile_api::{labels, names};
 use domicile_rules::placement::{self, Placed};
 
-/// Who begins, in which term.
+/// The first primary of a store and its term.
 pub struct Founding {
-    /// The instance.
+    /// The instance name.
     pub name: String,
-    /// Its term.
     pub term: i64,
 }
 
-/// Who is the first primary of a store that has none on record. A store that takes up retained volumes
-/// begins with the one that was primary last.
+/// Chooses the primary for a store that has none in its status. Returns `None` if no instance is
+/// eligible yet.
 ///
-/// `None`: nobody can be yet. Volumes are told apart by their mark: 0 for the volume on which a store was to
-/// begin, the term once it is known to hold the primary's data.
+/// A store that adopts retained PVCs starts with the one that was primary last. The primary term
+/// annotation identifies it: 0 on the PVC chosen for bootstrap, and the term once a PVC is known to
+/// hold the primary's data.
 ///
-/// # Errors
-/// A [`Problem`] if only a person can tell.
+/// Returns a [`Problem`] if a user must decide.
 pub fn choose_first_primary(
     observed: &Observed,
     lawful: &Lawful,
@@ -82,7 +81,7 @@ pub fn choose_first_primary(
     }))
 }
 
-/// The claim that was the primary's last, and its term, as far as claims tell.
+/// Returns the highest primary term among the PVC annotations, and the PVC that has it.
 #[must_use]
 pub fn last_primary(observed: &Observed) -> Option<(i64, &PersistentVolumeClaim)> {
     let store = observed.store.name_any();
@@ -94,7 +93,7 @@ pub fn last_primary(observed: &Observed) -> Option<(i64, &PersistentVolumeClaim)
     marked.max_by_key(|(term, claim)| (*term, claim.name_any()))
 }
 
-/// Whether the store was ever initialised, as far as its status tells.
+/// Returns whether the status shows that the store has ever been initialized.
 #[must_use]
 pub fn initialised(observed: &Observed) -> bool {
     observed.store.status.iter().any(|status| {

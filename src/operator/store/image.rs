@@ -1,7 +1,8 @@
-//! An image with another major version of PostgreSQL than the store's data.
+//! Detects an image whose PostgreSQL major version does not match the store's data.
 //!
-//! No instance starts with it, and one that was ended for it is missing. Owns that the others never are: the store goes on with the
-//! image that it has, and says so. Pure. What an image has is told by its tag, or else by the first instance that tries it.
+//! An instance cannot start with such an image, so the store keeps its current image and reports
+//! the problem instead of replacing more pods. The version is taken from the image tag or, failing
+//! that, from the first instance that tries the image.
 
 use std::sync::Arc;
 
@@ -13,10 +14,11 @@ use super::observe::Observed;
 use super::primary;
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus, RefusedImage};
 
-/// The major versions that an image may have; another number in a tag is none.
+/// Only numbers in this range are interpreted as a major version in a tag.
 const MAJORS: std::ops::RangeInclusive<u32> = 15..=18;
 
-/// The store as it goes on, if its image can't be used: as though that hadn't been changed.
+/// If the image in the spec is incompatible, returns a copy of `observed` in which the spec has the
+/// running image instead.
 #[must_use]
 pub fn without_refused(observed: &Observed) -> Option<Observed> {
     let refused = refused(observed)?;
@@ -50,7 +52,8 @@ fn refused(observed: &Observed) -> Option<RefusedImage> {
         return None;
     }
     if let Some(told) = tag_major(wanted).filter(|told| *told != major)
-        // Tags that count something else have told nothing before either.
+        // Within one repository, trust the tag only if the current tag also gives the major
+        // version.
         && (repository(image) != repository(wanted) || tag_major(image) == Some(major))
     {
         return refusal(image, told);
@@ -62,7 +65,7 @@ fn refused(observed: &Observed) -> Option<RefusedImage> {
     refusal(image, other)
 }
 
-/// The major version of PostgreSQL in an instance's image.
+/// Returns the PostgreSQL major version that an instance reports.
 pub(super) fn major(instance: &InstanceStatus) -> Option<u32> {
     leading_number(instance.postgres_version.as_deref()?)
 }
@@ -73,17 +76,17 @@ fn image_of<'a>(observed: &'a Observed, instance: &str) -> Option<&'a str> {
     containers.find(|c| c.name == "postgres")?.image.as_deref()
 }
 
-/// An image without its tag and digest.
+/// Returns an image reference without its tag and digest.
 fn repository(image: &str) -> &str {
     let image = image.split_once('@').map_or(image, |(name, _)| name);
     match image.rsplit_once(':') {
-        // A port belongs to the registry.
+        // A colon before a slash introduces the registry port, not a tag.
         Some((name, tag)) if !tag.contains('/') => name,
         _ => image,
     }
 }
 
-/// The major version that an image's tag tells, such as 17 of `postgres:17.6-bookworm`.
+/// Returns the major version in an image tag, such as 17 for `postgres:17.6-bookworm`.
 fn tag_major(image: &str) -> Option<u32> {
     let image = image.split_once('@').map_or(image, |(name, _)| name);
     let tag = image.strip_prefix(repository(image))?.strip_prefix(':')?;

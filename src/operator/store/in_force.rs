@@ -1,8 +1,8 @@
-//! What of the things asked for an instance that serves doesn't have yet: its pod is of an older description, or PostgreSQL runs with
-//! other parameters.
+//! Determines which spec changes a serving instance has not applied yet, and whether its pod must
+//! be replaced for them.
 //!
-//! Owns when a pod is to be replaced for that. Pure. Never: has a pod replaced for parameters with which PostgreSQL didn't start
-//! elsewhere.
+//! A pod is never replaced for parameters with which PostgreSQL failed to start on another
+//! instance.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -16,21 +16,20 @@ use crate::common::settings::Settings;
 use domicile_api::labels;
 use domicile_api::privacy_data_store::InstanceStatus;
 
-/// What an instance lacks.
+/// A spec change that an instance has not applied yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lack {
-    /// A pod as described now.
+    /// The pod was created from an older template.
     Pod,
-    /// The present parameters, which it is about to read.
+    /// PostgreSQL has not reloaded the current parameters yet.
     Parameters,
-    /// Another start of PostgreSQL, for the parameters that need one.
+    /// Some parameters take effect only after a restart.
     Restart,
-    /// Parameters that don't come into force by themselves; in its own words.
+    /// The parameters cannot be applied. Holds the instance's error message.
     Refused(String),
 }
 
 impl Lack {
-    /// In words.
     #[must_use]
     pub fn words(&self) -> &str {
         match self {
@@ -42,7 +41,7 @@ impl Lack {
     }
 }
 
-/// What an instance that serves lacks, if anything.
+/// Returns the change that a serving instance has not applied yet, if any.
 #[must_use]
 pub fn lack(observed: &Observed, instance: &Instance<'_>, settings: &Settings) -> Option<Lack> {
     let pod = instance.pod?;
@@ -52,7 +51,7 @@ pub fn lack(observed: &Observed, instance: &Instance<'_>, settings: &Settings) -
     let says = entry(observed, &instance.name)?;
     let has_read = has_read(observed, says);
     let starts_with_others = says.parameters.as_deref() == Some("");
-    // What it says of earlier ones is soon over.
+    // Ignore an error about earlier parameters, which clears soon.
     if let Some(words) = &says.parameters_trouble
         && (has_read || starts_with_others)
     {
@@ -61,12 +60,13 @@ pub fn lack(observed: &Observed, instance: &Instance<'_>, settings: &Settings) -
     if !has_read {
         return Some(Lack::Parameters);
     }
-    // An instance manager of an earlier version says so for ever of what another start doesn't bring, either.
+    // Older instance managers report a pending restart indefinitely, even for parameters that a
+    // restart does not apply.
     let another_start_helps = says.parameters.is_some() || made_before(observed, pod);
     (says.pending_restart == Some(true) && another_start_helps).then_some(Lack::Restart)
 }
 
-/// Whether a pod is to be replaced, as soon as it is its turn.
+/// Returns whether an instance's pod must be replaced in the rolling update.
 #[must_use]
 pub fn is_to_be_replaced(
     observed: &Observed,
@@ -80,29 +80,31 @@ pub fn is_to_be_replaced(
     })
 }
 
-/// Made from something else than now.
+/// Returns whether the pod was created from another template than the current one.
 fn outdated(observed: &Observed, instance: &Instance<'_>, pod: &Pod, settings: &Settings) -> bool {
     pod.annotations().get(labels::TEMPLATE_HASH)
         != Some(&build::pod_hash(&observed.store, &instance.place, settings))
 }
 
-/// Made before the parameters changed.
+/// Returns whether the pod was created before the parameters last changed.
 fn made_before(observed: &Observed, pod: &Pod) -> bool {
     pod.annotations().get(labels::PARAMETERS_HASH) != Some(&build::parameters_hash(&observed.store))
 }
 
-/// Whether PostgreSQL has read the present parameters, and runs with them as far as it can without another start. Instance managers of
-/// an earlier version don't tell.
+/// Returns whether PostgreSQL has loaded the current parameters, apart from those that need a
+/// restart. Older instance managers do not report this, and count as reloaded.
 fn has_read(observed: &Observed, says: &InstanceStatus) -> bool {
     let read = says.parameters.as_ref();
     read.is_none_or(|read| *read == build::parameters_hash(&observed.store))
 }
 
-/// Says that it waits for a restart, once all that serve have read the present parameters: the first to be restarted is a standby then,
-/// and one that didn't start with them keeps the others from trying.
+/// Returns whether the instance reports a pending restart and all serving instances have reloaded
+/// the current parameters. Waiting for all of them ensures that a standby restarts first, and that
+/// a failed start stops the rollout.
 ///
-/// A pod made since the parameters changed may still have begun with those that its volume remembered. That is believed only if it
-/// says so itself: what the pod before it said last would restart it for ever.
+/// A pod created after the parameters changed may still have started with those stored on its
+/// volume. It is restarted only on its own report, because the stale report of its predecessor
+/// would cause a restart loop.
 fn restartable(
     observed: &Observed,
     instances: &[Instance<'_>],

@@ -1,6 +1,6 @@
-//! Where a store's instances belong, and what there is of each.
+//! Computes the placement of a store's instances and matches each with its pod and PVC.
 //!
-//! Pure. Never moves an instance whose volume exists.
+//! This module is pure. An instance whose volume exists is never moved.
 
 use std::collections::BTreeSet;
 
@@ -16,22 +16,20 @@ use domicile_api::{labels, names};
 use domicile_rules::placement::{self, Existing, Placed, Site};
 use domicile_rules::residency::{NodeFacts, locate};
 
-/// Where an instance is wanted and what is there of it.
+/// The desired placement of an instance, with its existing pod and PVC.
 #[derive(Clone, Debug)]
 pub struct Instance<'a> {
-    /// Its name.
     pub name: String,
-    /// Where it belongs.
     pub place: Placed,
-    /// Its pod.
     pub pod: Option<&'a Pod>,
-    /// Its volume claim.
     pub claim: Option<&'a PersistentVolumeClaim>,
 }
 
-/// Nodes whose whereabouts are certain, as sites. A node also needs the operator's stamp, which affinity names: without it
-/// the scheduler could not put the pod there, unless the region's labels say it all. While one of a region's nodes waits for
-/// its stamp, the others take nothing new either: copies would come to be together on the first that has it, for good.
+/// Returns a placement site for each node whose region is verified.
+///
+/// Unless a Region's labels are sufficient, pod affinity requires the verified region label. While
+/// any usable node of a region lacks that label, the whole region is treated as unusable. Otherwise
+/// the instances would end up permanently on the first node that gets the label.
 #[must_use]
 pub fn sites(observed: &Observed) -> Vec<Site> {
     let located = |node| {
@@ -61,7 +59,7 @@ pub fn sites(observed: &Observed) -> Vec<Site> {
         .collect()
 }
 
-/// Decides where instances belong: those that there are stay.
+/// Computes the placement of all instances. Existing instances keep their place.
 pub(super) fn place(
     observed: &Observed,
     lawful: &Lawful,
@@ -75,7 +73,7 @@ pub(super) fn place(
         .filter_map(|claim| {
             let name = claim.name_any();
             let region = claim.labels().get(labels::REGION)?;
-            // In no region, it takes nobody's place; its number stays taken.
+            // An abandoned volume counts toward no region, but its instance number stays reserved.
             let given_up = outside.given_up(&name, primary);
             Some(Existing {
                 slot: names::slot(&store, &name)?,
@@ -93,7 +91,7 @@ pub(super) fn place(
             })
         })
         .collect();
-    // While something unlawful is asked for, nothing new is made: no wants beyond what exists.
+    // While the spec has validation problems, request no more instances than already exist.
     let wants = if lawful.problems.is_empty() {
         lawful.wants.clone()
     } else {
@@ -110,8 +108,9 @@ pub(super) fn place(
     placement
 }
 
-/// The primary stays part of its store though its region isn't asked for (any more): its name stays in the
-/// application's URI, and its certificate is renewed, until a person or a failover has moved it.
+/// Keeps the primary in the placement even if its region is no longer requested. It then stays in
+/// the application's URI, and its certificate is renewed, until a switchover or failover moves the
+/// role.
 fn keep_primary(placement: &mut placement::Placement, existing: &[Existing], keep: Option<u32>) {
     let Some(primary) = existing.iter().find(|e| Some(e.slot) == keep) else {
         return;
@@ -140,7 +139,7 @@ fn at_most_existing(wants: &[placement::Want], existing: &[Existing]) -> Vec<pla
         .collect()
 }
 
-/// Whether the claim's volume exists.
+/// Returns whether the PVC is bound to a volume.
 #[must_use]
 pub fn bound(claim: &PersistentVolumeClaim) -> bool {
     claim
@@ -150,7 +149,7 @@ pub fn bound(claim: &PersistentVolumeClaim) -> bool {
         .is_some_and(|v| !v.is_empty())
 }
 
-/// What there is of each instance that belongs somewhere.
+/// Matches each placed instance with its pod and PVC.
 pub(super) fn instances<'a>(observed: &'a Observed, placed: &[Placed]) -> Vec<Instance<'a>> {
     let store = observed.store.name_any();
     placed

@@ -1,7 +1,7 @@
-//! Volumes of instances that a store has no more.
+//! Finds and reports the retained PVCs of removed instances.
 //!
-//! They keep the data of then, and whoever is erased later. Owns which they are, and the words for how they go. Pure. Never
-//! advises to delete one while the store itself doesn't have all that was committed.
+//! These volumes hold old data, including that of data subjects who are erased later. The message
+//! advises deleting them only while the store itself has all committed data.
 
 use kube::ResourceExt;
 
@@ -16,7 +16,7 @@ use super::validate::Lawful;
 use domicile_api::conditions::ConditionDraft;
 use domicile_api::privacy_data_store::DeletionPolicy;
 
-/// The claims of such volumes.
+/// Returns the sorted names of the retained PVCs.
 #[must_use]
 pub fn kept_volumes(
     observed: &Observed,
@@ -25,7 +25,7 @@ pub fn kept_volumes(
     leader: Leader<'_>,
 ) -> Vec<String> {
     if observed.store.spec.deletion_policy == DeletionPolicy::Delete {
-        // They go by themselves.
+        // The operator deletes these PVCs.
         return Vec::new();
     }
     let said = |name: &String| {
@@ -37,7 +37,8 @@ pub fn kept_volumes(
     let mut all: Vec<String> = left.map(ResourceExt::name_any).collect();
     all.retain(|name| {
         name != leader.name
-            // Of what isn't permitted nobody can say that it isn't wanted.
+            // With validation problems in the spec, it is unclear which instances are desired, so
+            // report no new PVCs.
             && (lawful.problems.is_empty() || said(name))
             && instances.iter().all(|i| i.name != *name)
             && observed.pods.iter().all(|p| p.name_any() != *name)
@@ -46,7 +47,7 @@ pub fn kept_volumes(
     all
 }
 
-/// What is said of them. `None`: there are none.
+/// Returns the user-facing message about the retained PVCs, or `None` if there are none.
 #[must_use]
 pub fn words(observed: &Observed, kept: &[String], leader: Leader<'_>) -> Option<String> {
     if kept.is_empty() {

@@ -1,7 +1,8 @@
-//! The life of instances: made, tended and replaced. Their end is `retirement`'s.
+//! Plans the creation, maintenance and rolling replacement of instances. `retirement` plans their
+//! removal.
 //!
-//! Pure. Never deletes the primary's pod while its volume claim is going away, and never makes an instance where the policy
-//! doesn't permit it.
+//! The primary's pod is never deleted while its PVC is terminating, and no instance is created
+//! where the policy does not permit it.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -31,7 +32,7 @@ use domicile_api::privacy_data_store::{Durability, InstanceRole, InstanceStatus}
 use domicile_api::residency_policy::Data;
 use domicile_rules::residency::locate;
 
-/// An instance's certificate.
+/// Plans the issuance or renewal of an instance's certificate, or an update of its CA bundle.
 pub fn certify(observed: &Observed, instance: &str, now: Timestamp, steps: &mut Vec<Step>) {
     let store = &observed.store;
     let mut wanted = certificates::dns_names(
@@ -43,7 +44,8 @@ pub fn certify(observed: &Observed, instance: &str, now: Timestamp, steps: &mut 
     let authorities = observed.authorities.as_ref();
     let current = observed.certificates.get(instance);
     match (authorities, current) {
-        // The authority was lost, and is made anew first: others don't trust it yet.
+        // The CA was lost and is being recreated. Keep the certificate, because the other instances
+        // do not trust the new CA yet.
         (None, Some(_)) => {}
         (Some(a), Some(c))
             if !c.outdated(now, &a.active.id, rotation::trusted(observed, a), &wanted) =>
@@ -61,7 +63,8 @@ pub fn certify(observed: &Observed, instance: &str, now: Timestamp, steps: &mut 
     }
 }
 
-/// Whether this instance may be made, or made again, where it is placed: the primary where a primary may be.
+/// Returns whether the policy permits creating or recreating the instance in its region, given its
+/// role.
 #[must_use]
 pub fn may_be_made(
     observed: &Observed,
@@ -78,14 +81,15 @@ pub fn may_be_made(
     lawful.permissions.permits(data, &instance.place.region)
 }
 
-/// Whether this is the primary of an initialised store, without a volume: an empty one in its place would
-/// pass for the store's data.
+/// Returns whether the instance is the primary of an initialized store and has no PVC. The PVC must
+/// not be recreated, because an empty volume would be mistaken for the store's data.
 #[must_use]
 pub fn volume_lost(observed: &Observed, instance: &Instance<'_>, primary: &str) -> bool {
     instance.name == primary && instance.claim.is_none() && initialised(observed)
 }
 
-/// An instance's volume claim and pod.
+/// Plans the creation of an instance's PVC and pod, and the deletion of a pod that must be
+/// recreated.
 pub fn populate(
     observed: &Observed,
     lawful: &Lawful,
@@ -102,7 +106,8 @@ pub fn populate(
     }
     match instance.claim {
         None => {
-            // 0: the store is to begin here. The term follows once the volume is known to hold data.
+            // Term 0 marks the bootstrap PVC. The real term is set once the volume is known to hold
+            // data.
             let mark = (instance.name == leader.name).then_some(0);
             steps.push(Step::Create(
                 Object::Claim,
@@ -115,7 +120,7 @@ pub fn populate(
         Some(claim) => tend_claim(observed, instance, claim, leader, steps),
     }
     match instance.pod {
-        // A claim that is going away must go before its pod may use the name again.
+        // Wait until the terminating PVC is gone before creating a pod that would use it.
         None if instance.claim.is_some_and(ending) => {}
         None if stale_stamp(observed, &instance.place.region) => {}
         None => {
@@ -144,15 +149,18 @@ pub fn populate(
     }
 }
 
-/// The mark of the disk that an instance's volume is on, if that matters: somebody may bring back a whole cluster from snapshots.
+/// Returns the ID of the disk behind an instance's volume. Only multi-cluster stores need it, to
+/// detect that a whole cluster was restored from snapshots.
 pub(super) fn disk<'a>(observed: &'a Observed, instance: &str) -> Option<&'a str> {
     let several = !observed.store.spec.other_clusters().is_empty();
     let volume = observed.volumes.get(instance).filter(|_| several)?;
     volume.disk.as_deref()
 }
 
-/// What a pod is told of its disk. A claim of which the volume is made only for that pod may have a snapshot as its source: whatever is on it
-/// then, was on another disk.
+/// Returns the disk ID to pass to a new pod.
+///
+/// An unbound PVC gets a placeholder that marks the disk as new. The PVC may have a snapshot as its
+/// source, in which case any data on it came from another disk.
 fn told_disk(observed: &Observed, instance: &Instance<'_>) -> Option<String> {
     if let Some(disk) = disk(observed, &instance.name) {
         return Some(disk.to_owned());
@@ -162,14 +170,18 @@ fn told_disk(observed: &Observed, instance: &Instance<'_>) -> Option<String> {
     Some(format!("{}{}", env::NEW_DISK, claim.uid()?))
 }
 
-/// Whether a pod that waits for a node asks for another than one made now would: a Region that was changed and put right
-/// again leaves such pods, for which there will never be a node. By what was asked for and not by what the pod says: others
-/// may have added to that.
+/// Returns whether a pod was created with other node requirements than a new pod would have.
+///
+/// A Region that was changed and then reverted leaves such pods, which can never be scheduled. The
+/// comparison uses the recorded hash instead of the pod's affinity, which other controllers may
+/// have extended.
 fn seeks_another_node(observed: &Observed, pod: &Pod, region: &str) -> bool {
     let asked = pod.annotations().get(labels::NODES_HASH);
     asked.is_some_and(|asked| *asked != Witnesses::of(&observed.regions, region).hash(region))
 }
 
+/// Plans updates to the primary term annotation of a PVC and, while it is unbound, to its zone
+/// label.
 fn tend_claim(
     observed: &Observed,
     instance: &Instance<'_>,
@@ -209,8 +221,9 @@ fn tend_claim(
     }
 }
 
-/// Whether a node carries the region's stamp and isn't there (any more): the scheduler would still take it. The stamp
-/// goes within a moment, and that change begins the next pass.
+/// Returns whether a node has the region's verified label but is no longer in the region, so that
+/// the scheduler could still choose it. The label is removed shortly, which triggers another
+/// reconciliation.
 fn stale_stamp(observed: &Observed, region: &str) -> bool {
     let regions = || observed.regions.iter().map(AsRef::as_ref);
     observed.nodes.iter().any(|n| {
@@ -221,26 +234,28 @@ fn stale_stamp(observed: &Observed, region: &str) -> bool {
     })
 }
 
-/// On its way out.
 #[must_use]
 pub fn ending(claim: &PersistentVolumeClaim) -> bool {
     claim.metadata.deletion_timestamp.is_some()
 }
 
-/// Evicted, or ended otherwise: such a pod never runs again.
+/// Returns whether the pod is in a terminal phase, for example after an eviction.
 pub(super) fn finished(pod: &Pod) -> bool {
     let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
     matches!(phase, Some("Failed" | "Succeeded"))
 }
 
-/// How long a container must have run, for its end to be nothing that it does again at once.
+/// A container that ran for at least this long is not expected to fail again immediately.
 const RAN_WELL: SignedDuration = SignedDuration::from_secs(5);
-/// How old a pod must have been when it was killed: so many seconds pass between two that are made anew for this.
+/// The minimum age of a pod when its container was killed. This limits how often pods are recreated
+/// to skip the backoff.
 const SETTLED: SignedDuration = SignedDuration::from_secs(60);
 
-/// Killed after it had run well, and now kept from coming back by the kubelet, whose pauses grow to five minutes with
-/// every kill: a standby is missing meanwhile, and with it perhaps the next failover. A new pod begins at once. One
-/// that dies soon after its start, or again and again, is left to the kubelet's pauses.
+/// Returns whether a container was killed after a healthy run and is now in `CrashLoopBackOff`.
+///
+/// The kubelet's backoff grows to five minutes, during which a standby is missing and a failover
+/// may be impossible. A new pod starts immediately. Containers that die soon after starting, or
+/// repeatedly, are left to the backoff.
 fn held_back(pod: &Pod) -> bool {
     let Some(created) = &pod.metadata.creation_timestamp else {
         return false;
@@ -265,10 +280,10 @@ fn held_back(pod: &Pod) -> bool {
     })
 }
 
-/// 128 and the number of the signal, as container runtimes tell an end by one.
+/// Container runtimes report termination by a signal as 128 plus the signal number.
 const SIGKILLED: i32 = 128 + 9;
 
-/// Deletes exactly this pod.
+/// Returns the step that deletes this pod, with its UID as a precondition.
 #[must_use]
 pub fn delete_pod(pod: &Pod) -> Step {
     Step::Delete {
@@ -278,13 +293,16 @@ pub fn delete_pod(pod: &Pod) -> Step {
     }
 }
 
-/// Pods made from an older description, and those that wait for a restart, are replaced one at a time, the
-/// primary last, and only while every other instance is ready: a bad image then costs one standby and no more.
-/// The primary hands over by itself when its pod is deleted. A pod that isn't ready itself may always be
-/// replaced, or a bad image could never be mended. One that serves and couldn't come back is left. Whether one was.
+/// Plans the next step of a rolling update, and returns whether it deletes a pod.
 ///
-/// A pod whose claim is going away is left: its end would be the volume's. While that is the primary's,
-/// nobody is replaced, since the copies may be all there is soon.
+/// Pods that are outdated or need a restart are replaced one at a time, the primary last, and only
+/// while all other instances are ready. A bad image therefore costs at most one standby. The
+/// primary performs a switchover when its pod is deleted.
+///
+/// - An unready pod can always be replaced, or a bad image could never be fixed.
+/// - A serving pod that could not be recreated is kept.
+/// - A pod whose PVC is terminating is kept, because deleting it would delete the volume. If that
+///   is the primary's PVC, no pod is replaced, because the standbys may soon be the only copies.
 pub fn renew(
     observed: &Observed,
     instances: &[Instance<'_>],
@@ -299,7 +317,8 @@ pub fn renew(
     {
         return false;
     }
-    // One that couldn't come back stays as it is: its place isn't permitted any more, or nobody knows where its nodes are.
+    // A pod cannot be recreated if its location is no longer permitted or its region has no usable
+    // node.
     let returns = |i: &Instance<'_>| {
         may_be_made(observed, lawful, i, primary)
             && !outside.running.contains_key(&i.name)
@@ -320,7 +339,7 @@ pub fn renew(
     let Some(next) = candidates.first() else {
         return false;
     };
-    // One that is ending isn't ready: no second is taken down before its successor is up.
+    // A terminating pod is not ready, so no second pod is deleted before its replacement is up.
     let others_ready = instances
         .iter()
         .filter(|i| i.name != next.name)
@@ -344,8 +363,8 @@ pub(super) fn entry<'a>(observed: &'a Observed, name: &str) -> Option<&'a Instan
     status.instances.iter().find(|e| e.name == name)
 }
 
-/// Whether another pod may be taken down as far as commits go: not while they already wait for a standby that
-/// has just come back and isn't counted yet.
+/// Returns whether commits can tolerate the loss of another pod. They cannot while they already
+/// wait for a standby that has just returned and does not count toward the quorum yet.
 fn carried(observed: &Observed, primary: &str) -> bool {
     let required = observed.store.spec.durability == Durability::Required;
     let governed = observed

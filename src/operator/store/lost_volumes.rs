@@ -1,8 +1,8 @@
-//! Volumes that are lost: with their node, or with their PersistentVolume.
+//! Detects volumes whose node or PersistentVolume no longer exists, and plans to re-clone their
+//! instances from the primary.
 //!
-//! Owns the conditions under which one is given up, and made anew as an empty one that copies the primary.
-//! Pure. Never gives up the primary's volume, nor any while the rest doesn't carry every commit without it: what
-//! is unreachable may still be the last good copy.
+//! An unreachable volume may still be the last good copy. The primary's volume is therefore never
+//! deleted, and another volume only if the remaining instances hold every commit.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
@@ -22,28 +22,28 @@ use domicile_api::privacy_data_store::{InstanceElsewhere, InstanceRole, Instance
 use domicile_rules::residency::NodeFacts;
 use domicile_rules::residency::violations::Affinity;
 
-/// A pod waits this long for its volume before that counts as lost: a node that registers anew, or a volume
-/// that is late, must not cost a copy.
+/// How long a pod must be unscheduled before its volume counts as lost. A node that re-registers,
+/// or a late volume, must not cost a copy of the data.
 const PATIENCE: SignedDuration = SignedDuration::from_secs(60);
 
-/// What of a volume matters: which nodes reach it, and on which alone it can be.
+/// The location and identity of a PersistentVolume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VolumeReach {
-    /// There is no such PersistentVolume.
+    /// Whether the PersistentVolume no longer exists.
     pub gone: bool,
-    /// A mark of the disk that it is on, as its storage system knows it.
+    /// A hash that identifies the underlying disk in its storage system.
     pub disk: Option<String>,
-    /// The nodes that it is on, as label and value; the label "" is the node's name. Empty: it isn't tied to
-    /// single nodes.
+    /// The nodes that the volume is tied to, as (label, value). An empty label stands for the node
+    /// name. The list is empty if the volume is not tied to individual nodes.
     pub nodes: Vec<(String, String)>,
-    /// Its node affinity. None: nothing is said of where it is.
+    /// The volume's required node affinity, if it has one.
     pub affinity: Option<Affinity>,
-    /// Its StorageClass is vouched for: its volumes stay in the region of the node for which they were made.
+    /// Whether the StorageClass is annotated as keeping volumes in the region of the node that they
+    /// were provisioned for.
     pub vouched: bool,
 }
 
 impl VolumeReach {
-    /// Of a PersistentVolume.
     #[must_use]
     pub fn of(volume: &PersistentVolume) -> Self {
         Self {
@@ -76,7 +76,7 @@ impl VolumeReach {
                 )
                 .find(|(_, e)| e.operator == "In");
             let Some((key, expression)) = single else {
-                // One alternative that isn't tied to a node: the volume may be reached from others.
+                // This term is not tied to a node, so other nodes may be able to reach the volume.
                 return Vec::new();
             };
             let values = expression.values.iter().flatten();
@@ -85,7 +85,7 @@ impl VolumeReach {
         nodes
     }
 
-    /// No node has it, or ever will.
+    /// Returns whether the volume is missing or none of the nodes that it is tied to exists.
     fn lost(&self, nodes: &[NodeFacts]) -> bool {
         let there = |(label, value): &(String, String)| {
             nodes.iter().any(|n| {
@@ -96,40 +96,40 @@ impl VolumeReach {
                 }
             })
         };
-        // Without any node nothing is known of nodes.
+        // An empty node list means that the nodes are unknown, not that they are gone.
         self.gone || (!nodes.is_empty() && !self.nodes.is_empty() && !self.nodes.iter().any(there))
     }
 }
 
-/// What tells a disk from another that was made from a snapshot of it.
+/// Returns a hash that distinguishes a disk from one that was restored from its snapshot.
 fn disk(volume: &PersistentVolume) -> Option<String> {
     let spec = volume.spec.as_ref()?;
     let csi = spec
         .csi
         .as_ref()
         .map(|csi| json!([csi.driver, csi.volume_handle]));
-    // A folder of a node: its name is made up for each volume.
+    // For local and hostPath volumes, the directory name is unique to each volume.
     let folder = spec.local.as_ref().map(|local| &local.path);
     let folder = folder.or(spec.host_path.as_ref().map(|host| &host.path));
     let folder = folder.map(|path| json!([path, affinity(volume).map(|a| format!("{a:?}"))]));
     Some(hash(&csi.or(folder)?))
 }
 
-/// The node affinity of a volume, as requirements.
+/// Returns the required node affinity of a volume.
 fn affinity(volume: &PersistentVolume) -> Option<Affinity> {
     let affinity = volume.spec.as_ref()?.node_affinity.as_ref()?;
     affinity.required.as_ref().map(selectors::affinity)
 }
 
-/// Labels that tell one node from all others, as provisioners of local volumes use them. A zone's nodes may all
-/// be away for a night and come back with the zone's volumes.
+/// Returns whether a label identifies a single node, as used by local volume provisioners. Zone
+/// labels do not count: all nodes of a zone can disappear for a while and return with its volumes.
 fn names_a_node(label: &str) -> bool {
     ["/hostname", "/node", "/nodename"]
         .iter()
         .any(|end| label.ends_with(end))
 }
 
-/// Whether a pod waits for a node.
+/// Returns whether a pod is waiting to be scheduled.
 pub(super) fn unplaced(pod: &Pod) -> bool {
     let node = pod.spec.as_ref().and_then(|s| s.node_name.as_deref());
     pod.metadata.deletion_timestamp.is_none() && node.is_none_or(str::is_empty)
@@ -140,7 +140,8 @@ fn waits_for_long(pod: &Pod, now: Timestamp) -> bool {
     unplaced(pod) && since.is_some_and(|since| now.duration_since(since) >= PATIENCE)
 }
 
-/// Whether an instance's volume is lost, as far as can be told.
+/// Returns whether a bound PVC has lost its volume and its pod has been unscheduled for
+/// [`LOST_VOLUME_TIMEOUT`].
 #[must_use]
 pub fn is_lost(
     observed: &Observed,
@@ -156,7 +157,8 @@ pub fn is_lost(
         && (phase == Some("Lost") || volume.is_some_and(|v| v.lost(&observed.nodes)))
 }
 
-/// Gives up one lost volume, if the others carry on without it.
+/// Plans the deletion of the PVC and pod of one standby with a lost volume, if the other instances
+/// hold every commit.
 pub fn replace(
     observed: &Observed,
     instances: &[Instance<'_>],
@@ -197,7 +199,8 @@ pub fn replace(
             .iter()
             .filter(|i| i.name != leader.name && i.name != instance.name)
     };
-    // Half of the copies, as a commit waits for; of two, the primary's alone.
+    // A commit waits for half of the instances. With two instances, the primary's copy must
+    // suffice.
     let all = observed.store.spec.instances_everywhere();
     let acks = usize::try_from(all / 2).unwrap_or(0).max(1);
     let is_other = |e: &&InstanceElsewhere| e.name != leader.name;
@@ -249,7 +252,7 @@ mod tests {
         let local = volume(&on("kubernetes.io/hostname"));
         assert!(local.lost(&[node("w2")]));
         assert!(!local.lost(&[node("w2"), node("w1")]));
-        assert!(!local.lost(&[]), "nothing is known of nodes");
+        assert!(!local.lost(&[]), "an empty node list means that the nodes are unknown");
         assert!(volume(&on("topology.topolvm.io/node")).lost(&[node("w1")]));
         assert!(!volume(&on("topology.kubernetes.io/zone")).lost(&[node("w2")]));
         assert!(!volume(&json!([])).lost(&[node("w2")]));

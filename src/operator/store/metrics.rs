@@ -1,7 +1,7 @@
-//! Metrics of how stores serve.
+//! Exports instance counts and availability metrics for stores.
 //!
-//! Owns their names. They come from the stores' statuses when somebody asks, so that metrics and `kubectl` say the same. Only the operator
-//! that leads shows any.
+//! The values are computed from the stores' statuses at scrape time, so that they agree with
+//! `kubectl`. Only the leader exports them.
 
 use std::fmt;
 
@@ -15,7 +15,7 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
 use crate::backup::metrics::Shown;
 use crate::common::gauges::write_gauges;
 
-/// Collects them.
+/// The Prometheus collector for store metrics.
 #[derive(Clone, Default)]
 pub struct StoreMetrics(pub Shown);
 
@@ -38,15 +38,14 @@ struct UnavailableLabels {
     reason: String,
 }
 
-/// What is shown of a store.
+/// The metric values of one store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Line {
     of: StoreLabels,
-    /// How many instances it asks for.
     wanted: i64,
-    /// How many are ready, if anybody has counted.
+    /// `None` until the status has an instance count.
     ready: Option<i64>,
-    /// Why it accepts no writes, and for how many seconds.
+    /// The reason why the store accepts no writes, and the duration in seconds.
     unavailable: Option<(String, i64)>,
 }
 
@@ -64,7 +63,8 @@ fn line(store: &PrivacyDataStore, now: Timestamp) -> Line {
     }
 }
 
-/// Why a store accepts no writes, and since when. One that never had a primary has yet to begin.
+/// Returns why a store accepts no writes, and for how many seconds. A store that has never had a
+/// primary is starting, not unavailable.
 fn unavailable(store: &PrivacyDataStore, now: Timestamp) -> Option<(String, i64)> {
     let status = store.status.as_ref()?;
     let last = status.last_failover.as_ref()?;
@@ -72,7 +72,8 @@ fn unavailable(store: &PrivacyDataStore, now: Timestamp) -> Option<(String, i64)
     if condition.status != "False" {
         return None;
     }
-    // A reason that has taken another's place doesn't move the condition's time. Whoever was promoted since has served since.
+    // A change of reason does not update the condition's transition time. If a primary was promoted
+    // after that time, count from the promotion.
     let promoted = last.promoted_at.as_ref().map(|at| at.0);
     let since = promoted
         .filter(|_| condition.reason == reasons::NO_PRIMARY)
@@ -137,7 +138,8 @@ mod tests {
         .unwrap()
     }
 
-    /// A store whose condition Available is as given since 12:00, and whose primary was promoted then.
+    /// Returns a status whose `Available` condition last changed at 12:00 and whose primary was
+    /// promoted at `promoted`.
     fn status(available: &str, reason: &str, promoted: &str) -> Value {
         json!({
             "summary": "2/3",
@@ -162,7 +164,7 @@ mod tests {
             of(&status("False", "NoPrimary", before)),
             since("NoPrimary", 60)
         );
-        // Commits waited at first, and then the primary fell, whose own promotion was later than that.
+        // Commits were blocked first, then a primary was promoted, and then that primary failed.
         assert_eq!(
             of(&status("False", "NoPrimary", after)),
             since("NoPrimary", 10)
@@ -173,7 +175,7 @@ mod tests {
         );
         let mut new = status("False", "NoPrimary", before);
         new["lastFailover"] = Value::Null;
-        assert_eq!(of(&new), None, "it has yet to begin");
+        assert_eq!(of(&new), None, "the store has never had a primary");
     }
 
     #[test]

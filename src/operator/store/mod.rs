@@ -1,8 +1,8 @@
-//! The controller of `PrivacyDataStore`.
+//! The `PrivacyDataStore` controller.
 //!
-//! A pass: [`observe`] → [`plan`], which begins by [`validate`] → [`apply`] → [`attest`] → [`report`]. `plan` is pure; the others
-//! hold a client.
-//! Never: decides a failover; is needed for a store to keep serving.
+//! Each reconciliation runs [`observe`], [`plan`] (which starts with [`validate`]), [`apply`],
+//! [`attest`] and [`report`]. Planning is pure, and the other stages call the API server. The
+//! controller never decides a failover, and stores keep serving without it.
 
 pub mod annotations;
 pub mod app_secret;
@@ -76,29 +76,28 @@ use plan::Plan;
 use step::Step;
 use stores::Stores;
 
-/// A store as it comes: perhaps not understood.
+/// A store that may have failed to deserialize.
 type Guarded = DeserializeGuard<PrivacyDataStore>;
 
-/// Every store is looked at this often even if nothing was heard: certificates age, and a namespace's labels
-/// aren't watched. Reads only.
+/// How often each store is reconciled without a watch event, because certificates age and not all
+/// namespace labels are watched. A resync that finds no change only reads.
 const RESYNC: Duration = Duration::from_secs(60);
-/// Stores reconciled at the same time.
 pub const CONCURRENCY: usize = 8;
-/// Between two looks at which stores are concerned by what changed around them.
+/// The minimum interval between checks for stores that a topology change affects.
 const PACE: Duration = Duration::from_millis(200);
 
-/// A pass that failed.
+/// A failed reconciliation of a store.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The world couldn't be read, or the status not written.
+    /// Reading the cluster state or writing the status failed.
     #[error("{}", super::common::context::words(.0))]
     Io(#[from] anyhow::Error),
-    /// A step didn't succeed.
+    /// A step of the plan failed.
     #[error(transparent)]
     Apply(#[from] ApplyError),
 }
 
-/// Runs until the process ends.
+/// Runs the controller until the process exits.
 pub async fn run(stores: Arc<Stores>, references: Arc<References>, triggers: Triggers) {
     let concerned = affected::stream(
         stores.ctx.clone(),
@@ -147,17 +146,17 @@ pub async fn run(stores: Arc<Stores>, references: Arc<References>, triggers: Tri
             by_label,
         )
         .reconcile_on(concerned)
-        // Unbounded here: see `passes` of the operator's `Context`.
+        // Concurrency is limited by the semaphore in the operator's `Context`, not here.
         .with_config(Config::default().debounce(Duration::from_millis(50)))
         .run(logged("store", reconcile), on_error, stores)
         .for_each(|outcome| async move {
-            // Failures are logged where they happen; an object that is gone meanwhile is no failure.
+            // Failures are logged where they occur, and an object that was deleted in the meantime
+            // is not a failure.
             drop(outcome);
         })
         .await;
 }
 
-/// One pass.
 async fn reconcile(object: Arc<Guarded>, stores: Arc<Stores>) -> Result<Action, Error> {
     let passes = &stores.ctx.passes;
     let place = passes.acquire().await.map_err(anyhow::Error::from)?;
@@ -168,9 +167,10 @@ async fn reconcile(object: Arc<Guarded>, stores: Arc<Stores>) -> Result<Action, 
     let plan = plan(&stores, &mut observed, now);
     let (steps, release) = plan.steps_and_release();
     let mut applied = apply::apply(&stores, &observed.store, steps).await;
-    // Instances that don't answer keep nobody else waiting.
+    // Release the permit, so that unresponsive instances do not delay other stores during
+    // attestation.
     drop(place);
-    // Whatever became of the steps: what was seen was seen.
+    // Attest the observed state even if a step failed.
     let attested = attest::attest(&stores, &observed, now).await;
     if applied.is_ok() {
         applied = apply::apply(&stores, &observed.store, release).await;
@@ -186,11 +186,13 @@ async fn reconcile(object: Arc<Guarded>, stores: Arc<Stores>) -> Result<Action, 
     Ok(Action::requeue(pause))
 }
 
-/// What there is of a store. `None`: it is gone, or can't be understood, which is said.
+/// Reads the state of a store. Returns `None` if the store is gone, or if it cannot be parsed,
+/// which is reported on the object.
 async fn observe(stores: &Stores, object: &Guarded) -> anyhow::Result<Option<Observed>> {
     let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
     if let Err(error) = &object.0 {
-        // Its finalizer would hold its namespace for ever. Volumes are kept, whatever its deletion policy was.
+        // The finalizer of an unparsable store would block namespace deletion forever. Its volumes
+        // are retained regardless of its deletion policy.
         unreadable::complain::<PrivacyDataStore>(
             &stores.ctx,
             &namespace,
@@ -202,7 +204,7 @@ async fn observe(stores: &Stores, object: &Guarded) -> anyhow::Result<Option<Obs
         .await?;
         return Ok(None);
     }
-    // Boxed: it holds everything that is read of a store.
+    // Boxed because the future holds all of the observed state.
     let observed = Box::pin(observe::observe(stores, &namespace, &name)).await?;
     if observed.is_none() {
         stores.ctx.metrics.forget(&namespace, &name);
@@ -210,7 +212,9 @@ async fn observe(stores: &Stores, object: &Guarded) -> anyhow::Result<Option<Obs
     Ok(observed)
 }
 
-/// What is to be done. A store that would be stopped for the sake of residency, and whose turn it isn't, goes on.
+/// Plans the reconciliation and records the residency metrics. If the plan would stop the store for
+/// a residency violation but the rate limit forbids that now, plans again with the store left
+/// running.
 fn plan(stores: &Stores, observed: &mut Observed, now: Timestamp) -> Plan {
     let settings = &stores.ctx.settings;
     let mut plan = plan::plan(observed, settings, now);
@@ -230,7 +234,7 @@ fn plan(stores: &Stores, observed: &mut Observed, now: Timestamp) -> Plan {
     plan
 }
 
-/// What to say now that the steps were tried.
+/// Returns the status to report after the steps have been attempted.
 fn draft_after(
     plan: &Plan,
     observed: &Observed,
@@ -241,7 +245,8 @@ fn draft_after(
     if let Err(error) = applied {
         let names_primary = |step: &Step| matches!(step, Step::RecordPrimary { .. });
         if plan.steps.iter().any(names_primary) {
-            // It may have been refused because another operator was first: its word stands.
+            // Recording the primary may have failed because another operator was first, so keep the
+            // recorded values.
             let status = observed.store.status.as_ref();
             draft.primary = status.and_then(|s| s.primary.clone());
             draft.term = status.and_then(|s| s.term);
@@ -253,7 +258,7 @@ fn draft_after(
     draft
 }
 
-/// Counts a pass that succeeded, and what it has stopped and erased.
+/// Counts a successful reconciliation, and the instances and PVCs that it fenced and erased.
 fn count(metrics: &Metrics, store: &PrivacyDataStore, steps: &[Step], released: bool) {
     let (name, namespace) = (store.name_any(), store.namespace().unwrap_or_default());
     let events = |wanted: &str| {
@@ -268,7 +273,7 @@ fn count(metrics: &Metrics, store: &PrivacyDataStore, steps: &[Step], released: 
     metrics.count_success(&namespace, &name);
 }
 
-// The controller hands these over by value.
+// The kube-rs controller passes these arguments by value.
 #[allow(clippy::needless_pass_by_value)]
 fn on_error(object: Arc<Guarded>, error: &Error, stores: Arc<Stores>) -> Action {
     let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());

@@ -1,7 +1,6 @@
-//! To which nodes an instance's pod may go, as the scheduler is told.
+//! Builds the scheduling affinity of instance pods.
 //!
-//! Owns the pod's affinity, and what is asked of nodes beside the stamp that only the operator sets. Pure. Never lets a pod
-//! onto a node that isn't in its region by every witness.
+//! A pod may run only on a node whose location signals all agree with the instance's region.
 
 use kube::ResourceExt;
 use serde_json::{Value, json};
@@ -13,20 +12,22 @@ use domicile_api::{PrivacyDataStore, Region, labels};
 use domicile_rules::placement::Placed;
 use domicile_rules::residency::told_by_labels;
 
-/// What a Region's nodes carry beside the stamp.
+/// The labels that a Region requires of its nodes, in addition to the verified region label.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Witnesses {
-    /// Its labels. Asked of the scheduler as well, so that a stamp which the operator hasn't taken back yet attracts no pod.
+    /// The required labels. They are part of the affinity so that a stale verified region label
+    /// cannot attract pods.
     pub labels: BTreeMap<String, String>,
-    /// Labels with the values that take a node out.
+    /// The label values that exclude a node from the Region.
     pub except: BTreeMap<String, Vec<String>>,
-    /// They say it all: who carries them is there, stamp or not. An autoscaler adds nodes only for labels that it knows, and
-    /// where nodes can't be labelled there are no stamps.
+    /// Whether the labels alone identify the Region, so that nodes without a verified region label
+    /// also qualify. Autoscalers add nodes only for labels that they know, and some clusters do not
+    /// allow labeling nodes.
     pub suffice: bool,
 }
 
 impl Witnesses {
-    /// Those of a Region.
+    /// Returns the requirements of the named Region, or empty requirements if it does not exist.
     #[must_use]
     pub fn of(regions: &[Arc<Region>], region: &str) -> Self {
         let all = || regions.iter().map(AsRef::as_ref);
@@ -38,13 +39,14 @@ impl Witnesses {
         })
     }
 
-    /// Hash of what is asked of nodes of this region.
+    /// Returns a hash of the node selector terms for the region.
     #[must_use]
     pub fn hash(&self, region: &str) -> String {
         hash(&json!(self.terms(region, &[])))
     }
 
-    /// What a node must carry to be taken, as alternatives; `beside`: what it must in any case.
+    /// Returns the alternative node selector terms. Each term also includes the `extra`
+    /// expressions.
     #[must_use]
     pub fn terms(&self, region: &str, beside: &[Value]) -> Vec<Value> {
         let shown = self.labels.iter().map(|(key, value)| one_of(key, value));
@@ -69,8 +71,10 @@ fn one_of(key: &str, value: &str) -> Value {
     json!({ "key": key, "operator": "In", "values": [value] })
 }
 
-/// The region is required, on the label that only the operator sets. So is the zone, where there is one, until there is a
-/// volume: that decides from then on, and a zone's name may change.
+/// Builds the affinity of an instance's pod.
+///
+/// The region is always required. The zone is required only until the PVC is bound, because the
+/// volume then determines the location and zone names can change.
 pub(super) fn affinity(
     store: &PrivacyDataStore,
     place: &Placed,
@@ -104,7 +108,7 @@ pub(super) fn affinity(
 mod tests {
     use super::*;
 
-    /// Some clouds call the zone of a machine another name after a restart.
+    /// Some clouds rename a machine's zone after a restart.
     #[test]
     fn a_zone_is_required_until_there_is_a_volume_and_preferred_from_then_on() {
         let store: PrivacyDataStore = serde_json::from_value(json!({

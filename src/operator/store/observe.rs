@@ -1,10 +1,10 @@
-//! Reads the world of one store into a plain struct.
+//! Reads everything that planning needs to know about one store into a plain struct.
 //!
-//! Owns every read that a pass makes. Nodes, Regions and policies come from caches that watches keep; what
-//! belongs to the store is listed afresh, since a stale view of one's own children is how controllers delete
-//! what they should not.
-//! Never writes, and never decides. Keys and passwords stay in here and in `apply`: [`Observed`] only says
-//! whether they exist and how long they last.
+//! Nodes, Regions and policies come from the watch caches. The store's own objects are listed from
+//! the API server each time, because a stale view of them could lead to wrong deletions.
+//!
+//! This module only reads. Keys and passwords stay here and in `apply`: [`ObservedState`] records
+//! only whether they exist and when they expire.
 
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim, Pod, Secret};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -37,89 +37,94 @@ use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, la
 use domicile_rules::residency::NodeFacts;
 use domicile_rules::residency::volumes::Class;
 
-/// What a pass knows.
+/// The state of a store and its environment at the start of a reconciliation.
 #[derive(Clone, Debug)]
 pub struct Observed {
-    /// The store as it is now, not as the cache had it.
+    /// The store, read from the API server rather than the cache.
     pub store: Arc<PrivacyDataStore>,
-    /// Why nothing is to be made of it in this cluster.
+    /// Why the store cannot run in this cluster, if `spec.clusters` does not match the operator's
+    /// cluster name.
     pub not_here: Option<String>,
-    /// What its clusters have in common, or why that can't be used. None: it names nothing.
+    /// Facts about the Secret that the store's clusters share, or why it is unusable. `None` if the
+    /// spec references none.
     pub shared: Option<Result<SharedFacts, String>>,
-    /// Whether instances know by what the witness's bucket is opened, or why nobody does. None: it names none.
+    /// Whether the instances have the current credentials for the witness bucket, or why those are
+    /// unavailable. `None` if the spec names no bucket.
     pub witness: Option<Result<bool, Problem>>,
-    /// Labels of its namespace.
     pub namespace_labels: BTreeMap<String, String>,
-    /// Its namespace is being deleted: nothing can be made in it any more.
+    /// Whether the namespace is being deleted, so that no objects can be created in it.
     pub namespace_ending: bool,
-    /// The policy it refers to, if it exists.
+    /// The store's residency policy, if it exists.
     pub policy: Option<Arc<ResidencyPolicy>>,
-    /// The policy that its namespace names as its ceiling, if it names one and that exists.
+    /// The policy that the namespace names as the upper bound for its stores, if it exists.
     pub ceiling: Option<Arc<ResidencyPolicy>>,
-    /// The class of the volumes that it still lacks.
+    /// The StorageClass for the PVCs that have yet to be created.
     pub storage_class: StorageClassSeen,
-    /// Whether volumes of a class can grow. Only of classes with volumes that are to.
+    /// Whether each StorageClass allows volume expansion. Covers only the classes of volumes that
+    /// need to grow.
     pub growable: BTreeMap<String, bool>,
-    /// Every Region.
+    /// All Regions, sorted by name.
     pub regions: Vec<Arc<Region>>,
-    /// Every node.
     pub nodes: Vec<NodeFacts>,
-    /// The nodes that are being emptied: cordoned.
+    /// The names of the cordoned nodes.
     pub emptied: BTreeSet<String>,
-    /// One more instance is asked for than a person did, while one of them is. Set by `spare_copy`.
+    /// Whether a temporary standby was added to the spec so that a node can be drained. Set during
+    /// planning.
     pub makes_spare: bool,
-    /// The store's pods.
     pub pods: Vec<Pod>,
-    /// The store's volume claims, also those retained from an earlier store of this name.
+    /// The store's PVCs, including those retained from an earlier store of the same name.
     pub claims: Vec<PersistentVolumeClaim>,
-    /// What is known of the volumes of those claims, by claim.
+    /// The volumes bound to `pvcs`, by PVC name.
     pub volumes: BTreeMap<String, VolumeReach>,
-    /// The store's other objects, by kind and name.
+    /// The store's other child objects, by kind and name.
     pub children: BTreeMap<(ChildKind, String), DynamicObject>,
-    /// The certificate authorities, if there is one that signs.
+    /// The store's CAs, if it has an active one.
     pub authorities: Option<certificates::Authorities>,
-    /// Instances' certificates, by instance.
+    /// The instance certificates, by instance name.
     pub certificates: BTreeMap<String, certificates::CertificateFacts>,
-    /// Hash annotation of the application's Secret, if it exists.
+    /// The hash annotation of the application Secret, if the Secret exists. Empty if the Secret
+    /// must be rewritten.
     pub app_secret: Option<String>,
-    /// Hash annotations of the Secrets for who connects another way, where they exist and have the same password.
+    /// The hash annotations of the pooler and external connection Secrets that exist and have the
+    /// application's password.
     pub other_ways: BTreeMap<Way, String>,
-    /// What is wrong with the application's password, if a person has set it.
+    /// The problem with a user-supplied application password, if any.
     pub unusable_password: Option<Unusable>,
-    /// The Secrets of declared roles.
+    /// The Secrets of the declared roles.
     pub roles: RoleSecrets,
-    /// The names of Secrets of this store that exist, with their uids.
+    /// The UIDs of the store's Secrets, by name.
     pub secrets: BTreeMap<String, String>,
-    /// The image that can't be used, if `store` has another one for that. Set by `image`.
+    /// The incompatible image from the spec, if `store` was changed to use the running image
+    /// instead. Set by `image`.
     pub refused_image: Option<RefusedImage>,
-    /// Objects of a deleted store of the same name, which are still to go.
+    /// The objects of a deleted store of the same name that still await garbage collection.
     pub inherited: Vec<String>,
-    /// The term of the last failover that this operator has announced.
+    /// The term of the last failover for which this operator has emitted an event.
     pub announced_failover: Option<i64>,
-    /// How much is borne before a copy or the store is stopped for the sake of residency.
+    /// The grace period and the rate limit for stopping instances that violate the residency
+    /// policy.
     pub forbearance: Forbearance,
-    /// The store must not be stopped now for the sake of residency: others were, a moment ago.
+    /// Whether the store must not be stopped for a residency violation now, because other stores
+    /// were stopped recently.
     pub held_back: bool,
-    /// The workflows whose requests it keeps. Looked for only when it is being deleted.
+    /// The workflows whose ledger blocks deletion of the store. Read only while the store is being
+    /// deleted.
     pub keeps: Vec<String>,
 }
 
-/// The StorageClass that new volumes would be of.
+/// The StorageClass that new PVCs would use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum StorageClassSeen {
-    /// Every instance has its volume claim.
+    /// Every instance already has a PVC.
     #[default]
     NotNeeded,
-    /// There is none of this name; `None`: none that is the cluster's default.
+    /// The named class does not exist, or, for `None`, the cluster has no default class.
     Missing(Option<String>),
-    /// This one.
     Found(Class),
 }
 
-/// Reads everything. `None`: the store is gone.
-///
-/// # Errors
-/// If a read fails or takes too long; nothing has been changed then.
+/// Reads the state of a store. Returns `None` if the store no longer exists, and fails if any read
+/// fails or times out.
 pub async fn observe(
     stores: &Stores,
     namespace: &str,
@@ -241,10 +246,8 @@ pub async fn observe(
     Ok(Some(observed))
 }
 
-/// The password in the Secret that a store names for it, or why it can't be used. `None`: it names none.
-///
-/// # Errors
-/// As the API server's.
+/// Reads the application password from the Secret that the spec references. Returns `None` if the
+/// spec references none. The inner error explains why the password is unusable.
 pub(super) async fn named_password(
     ctx: &Context,
     store: &PrivacyDataStore,
@@ -258,10 +261,8 @@ pub(super) async fn named_password(
     }
 }
 
-/// The Secret that the store's clusters have in common, if it names one that exists.
-///
-/// # Errors
-/// As the API server's.
+/// Fetches the Secret named in `spec.sharedSecretRef`. Returns `None` if the field is unset or the
+/// Secret does not exist.
 pub(super) async fn shared(
     ctx: &Context,
     store: &PrivacyDataStore,
@@ -287,17 +288,14 @@ async fn shared_password(
         return Ok(None);
     };
     let found = shared(ctx, store).await?;
-    // Never one that other clusters don't have.
+    // Never fall back to a generated password, which the other clusters would not have.
     Ok(Some(match found {
         Some(secret) => shared_secret::password(&secret, key),
         None => Err(format!("Secret {} does not exist", named.name)),
     }))
 }
 
-/// The same of a declared role.
-///
-/// # Errors
-/// As the API server's.
+/// Like [`referenced_password`], for a declared role.
 pub(super) async fn named_by_role(
     ctx: &Context,
     store: &PrivacyDataStore,
@@ -345,8 +343,8 @@ async fn read_password(
     Ok(found)
 }
 
-/// The workflows that keep their requests in a store that is being deleted. What its status says of one that is gone
-/// holds nothing up.
+/// Returns the workflows whose ledger is in a store that is being deleted. Status entries for
+/// workflows that no longer exist are ignored.
 async fn keeps(ctx: &Context, store: &PrivacyDataStore) -> anyhow::Result<Vec<String>> {
     if store.metadata.deletion_timestamp.is_none() {
         return Ok(Vec::new());
@@ -370,7 +368,8 @@ async fn keeps(ctx: &Context, store: &PrivacyDataStore) -> anyhow::Result<Vec<St
     Ok(all)
 }
 
-/// The volumes of the store's claims. Volumes belong to the cluster: nobody else's are read.
+/// Fetches the PersistentVolumes bound to the store's PVCs. Volumes are cluster-scoped, so they are
+/// read by name and never listed.
 async fn volumes(
     ctx: &Context,
     claims: &[PersistentVolumeClaim],
@@ -399,7 +398,7 @@ async fn volumes(
     futures::future::join_all(all).await.into_iter().collect()
 }
 
-/// Whether somebody says of a class that its volumes stay in their region.
+/// Returns whether a StorageClass is annotated as keeping its volumes in their region.
 async fn vouched(ctx: &Context, class: Option<&str>) -> anyhow::Result<bool> {
     let Some(class) = class.filter(|c| !c.is_empty()) else {
         return Ok(false);
@@ -414,8 +413,8 @@ async fn vouched(ctx: &Context, class: Option<&str>) -> anyhow::Result<bool> {
 
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 
-/// The class of the volumes that are still to be made. Asked for only then: a store that has all its volumes
-/// doesn't care what became of their class.
+/// Fetches the StorageClass for new PVCs. Skips the read if the store has all its PVCs, because the
+/// class then no longer matters.
 async fn storage_class(
     ctx: &Context,
     store: &PrivacyDataStore,
@@ -442,7 +441,8 @@ async fn storage_class(
     }))
 }
 
-/// Whether volumes can grow that are smaller than asked for. Asked for only then.
+/// Returns whether each StorageClass allows expansion, for the classes of PVCs that are smaller
+/// than desired.
 async fn growable(
     ctx: &Context,
     store: &PrivacyDataStore,
@@ -459,7 +459,8 @@ async fn growable(
     Ok(all)
 }
 
-/// The default class, as the API server chooses it among several: the newest, then the first by name.
+/// Chooses among several default classes as the API server does: the newest, then the first by
+/// name.
 fn default_class(all: Vec<StorageClass>) -> Option<StorageClass> {
     all.into_iter()
         .filter(|c| {
@@ -473,7 +474,7 @@ fn default_class(all: Vec<StorageClass>) -> Option<StorageClass> {
         })
 }
 
-/// What of a class bears on where its volumes come to be.
+/// Extracts the properties of a StorageClass that determine where its volumes are provisioned.
 fn class_facts(class: &StorageClass) -> Class {
     let topologies = class.allowed_topologies.iter().flatten().map(|term| {
         let labels = term.match_label_expressions.iter().flatten();
@@ -483,7 +484,7 @@ fn class_facts(class: &StorageClass) -> Class {
     });
     Class {
         name: class.name_any(),
-        // Absent is Immediate, as the API server fills it in.
+        // The API server defaults an unset mode to `Immediate`.
         immediate: class.volume_binding_mode.as_deref() != Some("WaitForFirstConsumer"),
         found: class.provisioner == "kubernetes.io/no-provisioner",
         topologies: topologies.collect(),
@@ -491,7 +492,7 @@ fn class_facts(class: &StorageClass) -> Class {
 }
 
 impl Observed {
-    /// Notes what belongs to a store that had this one's name.
+    /// Records the objects that belong to a deleted store of the same name.
     fn note_inherited<'a>(&mut self, secrets: impl Iterator<Item = &'a ObjectMeta>) {
         let named = |kind: &str, object: &ObjectMeta| {
             let name = object.name.as_deref().unwrap_or_default();
@@ -505,7 +506,7 @@ impl Observed {
         self.inherited = pods.chain(children).chain(secrets).collect();
     }
 
-    /// Keeps of a Secret what planning needs, and nothing that is secret.
+    /// Records the facts about a Secret that planning needs, but no secret values.
     fn note_secret(
         &mut self,
         store: &str,
@@ -518,7 +519,8 @@ impl Observed {
         if secret_name == names::app_secret(store) {
             let hash = secret.annotations().get(super::build::HASH).cloned();
             let named = password.and_then(|p| p.as_deref().ok());
-            // A key removed or a password changed by hand: written anew, with the password that is there.
+            // If a key was removed or the password was edited, an empty hash causes a rewrite with
+            // the current password.
             self.app_secret = Some(
                 hash.filter(|_| app_secret::coherent(secret, named))
                     .unwrap_or_default(),
@@ -533,7 +535,7 @@ impl Observed {
     }
 }
 
-/// Caches iterate in random order; decisions must not depend on it.
+/// Sorts Regions by name, so that decisions do not depend on the cache's iteration order.
 fn sorted(mut regions: Vec<Arc<Region>>) -> Vec<Arc<Region>> {
     regions.sort_by_key(|r| r.name_any());
     regions

@@ -1,6 +1,7 @@
-//! Secrets for who connects another way than by the application's own: by the poolers, or from outside the cluster.
+//! Builds the connection Secrets for clients that connect through the pooler or from outside the
+//! cluster.
 //!
-//! Pure. The role and its password are the application's; only where they lead differs.
+//! These Secrets have the same role and password as the application Secret, but different hosts.
 
 use std::collections::BTreeMap;
 
@@ -11,20 +12,18 @@ use super::app_secret::{AppSecret, PASSWORD, encoded};
 use crate::common::object_parts::hash;
 use domicile_api::{PrivacyDataStore, names};
 
-/// Another way to a store.
+/// An alternative way to connect to a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Way {
-    /// By its poolers.
+    /// Through the connection pooler.
     Pooler,
-    /// From outside the cluster.
+    /// From outside the Kubernetes cluster.
     External,
 }
 
 impl Way {
-    /// All of them.
     pub const ALL: [Self; 2] = [Self::Pooler, Self::External];
 
-    /// The name of its Secret.
     #[must_use]
     pub fn secret(self, store: &str) -> String {
         match self {
@@ -43,16 +42,16 @@ impl std::fmt::Display for Way {
     }
 }
 
-/// What people connect with that come another way.
+/// The content of the connection Secret for one [`ConnectionVariant`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WaySecret {
-    /// Which.
     pub way: Way,
     app: AppSecret,
 }
 
 impl WaySecret {
-    /// As the application's own, but for where it leads. `None`: there is no such way.
+    /// Derives the content from the application Secret. Returns `None` if the store does not enable
+    /// the variant.
     #[must_use]
     pub fn new(way: Way, store: &PrivacyDataStore, app: &AppSecret) -> Option<Self> {
         let mut app = app.clone();
@@ -67,7 +66,7 @@ impl WaySecret {
                 cluster.address.as_ref()?;
                 let address = |host: &String| {
                     let Some(inside) = host.strip_suffix(".svc") else {
-                        // In another cluster.
+                        // An instance in a remote cluster already has an external host name.
                         return Some(host.clone());
                     };
                     let (instance, _) = inside.split_once('.')?;
@@ -79,27 +78,29 @@ impl WaySecret {
         Some(Self { way, app })
     }
 
-    /// Hash of everything but the password, with the authority that `ca.crt` holds.
+    /// Hashes the content without the password, together with the fingerprint of the CA bundle.
     #[must_use]
     pub fn hash(&self, authority: &str) -> String {
         hash(&json!([self.data("", ""), authority]))
     }
 
-    /// The Secret's content.
+    /// Returns the Secret's keys and values.
     #[must_use]
     pub fn data(&self, password: &str, ca: &str) -> BTreeMap<String, String> {
         match self.way {
             Way::Pooler => self.by_pooler(password, ca),
             Way::External => {
                 let mut data = self.app.data(password, ca);
-                // No single name leads to the primary there.
+                // No single external host name always points to the primary.
                 data.retain(|key, _| !["host", "database-url"].contains(&key.as_str()));
                 data
             }
         }
     }
 
-    /// One host, since poolers wait by themselves; nothing of it is prepared, since old versions of PgBouncer can't do that.
+    /// Returns the content for pooler clients. One host suffices because the pooler waits for a
+    /// primary itself. JDBC prepared statements are disabled because old PgBouncer versions do not
+    /// support them.
     fn by_pooler(&self, password: &str, ca: &str) -> BTreeMap<String, String> {
         let AppSecret {
             username,

@@ -1,13 +1,19 @@
-//! Copies that are outside: asked to leave, stopped, given up, and erased where the policy says so. `find` finds them,
-//! `words` says so.
+//! Plans the enforcement of the residency policy on a store's instances and volumes. The submodules
+//! detect and report the violations.
 //!
-//! Owns what of a store is outside, and the order: first nobody counts on the copy any more (or the primary hands
-//! over), then its pod goes; only then is another made inside, in its place if its volume can be reached from there,
-//! else beside it; and its volume goes last, if at all. Which of them go on for a while is [`tolerated_copies`]'s to say.
-//! Pure. Never gives up the primary's volume, which may be the last good copy: a store whose primary can be nowhere
-//! lawful is down, and says so. Never erases while another copy isn't durable. Never acts on what can't be known.
+//! Enforcement proceeds in this order:
 //!
-//! [`tolerated_copies`]: super::tolerated_copies
+//! 1. The instance leaves the quorum, or performs a switchover if it is the primary.
+//! 2. Its pod is fenced.
+//! 3. A replacement is created in a permitted location. It reuses the volume if that is reachable
+//!    from there.
+//! 4. The old volume is deleted, if the policy requires that.
+//!
+//! `tolerated_copies` decides which instances may keep running for a while.
+//!
+//! The primary's volume is never abandoned, because it may be the last good copy. If no location is
+//! permitted for a primary, the store goes down and reports that. A volume is erased only while
+//! another copy is durable, and an unknown location never triggers enforcement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,44 +43,46 @@ mod words;
 pub(super) use find::takes_writes;
 pub use words::stopped_since;
 
-/// How long the others have to do without a copy before it is stopped all the same: so long a primary may take to
-/// hand over, and so long a label that was changed by mistake may be put back at no cost. Design: five seconds from
-/// found to fenced.
+/// How long an instance has to leave the quorum before it is fenced regardless. This allows for a
+/// switchover, and for reverting a mistaken label change at no cost. The design target is five
+/// seconds from detection to fencing.
 pub(super) const GRACE: SignedDuration = SignedDuration::from_secs(2);
 
-/// What of a store is outside.
+/// The residency violations of one store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outside {
-    /// Instances that run outside and are to go, and where that is.
+    /// The running instances that must be stopped, each with a description of its location.
     pub running: BTreeMap<String, String>,
-    /// Instances that run where a changed rule forbids them, and go on.
+    /// The instances that keep running although a rule change forbids their location.
     pub tolerated: Tolerated,
-    /// Instances that don't run, and whose volumes lie outside.
+    /// The stopped instances whose volumes are in a forbidden location, each with a description.
     pub kept: BTreeMap<String, String>,
-    /// Who is primary: its volume may be the last good copy.
+    /// The primary, whose volume may be the last good copy.
     primary: Option<String>,
-    /// Who replicates from it and is none of it.
+    /// Descriptions of unauthorized replication clients.
     pub strangers: Vec<String>,
-    /// What can't be known.
+    /// Descriptions of copies whose location cannot be verified.
     pub unsure: Vec<String>,
-    /// Of those whose volumes are kept: no node inside reaches them.
+    /// The instances in `retained` whose volumes no permitted node can reach.
     out_of_reach: BTreeSet<String>,
-    /// The store serves now, and won't once those that run outside are stopped.
+    /// Whether stopping the instances in `running` would take a serving store down.
     pub stops_the_store: bool,
-    /// That isn't its turn.
+    /// Whether the rate limit on stopping stores defers enforcement.
     held_back: bool,
-    /// A person wants what is outside stopped, whatever speaks for waiting.
+    /// Whether a user has confirmed that the instances are to be stopped without further delay.
     pub confirmed: bool,
 }
 
 impl Outside {
-    /// Whether an instance's volume can't be used inside, so that another is made in its place: never the primary's.
+    /// Returns whether an instance's volume is unusable in permitted locations, so that a new
+    /// instance takes its place. Always false for the primary.
     #[must_use]
     pub fn given_up(&self, name: &str, primary: Option<&str>) -> bool {
         self.out_of_reach.contains(name) && Some(name) != primary
     }
 
-    /// Who is to be counted on no more. A primary only if another can take over: it stops last.
+    /// Returns the instances that must leave the quorum. The primary is included only if another
+    /// instance can take over.
     #[must_use]
     pub fn leaving(
         &self,
@@ -96,7 +104,8 @@ impl Outside {
         };
         let kept = self.kept.keys().filter(|n| present(n));
         let running = self.running.keys().filter(|_| !self.held_back);
-        // It only hands over: as a standby it may stay, or goes on being tolerated.
+        // A tolerated primary only performs a switchover. As a standby it is either permitted or
+        // still tolerated.
         let primary = self.tolerated.names().filter(|n| *n == leader.name);
         let all = running.chain(kept).chain(primary);
         let mut far = elsewhere::serving(&observed.store);
@@ -109,7 +118,8 @@ impl Outside {
             .collect()
     }
 
-    /// Stops what runs outside, once nobody counts on it or the grace is over. How long the rest has.
+    /// Plans the fencing of each violating instance that has left the quorum or whose grace period
+    /// has expired. Returns the time until the next grace period expires.
     pub fn stop(
         &self,
         observed: &Observed,
@@ -128,7 +138,7 @@ impl Outside {
             }
             let claim = observed.claims.iter().find(|c| c.name_any() == name);
             if name == leader.name && claim.is_some_and(ending) {
-                // Its end would be the volume's, and that may be the last copy.
+                // Deleting the pod would delete the terminating volume, which may be the last copy.
                 continue;
             }
             let asked_to_leave = entry(observed, &name).is_some_and(|e| e.leaving == Some(true));
@@ -136,14 +146,14 @@ impl Outside {
                 asked_to_leave && name != leader.name && released(observed, leader, &name);
             let left = match claim.map(Mark::on) {
                 Some(Some(Mark::Leaves(since))) => now.duration_until(since + GRACE),
-                // Nobody has been asked to do without it yet.
+                // The instance has not been marked as leaving yet.
                 Some(_) => GRACE,
                 None => SignedDuration::ZERO,
             };
-            // A clock that was set back must not make it longer.
+            // Cap the remaining time in case the clock was set back.
             let left = Duration::try_from(left.min(GRACE)).unwrap_or_default();
             if !released && !left.is_zero() {
-                // The first whose time is over is looked at then, not with the last.
+                // Requeue for the earliest expiry.
                 waits = Some(waits.map_or(left, |w| w.min(left)));
                 continue;
             }
@@ -160,12 +170,14 @@ impl Outside {
         waits
     }
 
-    /// Writes on the volume claims since when their copies are to go, or are tolerated; and takes it off again.
+    /// Plans the PVC annotations that record since when an instance has been leaving or tolerated,
+    /// and removes those that no longer apply.
     pub fn mark(&self, observed: &Observed, now: Timestamp, steps: &mut Vec<Step>) {
         let store = observed.store.name_any();
         for claim in &observed.claims {
             let name = claim.name_any();
-            // One that a person has restored may lack our other labels.
+            // Identify PVCs by name, because a manually restored PVC may lack the operator's other
+            // labels.
             if names::slot(&store, &name).is_none() {
                 continue;
             }
@@ -190,7 +202,8 @@ impl Outside {
         }
     }
 
-    /// Answers a person's word: it is good for what was outside when it was given, and for nothing else.
+    /// Plans the removal of the stop confirmation annotation, with a warning if it does not match.
+    /// A confirmation applies only to the violations that existed when it was given.
     pub fn answer(&self, observed: &Observed, steps: &mut Vec<Step>) {
         let Some(value) = observed.store.annotations().get(labels::STOP_OUTSIDE) else {
             return;
@@ -212,8 +225,11 @@ impl Outside {
         });
     }
 
-    /// Erases what is kept outside, if the store's policy says so and another copy is durable. What wasn't stopped
-    /// for being elsewhere has the same time as a copy that runs: a rule may have been changed by mistake.
+    /// Plans the deletion of PVCs that are retained in a forbidden location, if the policy requires
+    /// it and another copy is durable.
+    ///
+    /// A volume whose instance was not fenced gets the same grace period as a running instance,
+    /// because a rule may have been changed by mistake.
     pub fn erase(
         &self,
         observed: &Observed,
@@ -246,7 +262,8 @@ impl Outside {
         for claim in observed.claims.iter().filter(|c| ours(observed, c)) {
             let name = claim.name_any();
             let has_pod = observed.pods.iter().any(|p| p.name_any() == name);
-            // While it counts, what the primary says of durability may rest on it.
+            // While the instance is in the quorum, the durability that the primary reports may
+            // depend on it.
             if counted(observed, leader, &name) {
                 continue;
             }

@@ -1,10 +1,12 @@
-//! What to do next for one store.
+//! Plans the steps of one reconciliation of a store.
 //!
-//! Owns the order of steps: intent before effect (who is the first primary is recorded before any pod
-//! exists), what pods need before pods, removal last. [`plan`] is a function of what was observed and of the
-//! time; executed to its end and observed again it comes to nothing.
-//! Never does I/O, never makes randomness, and never steps outside: every region in a step comes from
-//! `placement` over what `validate` found lawful.
+//! [`plan`] is a pure function of the observed state and the current time: it performs no I/O and
+//! uses no randomness. Once all steps have been applied and the store is observed again, it returns
+//! no further steps.
+//!
+//! The order of steps matters. The first primary is recorded before any pod exists, the objects
+//! that pods depend on are created before the pods, and removals come last. Every region in a step
+//! comes from placement over the validated spec, so no step violates the residency policy.
 
 mod children;
 
@@ -36,34 +38,36 @@ use domicile_api::residency_policy::Data;
 use domicile_api::{labels, names};
 use domicile_rules::placement::{self, Placed};
 
-/// What comes of a pass.
+/// The result of planning one reconciliation.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// What to write, in this order; the first failure ends the pass.
+    /// The writes to apply, in order. See `apply` for which failures abort the reconciliation.
     pub steps: Vec<Step>,
-    /// What to say.
+    /// The status to report.
     pub draft: assess::Draft,
-    /// When to look again, if it can't wait for the next change.
+    /// When to reconcile again even if no watched object changes.
     pub again: Option<Duration>,
-    /// How its copies were found to be. `None`: nothing was held against a policy.
+    /// The residency summary for the metrics, or `None` if the store was not checked against a
+    /// policy.
     pub residence: Option<Residence>,
-    /// It serves now, and won't once these steps are done, since copies are outside: only in its turn, unless a person
-    /// wants it so.
+    /// Set if these steps take a serving store down because of residency violations. Such a stop is
+    /// rate-limited unless a user has confirmed it.
     pub stops_the_store: Option<StopOrder>,
 }
 
-/// Whether a store that is to be stopped waits for its turn.
+/// Whether stopping a store is subject to the operator's rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopOrder {
-    /// It does.
+    /// The stop waits until the rate limit allows it.
     InTurn,
-    /// A person wants it stopped now.
+    /// A user has confirmed the stop, which bypasses the rate limit.
     Now,
 }
 
 impl Plan {
-    /// The steps; apart from them the last ones of a store that is deleted, which wait until it is attested what there was:
-    /// afterwards nobody comes back to say it.
+    /// Splits the steps into regular steps and the final steps of a deleted store. The final steps
+    /// must wait for the last attestation, because the store is not reconciled again once its
+    /// finalizer is removed.
     #[must_use]
     pub fn steps_and_release(&self) -> (&[Step], &[Step]) {
         if matches!(self.steps.last(), Some(Step::RemoveFinalizer)) {
@@ -73,7 +77,8 @@ impl Plan {
         }
     }
 
-    /// Touches nothing but the certificates that instances have: they end, however long a person takes.
+    /// Returns a plan that only maintains existing certificates, which would otherwise expire while
+    /// the store waits for user action.
     fn renewing(observed: &Observed, now: Timestamp, draft: assess::Draft) -> Self {
         let mut plan = Self::only(draft);
         for instance in observed.certificates.keys() {
@@ -82,7 +87,7 @@ impl Plan {
         plan
     }
 
-    /// Touches nothing.
+    /// Returns a plan without steps.
     fn only(draft: assess::Draft) -> Self {
         Self {
             steps: Vec::new(),
@@ -94,12 +99,13 @@ impl Plan {
     }
 }
 
-/// Decides.
+/// Plans one reconciliation of the observed store.
 #[must_use]
 pub fn plan(observed: &Observed, settings: &Settings, now: Timestamp) -> Plan {
     let store = &observed.store;
     let deleted = store.metadata.deletion_timestamp.is_some();
-    // While it keeps requests of a workflow that waits for them, it goes on as if it weren't deleted: they are to be closed.
+    // A deleted store is reconciled as usual while it holds a workflow's requests, which must be
+    // closed first.
     if deleted && observed.keeps.is_empty() {
         return Plan {
             steps: steps_of_deletion(observed),
@@ -157,9 +163,9 @@ pub fn plan(observed: &Observed, settings: &Settings, now: Timestamp) -> Plan {
         term,
     };
 
-    // The primary first: what fails for a standby must not keep it from coming back.
+    // Handle the primary first, so that a failure for a standby cannot block its recovery.
     instances.sort_by_key(|i| (i.name != primary, i.place.slot));
-    // Before anything that can fail.
+    // Fencing comes before the steps that create objects and can fail.
     let again = outside.stop(observed, leader, now, &mut steps);
     outside.mark(observed, now, &mut steps);
     outside.answer(observed, &mut steps);
@@ -242,26 +248,27 @@ pub fn plan(observed: &Observed, settings: &Settings, now: Timestamp) -> Plan {
     }
 }
 
-/// What everything else of a pass rests on: what may be where, what is outside, who is primary, who belongs where.
+/// The decisions that the rest of the plan depends on: permitted regions, violations, placement and
+/// the primary.
 pub(super) struct Decided<'a> {
-    /// What is permitted.
     pub(super) lawful: Lawful,
-    /// What isn't where it may be.
     pub(super) outside: Outside,
-    /// Where instances belong.
     pub(super) placement: placement::Placement,
-    /// The primary.
+    /// The name of the primary instance.
     pub(super) primary: String,
-    /// Its term.
+    /// The primary's term.
     pub(super) term: i64,
-    /// The step that names the first primary, if there was none.
+    /// The step that records the first primary, if one has just been chosen.
     pub(super) first: Option<Step>,
-    /// What there is of each instance.
+    /// The observed objects of each placed instance.
     pub(super) instances: Vec<Instance<'a>>,
 }
 
-/// Decides that, or why nothing is to be done. Nothing is touched then: a policy that is briefly gone (renamed,
-/// re-applied) must not take a store down.
+/// Validates the spec, places the instances and determines the primary.
+///
+/// Returns the status to report if the store cannot be reconciled. Its instances are then left
+/// untouched, so that a policy that is briefly missing (renamed or re-applied) does not take the
+/// store down.
 pub(super) fn decide(
     observed: &Observed,
     now: Timestamp,
@@ -275,7 +282,7 @@ pub(super) fn decide(
         return Err(stalled(&lawful.problems));
     }
 
-    // Whoever has the data has a place before others are numbered.
+    // The instance that holds the data is placed before slots are assigned to the others.
     let made = primary.clone().filter(|name| is_made(observed, name));
     let founder = made.or_else(|| Some(last_primary(observed)?.1.name_any()));
     let founder = founder.or_else(|| primary.clone());
@@ -313,7 +320,8 @@ pub(super) fn decide(
     })
 }
 
-/// Who begins. If another cluster makes the database nobody does here, whatever volumes there are.
+/// Chooses the first primary. If another Kubernetes cluster bootstraps the database, no local
+/// instance is chosen, regardless of existing volumes.
 fn first_primary(
     observed: &Observed,
     lawful: &Lawful,
@@ -325,7 +333,7 @@ fn first_primary(
     }
 }
 
-/// Whether an instance that is primary on record was ever made.
+/// Returns whether the recorded primary was ever created.
 fn is_made(observed: &Observed, primary: &str) -> bool {
     observed.claims.iter().any(|c| c.name_any() == primary) || initialised(observed)
 }
@@ -334,8 +342,11 @@ fn status_term(observed: &Observed) -> Option<i64> {
     observed.store.status.as_ref().and_then(|s| s.term)
 }
 
-/// The primary on record was never made (no volume, no identifier), and would now be made where no primary
-/// may be, or nowhere: nodes or the spec have changed since it was recorded. Another may be named then.
+/// Returns whether the recorded primary was never created (no PVC and no system identifier) and no
+/// longer has a placement that permits a primary.
+///
+/// This happens if the nodes or the spec changed after it was recorded. Another primary may then be
+/// chosen.
 fn unlawful_and_unmade(
     observed: &Observed,
     lawful: &Lawful,

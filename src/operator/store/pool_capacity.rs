@@ -1,6 +1,8 @@
-//! The `PoolsFit` condition: compares the poolers' connection pools with `max_connections`.
+//! Computes the `PoolsFit` condition, which compares the poolers' connection pools with
+//! `max_connections`.
 //!
-//! Pure. The condition does not affect `Ready`: oversized pools do no harm until they are all busy at the same time.
+//! The condition does not affect `Ready`: oversized pools do no harm until they are all busy at the
+//! same time.
 
 use std::collections::BTreeSet;
 

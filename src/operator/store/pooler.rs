@@ -1,7 +1,8 @@
-//! The poolers of a store: their objects, and whether they are there.
+//! Builds the Kubernetes objects of a store's PgBouncer poolers and checks their readiness.
 //!
-//! Pure. Rows pass through them, so they are only where the policy permits a standby. Never: lets them count as instances; their labels
-//! are others.
+//! Rows pass through the poolers, so they run only in regions where the residency policy permits a
+//! standby. Their labels differ from those of instances, so that a pooler is never counted as an
+//! instance.
 
 use kube::ResourceExt;
 use kube::api::DynamicObject;
@@ -20,15 +21,16 @@ use domicile_api::names::{self, env, paths};
 use domicile_api::privacy_data_store::Pooler;
 use domicile_api::{PrivacyDataStore, labels};
 
-/// The longest that a pooler takes to end: it waits for transactions.
+/// The termination grace period of a pooler pod, in seconds. A pooler waits for open transactions
+/// before it exits.
 const GRACE: u32 = 40;
 
-/// Labels of the pods.
+/// Returns the labels of the pooler pods.
 fn selector(store: &str) -> Value {
     json!({ labels::POOLER: store, labels::MANAGED_BY: labels::MANAGED_BY_VALUE })
 }
 
-/// Its objects, but for Secrets.
+/// Returns the desired pooler objects, except for Secrets.
 #[must_use]
 pub fn objects(
     observed: &Observed,
@@ -112,7 +114,7 @@ fn deployment(observed: &Observed, lawful: &Lawful, pooler: &Pooler, settings: &
             { "name": "bin", "emptyDir": { "sizeLimit": "512Mi" } },
             { "name": "run", "emptyDir": { "medium": "Memory", "sizeLimit": "16Mi" } },
             { "name": "tls", "secret": { "secretName": names::tls_secret(&names::pooler(&of)), "defaultMode": 0o440 } },
-            // Comes and goes with declared roles, without a restart.
+            // This Secret appears and disappears with the declared roles, without a pod restart.
             { "name": "roles", "secret": {
                 "secretName": names::roles_secret(&of), "defaultMode": 0o440, "optional": true,
             } },
@@ -127,14 +129,14 @@ fn deployment(observed: &Observed, lawful: &Lawful, pooler: &Pooler, settings: &
         "metadata": metadata(store, &names::pooler(&of), &[]),
         "spec": {
             "replicas": pooler.instances, "revisionHistoryLimit": 2, "selector": { "matchLabels": selector(&of) },
-            // A new one is ready before an old one goes.
+            // A new pod must be ready before an old one is terminated.
             "strategy": { "type": "RollingUpdate", "rollingUpdate": { "maxUnavailable": 0, "maxSurge": 1 } },
             "template": { "metadata": { "labels": selector(&of) }, "spec": spec },
         },
     })
 }
 
-/// The name that the certificates of all instances have.
+/// Returns the DNS name that the certificates of all instances share.
 fn server(store: &PrivacyDataStore) -> String {
     let namespace = store.namespace().unwrap_or_default();
     format!("{}.{namespace}.svc", names::rw(&store.name_any()))
@@ -193,7 +195,7 @@ fn container(store: &PrivacyDataStore, pooler: &Pooler, settings: &Settings) -> 
     container
 }
 
-/// Removes what is left of poolers that aren't asked for any more.
+/// Plans the deletion of the remaining pooler objects once the spec no longer has a pooler.
 pub fn remove(observed: &Observed, steps: &mut Vec<Step>) {
     if observed.store.spec.pooler.is_some() {
         return;
@@ -210,7 +212,7 @@ pub fn remove(observed: &Observed, steps: &mut Vec<Step>) {
     steps.extend(left.map(|uid| Step::delete_secret(&certificate, uid)));
 }
 
-/// What keeps poolers from serving. None: as many serve as are asked for.
+/// Returns a message if fewer poolers are available than the spec requests.
 #[must_use]
 pub fn trouble(observed: &Observed) -> Option<String> {
     let wanted = i64::from(observed.store.spec.pooler.as_ref()?.instances);

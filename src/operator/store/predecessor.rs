@@ -1,6 +1,8 @@
-//! What is left of a deleted store of the same name, whose objects go one after another once it is gone itself.
+//! Detects objects left over from a deleted store of the same name, which are garbage-collected
+//! only after that store is gone.
 //!
-//! Pure. Never begins a store on volumes that are being deleted, nor beside pods that take themselves for its instances.
+//! A new store must not start on PVCs that are being deleted, or next to old pods that act as its
+//! instances.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
@@ -12,10 +14,11 @@ use super::step::Step;
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::InstanceStatus;
 
-/// So many objects are named.
+/// The maximum number of objects listed in the status message.
 const NAMED: usize = 5;
 
-/// Whether an object belongs to another store, as far as its owner tells: one that had this one's name.
+/// Returns whether an object is controlled by a store with a different UID, which means an earlier
+/// store of the same name.
 #[must_use]
 pub fn inherited(object: &ObjectMeta, store: &PrivacyDataStore) -> bool {
     let mut owners = object.owner_references.iter().flatten();
@@ -26,17 +29,17 @@ pub fn inherited(object: &ObjectMeta, store: &PrivacyDataStore) -> bool {
     })
 }
 
-/// What a store that has no primary yet waits for.
+/// The leftovers that must disappear before a new store chooses its first primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Remains {
-    /// Objects that are still to go.
+    /// The objects that have yet to be deleted.
     objects: Vec<String>,
-    /// Instances that are gone, and had taken the new store's status for that of their own.
+    /// The names of old instances that no longer run, but wrote to the new store's status.
     reports: Vec<String>,
 }
 
 impl Remains {
-    /// `None`: there is nothing of the kind, or the store has begun.
+    /// Returns the leftovers, or `None` if there are none or the store already has a primary.
     #[must_use]
     pub fn of(observed: &Observed) -> Option<Self> {
         if primary::of(&observed.store).is_some() {
@@ -58,14 +61,15 @@ impl Remains {
         (!remains.objects.is_empty() || !remains.reports.is_empty()).then_some(remains)
     }
 
-    /// Takes out of the status what the old instances said of themselves: the new store would pass for one that has data.
+    /// Returns the steps that remove the old instances' status entries, which would make the new
+    /// store appear to hold data.
     #[must_use]
     pub fn forget(&self) -> Vec<Step> {
         let all = self.reports.iter().cloned();
         all.map(|name| Step::ForgetInstance { name }).collect()
     }
 
-    /// What is waited for.
+    /// Returns a status message that lists the leftovers.
     #[must_use]
     pub fn words(&self) -> String {
         let mut named: Vec<&str> = self.objects.iter().map(String::as_str).collect();

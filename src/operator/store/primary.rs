@@ -1,24 +1,24 @@
-//! Who is primary, as the instances say.
+//! Determines a store's current primary from the status that its instances report.
 //!
-//! Owns the reading of their reports. The operator names the first primary of a store and never another: from
-//! then on it copies what the instances have decided.
-//! Never goes back to a lower term, and never takes silence for a change.
+//! The operator chooses only the first primary of a store. After that, it records what the
+//! instances have elected. The term never decreases, and a missing report never changes the
+//! primary.
 
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::InstanceRole;
 pub use domicile_rules::whatif::instance_of;
 
-/// Who is primary, and since which term.
+/// The primary instance and its term.
 #[derive(Clone, Copy, Debug)]
 pub struct Leader<'a> {
-    /// The instance.
     pub name: &'a str,
-    /// Its term.
     pub term: i64,
 }
 
-/// The primary: the one on record, or the one that reports itself in a term at least as high. While nobody
-/// reports itself, the last one. `None`: the store has never had one.
+/// Returns the current primary, or `None` if the store has never had one.
+///
+/// An instance that reports itself as primary in at least the recorded term takes precedence.
+/// Otherwise the recorded primary is returned.
 #[must_use]
 pub fn of(store: &PrivacyDataStore) -> Option<Leader<'_>> {
     let status = store.status.as_ref()?;
@@ -26,8 +26,8 @@ pub fn of(store: &PrivacyDataStore) -> Option<Leader<'_>> {
         name: status.primary.as_deref()?,
         term: status.term.unwrap_or(1),
     };
-    // An instance that has just stepped down may know the new term before it takes back its old role: what the
-    // new primary says of the configuration decides then.
+    // An instance that has just stepped down may report the new term before it updates its role.
+    // The configuration that the new primary reports breaks the tie.
     let agreed = |name: &str, term: i64| {
         status
             .configuration
@@ -82,7 +82,7 @@ mod tests {
             { "name": "s-1", "role": "Starting", "term": 4 }, { "name": "s-2", "role": "Standby", "term": 4 } ] });
         assert_eq!(leader(&silent), Some(("s-1".into(), 4)));
         let moved = json!({ "primary": "s-1", "term": 4, "instances": [
-            // What a dead instance said last stays.
+            // A dead instance's last report remains in the status.
             { "name": "s-1", "role": "Primary", "term": 4 }, { "name": "s-2", "role": "Primary", "term": 5 } ] });
         assert_eq!(leader(&moved), Some(("s-2".into(), 5)));
         let late = json!({ "primary": "s-2", "term": 5, "instances": [
@@ -113,7 +113,8 @@ mod tests {
             let status = json!({ "primary": "s-9", "term": recorded, "instances": instances });
             let (name, term) = leader(&status).unwrap();
             prop_assert!(term >= recorded);
-            // It names one that says so of itself, or nothing has changed.
+            // The result is either an instance that reports itself as primary, or the recorded
+            // primary.
             let says = said.iter().enumerate().any(|(i, (role, t))| format!("s-{i}") == name && *role == 0 && *t == Some(term));
             prop_assert!(says || (name == "s-9" && term == recorded));
         }

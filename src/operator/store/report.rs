@@ -1,8 +1,8 @@
-//! Writes what a pass found into the store's status, and tells changes as events.
+//! Writes the store controller's part of the store status and emits events for condition changes.
 //!
-//! Owns the operator's part of the status. Byte-stable: an unchanged finding writes nothing, so that a
-//! failing store isn't a hot loop and a quiet one costs the API server nothing.
-//! Never writes what an instance says of itself.
+//! An unchanged status is not written, so a failing store does not cause a hot loop and an idle
+//! store causes no API writes. The fields that instances report about themselves are never written
+//! here.
 
 use jiff::Timestamp;
 use kube::api::{Patch, PatchParams};
@@ -17,7 +17,7 @@ use crate::common::events::readiness_changed;
 use domicile_api::privacy_data_store::{InstanceStatus, PrivacyDataStoreStatus};
 use domicile_api::{PrivacyDataStore, conditions, names};
 
-/// The operator's part of the status that `draft` comes to.
+/// Builds the store controller's part of the status from `draft`.
 #[must_use]
 pub fn status(store: &PrivacyDataStore, draft: &Draft, now: Timestamp) -> PrivacyDataStoreStatus {
     let mut old = store.status.clone().unwrap_or_default();
@@ -46,21 +46,21 @@ pub fn status(store: &PrivacyDataStore, draft: &Draft, now: Timestamp) -> Privac
         refused_image: draft.refused_image.clone(),
         system_identifier: draft.system_identifier.clone(),
         instances: draft.instances.clone(),
-        // The instances' own.
+        // Owned by the instances.
         elsewhere: Vec::new(),
         configuration: None,
         last_failover: None,
-        // The workflows' controller's.
+        // Owned by the workflow controller.
         rights: Vec::new(),
-        // That of drills.
+        // Owned by the drill controller.
         drills: Vec::new(),
-        // That of backups.
+        // Owned by the backup controller.
         backup: None,
         restored: None,
     }
 }
 
-/// The operator's part of a status as it stands.
+/// Extracts the fields that the store controller owns, in a form that can be compared.
 fn operators_part(status: &PrivacyDataStoreStatus) -> PrivacyDataStoreStatus {
     let place = |i: &InstanceStatus| InstanceStatus {
         name: i.name.clone(),
@@ -89,15 +89,13 @@ fn operators_part(status: &PrivacyDataStoreStatus) -> PrivacyDataStoreStatus {
         restored: None,
         ..status.clone()
     };
-    // The API server keeps the order in which entries came; it means nothing.
+    // The API server keeps entries in insertion order, which is not significant.
     part.instances.sort_by(|a, b| a.name.cmp(&b.name));
     part
 }
 
-/// Writes the status if it differs from what is there.
-///
-/// # Errors
-/// If the API server refuses or doesn't answer in time.
+/// Patches the store status if it has changed, and emits the resulting events. A store that was
+/// deleted or replaced in the meantime is not an error.
 pub async fn report(
     ctx: &Context,
     store: &PrivacyDataStore,
@@ -113,7 +111,8 @@ pub async fn report(
     let api: Api<PrivacyDataStore> = Api::namespaced(ctx.client.clone(), &namespace);
     let patch = json!({
         "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore",
-        // The uid: an apply would otherwise bring a deleted store's status onto its namesake.
+        // Without the UID, a deleted store's status could be applied to a new store of the same
+        // name.
         "metadata": { "uid": store.uid() }, "status": new,
     });
     let params = PatchParams::apply(names::OPERATOR_FIELD_MANAGER).force();
@@ -135,7 +134,7 @@ pub async fn report(
         pool_capacity::warning(&old.conditions, &new.conditions),
     ];
     for event in events.into_iter().flatten() {
-        // An event that can't be written must not fail the pass.
+        // A failure to record an event must not fail the reconciliation.
         let written = bounded(
             "create the event",
             ctx.recorder.publish(&event, &store.object_ref(&())),

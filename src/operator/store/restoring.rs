@@ -1,7 +1,9 @@
-//! The container that makes a store's first copy from a backup, before its first primary begins.
+//! Builds the init container that restores a backup into the first primary's volume before
+//! PostgreSQL starts.
 //!
-//! Owns what it is given: the volume, the private keys and the place of the backup, which no other container of a store has. Pure.
-//! Never: is part of what makes a pod out of date, so that nothing is restarted when a store has long been restored.
+//! This is the only container of a store that mounts the private backup keys and the restore
+//! request. It is excluded from the pod hash, so it never causes a restart after the restore has
+//! completed.
 
 use domicile_api::PrivacyDataStore;
 use domicile_api::names::{self, paths};
@@ -13,18 +15,18 @@ use serde_json::{Value, json};
 use super::build::mounts;
 use crate::common::object_parts::{container_security, resources};
 
-/// Its name; the operator reads there what it came to.
+/// The name of the container. The operator reads the result of the restore from its status.
 pub const CONTAINER: &str = "restore";
-/// What Cluster Autoscaler and Karpenter go by.
+/// The annotations that stop Cluster Autoscaler and Karpenter from evicting a pod.
 pub const LEFT_ALONE: [(&str, &str); 2] = [
     ("cluster-autoscaler.kubernetes.io/safe-to-evict", "false"),
     ("karpenter.sh/do-not-disrupt", "true"),
 ];
-/// Volumes of its own.
+/// The names of the volumes that only the restore container mounts.
 const ORDER: &str = "restore";
 const KEYS: &str = "backup-keys";
 
-/// Has a pod begin with the restore that its store asks for, if it does.
+/// Adds the restore container and its volumes to `pod` if the store has `spec.restore`.
 pub fn begin_with_restore(pod: &mut Value, store: &PrivacyDataStore) {
     let Some(restore) = &store.spec.restore else {
         return;
@@ -40,15 +42,18 @@ pub fn begin_with_restore(pod: &mut Value, store: &PrivacyDataStore) {
     leave_alone(pod);
 }
 
-/// Has those who move pods to save machines leave one alone. A restore takes hours where there is much, and begins anew on another node; no
-/// disruption budget holds for a pod that has yet to get ready.
+/// Annotates a pod so that node autoscalers do not evict it.
+///
+/// A large restore takes hours and would start over on another node, and a PodDisruptionBudget does
+/// not protect a pod that is not ready yet.
 pub fn leave_alone(pod: &mut Value) {
     for (name, value) in LEFT_ALONE {
         pod["metadata"]["annotations"][name] = json!(value);
     }
 }
 
-/// Whether a pod begins with a restore that its store doesn't ask for any more: it would wait for it for ever.
+/// Returns whether a pod has a restore container although the store no longer requests a restore.
+/// Such a pod would wait forever.
 #[must_use]
 pub fn is_called_off(pod: &Pod, store: &PrivacyDataStore) -> bool {
     let spec = pod.spec.iter();
@@ -56,7 +61,7 @@ pub fn is_called_off(pod: &Pod, store: &PrivacyDataStore) -> bool {
     store.spec.restore.is_none() && first.any(|container| container.name == CONTAINER)
 }
 
-/// The Secret with the private keys of the backups that are restored.
+/// Returns the name of the Secret that holds the private keys of the backups to restore.
 #[must_use]
 pub fn keys_secret(restore: &Restore) -> String {
     let own = restore.keys_secret_ref.as_ref();
@@ -69,7 +74,8 @@ pub fn keys_secret(restore: &Restore) -> String {
     )
 }
 
-/// Whether a pod is given other keys than a restore needs by now. Which Secret a pod wants can't be changed.
+/// Returns whether a pod mounts a different keys Secret than the restore now needs. The volumes of
+/// a pod are immutable.
 #[must_use]
 pub fn has_other_keys(pod: &Pod, restore: &Restore) -> bool {
     let volumes = pod.spec.iter().flat_map(|s| s.volumes.iter().flatten());
@@ -81,7 +87,9 @@ pub fn has_other_keys(pod: &Pod, restore: &Restore) -> bool {
     })
 }
 
-/// The container. `drill`: it only tries. It needs the volumes that an instance's pod has, and [`volumes`].
+/// Builds the restore container. With `drill`, it runs a restore test.
+///
+/// The pod needs the volumes of an instance pod, plus [`volumes`].
 #[must_use]
 pub fn container(store: &PrivacyDataStore, drill: bool) -> Value {
     let mut command = vec![format!("{}/domicile", paths::BIN), "restore".to_owned()];
@@ -97,8 +105,11 @@ pub fn container(store: &PrivacyDataStore, drill: bool) -> Value {
     })
 }
 
-/// Its own volumes: Secrets of these names. The pod waits until the first is there, which is made when the second is. That one may go
-/// when the store has long been restored, and its node still be restarted.
+/// Returns the Secret volumes of the restore container.
+///
+/// The pod waits for the request Secret, which is created only once the keys Secret exists. The
+/// keys Secret is optional, so that the pod can still start after a node reboot if that Secret was
+/// deleted after the restore.
 #[must_use]
 pub fn volumes(order: &str, keys: &str) -> [Value; 2] {
     [(ORDER, order, false), (KEYS, keys, true)].map(|(name, secret, optional)| {

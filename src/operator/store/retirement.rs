@@ -1,7 +1,7 @@
-//! Instances that are to go, what was named after them, and the end of a store.
+//! Plans the removal of surplus instances and their objects, and the deletion of a store.
 //!
-//! Pure. Never removes an instance before those that stay or are to come are ready, nor one that others count on, nor the
-//! primary.
+//! An instance is removed only after all remaining and new instances are ready and it has left the
+//! quorum. The primary is never removed.
 
 use std::collections::BTreeSet;
 
@@ -22,18 +22,20 @@ use domicile_api::residency_policy::Data;
 use domicile_api::{labels, names};
 use domicile_rules::placement::Placement;
 
-/// Instances that are to go. They are asked first, by `leaving` in the status: the primary then takes them out
-/// of the voters, and hands over if it is one itself; only then their pods go.
+/// The instances that are being removed from a store.
+///
+/// An instance is first marked as `leaving` in the status. The primary then removes it from the
+/// voters, or performs a switchover if it is leaving itself. Only then is the pod deleted.
 #[derive(Clone, Debug, Default)]
 pub struct Departures {
-    /// Asked to, or to be asked now.
+    /// The instances that are marked as leaving, or are to be marked now.
     pub leaving: BTreeSet<String>,
-    /// Nobody counts on them any more.
+    /// The leaving instances that are no longer in the quorum, so that their pods can be deleted.
     pub released: BTreeSet<String>,
 }
 
 impl Departures {
-    /// Who goes, and how far that is.
+    /// Determines which instances must leave, and which of them have left the quorum.
     #[must_use]
     pub fn of(
         observed: &Observed,
@@ -69,7 +71,8 @@ impl Departures {
                 all.leaving.insert(name);
             }
         }
-        // A primary where none is asked for stays until another can take over.
+        // A primary in a region that the spec no longer lists stays until another instance can take
+        // over.
         let unasked = |i: &&Instance<'_>| {
             i.name == leader.name && lawful.wants.iter().all(|w| w.region != i.place.region)
         };
@@ -87,8 +90,11 @@ impl Departures {
     }
 }
 
-/// Whether the present primary still counts an instance among the voters, or may: what an earlier primary wrote
-/// says nothing of now. A store whose instances have agreed on nothing yet counts nobody.
+/// Returns whether an instance is, or may still be, a voter or synchronous standby of the current
+/// primary.
+///
+/// A configuration from an earlier term is stale, so it counts as true. Without any configuration
+/// the result is false.
 pub(super) fn counted(observed: &Observed, leader: Leader<'_>, name: &str) -> bool {
     let status = observed.store.status.as_ref();
     status
@@ -102,16 +108,21 @@ pub(super) fn counted(observed: &Observed, leader: Leader<'_>, name: &str) -> bo
         })
 }
 
-/// Whether an instance that was asked to leave is certainly counted on no more. Between two primaries nobody is: the last one has
-/// taken back what it said of the configuration, and this copy may carry what was acknowledged last, or be the next primary.
+/// Returns whether a leaving instance has definitely left the quorum.
+///
+/// This is false during a change of primary, when the old primary has withdrawn its configuration
+/// and the new one has reported none. The instance may then hold the latest acknowledged commits,
+/// or become the next primary.
 pub(super) fn released(observed: &Observed, leader: Leader<'_>, name: &str) -> bool {
     let status = observed.store.status.as_ref();
     let said = leader.term <= 1 || status.is_some_and(|s| s.configuration.is_some());
     said && !counted(observed, leader, name)
 }
 
-/// Instances that are not wanted any more go once all that stay are ready, none is still to come and nobody
-/// counts on them, never the primary; and objects named after instances that are gone go with them.
+/// Plans the deletion of surplus instances and of the objects named after them.
+///
+/// Waits until all remaining instances are ready, no instance is waiting for a node, and the
+/// surplus instance has left the quorum. Never deletes the primary.
 pub fn retire(
     observed: &Observed,
     placement: &Placement,
@@ -163,7 +174,7 @@ pub fn retire(
     }
 }
 
-/// What the operator has made: somebody's own claim may carry a store's label too.
+/// Returns whether the operator created a PVC. A user's own PVC may also carry the store label.
 pub(super) fn ours(observed: &Observed, claim: &PersistentVolumeClaim) -> bool {
     names::slot(&observed.store.name_any(), &claim.name_any()).is_some()
         && claim
@@ -186,7 +197,8 @@ fn delete_claims(observed: &Observed, chosen: impl Fn(&str) -> bool) -> Vec<Step
         .collect()
 }
 
-/// Deletion: volumes as the policy says, then the store may go. Everything else has it as owner.
+/// Returns the steps for a deleted store: apply the deletion policy to its PVCs, then remove the
+/// finalizer. All other objects are garbage-collected through owner references.
 #[must_use]
 pub fn steps_of_deletion(observed: &Observed) -> Vec<Step> {
     if !observed
@@ -205,7 +217,8 @@ pub fn steps_of_deletion(observed: &Observed) -> Vec<Step> {
     steps
 }
 
-/// Says on the primary's volume that it is that, if it doesn't yet: who takes up the volumes begins with it.
+/// Annotates the primary's PVC with the current term if it is not up to date, so that a store that
+/// adopts the retained PVCs starts from this one.
 fn mark_last_primary(observed: &Observed) -> Option<Step> {
     let leader = primary::of(&observed.store)?;
     entry(observed, leader.name)?.system_identifier.as_ref()?;

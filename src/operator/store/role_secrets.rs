@@ -1,8 +1,8 @@
-//! The Secrets of declared roles, as they are and as they should be.
+//! Observes and plans the connection Secrets of declared roles, and the Secret that passes their
+//! passwords to the instances.
 //!
-//! Owns which database a role's URIs lead to, and whether the instances know the passwords. Pure: passwords are compared here, and go no
-//! further.
-//! Never: holds up the store, or other roles, for one whose password can't be used.
+//! Passwords are only compared here and never become part of the observed state or the plan. A role
+//! with an unusable password blocks neither the store nor other roles.
 
 use std::collections::BTreeMap;
 
@@ -15,26 +15,28 @@ use super::observe::Observed;
 use super::step::Step;
 use domicile_api::{PrivacyDataStore, names};
 
-/// What there is of a declared role.
+/// The observed state of a declared role's Secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoleSeen {
-    /// The hash annotation of its Secret, if that is whole.
+    /// The hash annotation of the Secret, if the Secret exists and is consistent.
     pub secret: Option<String>,
-    /// What is wrong with its password, if a person has set it.
+    /// The problem with a user-supplied password, if any.
     pub unusable: Option<Unusable>,
 }
 
-/// The Secrets of declared roles.
+/// The observed Secrets of all declared roles.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoleSecrets {
-    /// By role.
+    /// The state of each Secret, by role name.
     pub seen: BTreeMap<String, RoleSeen>,
-    /// Whether the instances' Secret has the passwords of those, and no others.
+    /// Whether the Secret that the instances mount holds exactly the passwords of the declared
+    /// roles.
     pub handed_over: bool,
 }
 
 impl RoleSecrets {
-    /// What there is. `named`: the passwords of Secrets that roles name, or why they can't be used.
+    /// Derives the state from the store's Secrets. For each role that references a password Secret,
+    /// `referenced` holds the password or the reason why it is unusable.
     #[must_use]
     pub fn of(
         store: &PrivacyDataStore,
@@ -65,7 +67,7 @@ impl RoleSecrets {
     }
 }
 
-/// The passwords of declared roles, as their Secrets have them.
+/// Returns the password of each declared role, read from the role's Secret.
 #[must_use]
 pub fn passwords(
     store: &PrivacyDataStore,
@@ -81,8 +83,11 @@ pub fn passwords(
     roles.filter_map(|role| password(&role.name)).collect()
 }
 
-/// The database that a role is for: the one of its own that has its name, else the first of its own by name, else the application's.
-/// The order of the list says nothing, since it changes with the tool that applied it last.
+/// Returns the database for a role's connection URIs.
+///
+/// Prefers a database that the role owns and that has the role's name, then the alphabetically
+/// first one that it owns, then the application database. The order in the spec is ignored, because
+/// it depends on the tool that last applied the spec.
 fn database<'a>(store: &'a PrivacyDataStore, role: &str) -> &'a str {
     let databases = store.spec.databases.iter();
     let own = databases.filter(|d| d.owner.as_deref() == Some(role));
@@ -90,7 +95,8 @@ fn database<'a>(store: &'a PrivacyDataStore, role: &str) -> &'a str {
     first.map_or(&store.spec.database.name, |d| &d.name)
 }
 
-/// Writes what is missing. `application`: its Secret, which those of roles are like. `authority`: what `ca.crt` is to hold.
+/// Plans the writes of missing or outdated role Secrets, using the application Secret as a
+/// template. `ca_bundle` is the content of `ca.crt`.
 pub fn furnish(
     observed: &Observed,
     application: &AppSecret,
@@ -118,7 +124,7 @@ pub fn furnish(
     }
 }
 
-/// What a person should know of passwords.
+/// Returns a message for each role whose password is unusable.
 #[must_use]
 pub fn troubles(observed: &Observed) -> Vec<String> {
     let seen = observed.roles.seen.iter();

@@ -1,7 +1,9 @@
-//! How large the volumes of a store should be by now: as `spec.storage.size` says, or more, up to `growTo`.
+//! Computes the desired size of a store's volumes: `spec.storage.size`, or more with automatic
+//! growth up to `growTo`.
 //!
-//! Pure. The primary says how much it needs, since it alone knows how quickly it fills. Never more than `growTo`, and never less
-//! than the store's largest volume has by that way: its copies have the same data.
+//! The primary reports the size that it needs, because only it knows how fast its volume fills.
+//! With `growTo` set, all volumes follow the largest one up to that limit, because they hold the
+//! same data.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
@@ -10,7 +12,8 @@ use super::lifecycle::ending;
 use super::storage::{amount, asked};
 use domicile_api::PrivacyDataStore;
 
-/// What the primary needs, in whichever cluster; one of before may have needed more.
+/// Returns the largest size that an instance in any cluster reports as needed. A former primary may
+/// have needed more than the current one.
 fn needed(store: &PrivacyDataStore) -> Option<&str> {
     let instances = store.status.iter().flat_map(|s| &s.instances);
     let elsewhere = store.status.iter().flat_map(|s| &s.elsewhere);
@@ -20,7 +23,7 @@ fn needed(store: &PrivacyDataStore) -> Option<&str> {
         .max_by_key(|text| amount(text))
 }
 
-/// The size that all volumes should have.
+/// Returns the size that all volumes should have.
 #[must_use]
 pub fn wanted_size<'a>(
     store: &'a PrivacyDataStore,
@@ -41,13 +44,13 @@ pub fn wanted_size<'a>(
                 text
             }
         })
-        // The last of equals is taken: the one that a person wrote.
+        // `max_by_key` returns the last of equal values, so the notation in the spec wins.
         .chain([storage.size.as_str()])
         .max_by_key(|text| amount(text))
         .unwrap_or(&storage.size)
 }
 
-/// That the volumes need more than `growTo` permits, and what to do.
+/// Returns a message with a remedy if the volumes need more space than `growTo` permits.
 #[must_use]
 pub fn lacks_room(store: &PrivacyDataStore) -> Option<String> {
     let most = store.spec.storage.grow_to.as_deref()?;

@@ -1,11 +1,15 @@
-//! One certificate authority takes the place of another, and nobody is locked out meanwhile.
+//! Plans the rotation of a store's CA without locking out any instance or client.
 //!
-//! Owns the order: the next authority is *announced* (instances and clients come to trust it beside the one that signs);
-//! once every instance that runs says that it does, and clients have had their time, it *signs* (instances get
-//! certificates from it, and trust both); once every instance says that it uses one, the old one is *retired*.
-//! Each step waits for what instances report and not for a guess at how fast a Secret reaches a pod.
-//! Pure. Never lets an authority sign that a running instance doesn't trust, nor retires one whose certificate a running
-//! instance uses.
+//! A rotation has three stages:
+//!
+//! 1. The new CA is announced: it is added to the CA bundle next to the active one.
+//! 2. Once every running instance reports that it trusts the new CA and the client grace period has
+//!    passed, the new CA becomes active and signs new certificates. Both CAs remain trusted.
+//! 3. Once every instance reports that it uses a new certificate, the old CA is retired.
+//!
+//! Each stage waits for the instances' reports instead of assuming how fast a Secret reaches a pod.
+//! A CA is therefore never activated while a running instance does not trust it, and never retired
+//! while a running instance uses one of its certificates.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,41 +26,44 @@ use domicile_api::conditions::{self, ConditionDraft, event_reasons, reasons};
 use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_api::{PrivacyDataStore, labels, names};
 
-/// How long before its end an authority is replaced. All of a rotation's waiting has room in it.
+/// How long before its expiry a CA is rotated. This leaves enough time for all waits of a rotation.
 const ROTATE_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 180);
-/// How long clients have to read the next authority's certificate if nobody says otherwise: the kubelet takes up to two
-/// minutes to bring a changed Secret into a pod, and libpq and JDBC drivers read it with every connection.
+/// The default time that clients have to load the new CA bundle. The kubelet takes up to two
+/// minutes to update a mounted Secret, and libpq and JDBC drivers read the file for every
+/// connection.
 pub const CLIENTS_HAVE: SignedDuration = SignedDuration::from_mins(10);
-/// The longest that a person may ask for.
+/// The longest grace period that a user may request.
 const CLIENTS_HAVE_MAX: SignedDuration = SignedDuration::from_hours(24 * 30);
 
-/// How far a rotation is.
+/// The progress of a CA rotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Stage<'a> {
-    /// There is none.
+    /// No rotation is in progress.
     Settled,
-    /// The next authority is announced; these don't trust it yet.
+    /// The new CA is in the bundle. The listed instances do not trust it yet.
     Announced(&'a KnownAuthority, BTreeSet<String>),
-    /// The next authority signs; these use another's certificate yet.
+    /// The new CA is active. The listed instances still use a certificate from another CA.
     Signing(BTreeSet<String>),
-    /// The former authority is taken away; these still trust it.
+    /// The old CA has been removed from the bundle. The listed instances still trust it.
     Retiring(BTreeSet<String>),
 }
 
-/// Whether every instance that runs trusts the authority that signs.
+/// Returns whether every running instance trusts the active CA.
 #[must_use]
 pub fn trusted(observed: &Observed, authorities: &Authorities) -> bool {
     running(observed, |e| e.trusts.contains(&authorities.active.id)).is_empty()
 }
 
-/// The same, as a client of the store sees it: of the instances that have said what they trust.
+/// Returns whether every instance that has reported its trusted CAs trusts `ca_id`. Needs only the
+/// store status, so the store's clients can use it.
 #[must_use]
 pub fn trusted_by_all(store: &PrivacyDataStore, authority: &str) -> bool {
     let mut said = store.status.iter().flat_map(|s| &s.instances);
     said.all(|e| e.trusts.is_empty() || e.trusts.iter().any(|id| id == authority))
 }
 
-/// The next step, and how long to wait for it if nothing changes meanwhile.
+/// Plans the next step of the rotation. Returns the remaining client grace period if the rotation
+/// waits for nothing else.
 pub fn rotate(
     observed: &Observed,
     instances: &[Instance<'_>],
@@ -68,7 +75,7 @@ pub fn rotate(
     let stage = stage(observed, authorities, instances);
     let request = observed.store.annotations().get(labels::ROTATE_AUTHORITY);
     if observed.shared.is_some() {
-        // The clusters have it in common: no one of them may replace it.
+        // The CA is shared between Kubernetes clusters, so no single operator may replace it.
         if let Some(value) = request {
             let why = "CA rotation is not supported yet for a store that shares its CA between Kubernetes clusters \
                  (spec.sharedSecretRef)";
@@ -85,7 +92,7 @@ pub fn rotate(
         if let Err(why) = asked {
             steps.push(tell(event_reasons::ROTATION_REFUSED, true, why.clone()));
         }
-        // Once it is under way, or can't be.
+        // Remove the annotation once the rotation has started or the request is rejected.
         if asked.is_err() || matches!(stage, Stage::Announced(..) | Stage::Signing(_)) {
             steps.push(Step::RemoveAnnotation {
                 name: labels::ROTATE_AUTHORITY,
@@ -116,7 +123,7 @@ pub fn rotate(
             let left = authorities
                 .switch_after
                 .map(|at| now.duration_until(at))
-                // Nobody may ask for more: the clock was set back.
+                // A wait longer than the maximum means that the clock was set back.
                 .filter(|left| *left <= CLIENTS_HAVE_MAX)
                 .unwrap_or_default();
             if let Some(left) = Duration::try_from(left).ok().filter(|d| !d.is_zero()) {
@@ -149,7 +156,7 @@ pub fn rotate(
     }
 }
 
-/// The condition Certified.
+/// Returns the `Certified` condition.
 #[must_use]
 pub fn verdict(observed: &Observed, instances: &[Instance<'_>], now: Timestamp) -> ConditionDraft {
     let kind = conditions::CERTIFIED;
@@ -220,7 +227,8 @@ fn stage<'a>(
     instances: &[Instance<'_>],
 ) -> Stage<'a> {
     let mut waits = BTreeSet::new();
-    // What runs is what counts; what is made later finds its Secret as it is now.
+    // Only running pods must report. A pod that is created later reads the current Secret, so
+    // checking the Secret is enough.
     let mut secrets = |good: &dyn Fn(&crate::common::certificates::CertificateFacts) -> bool| {
         for i in instances {
             if !observed.certificates.get(&i.name).is_some_and(good) {
@@ -237,7 +245,7 @@ fn stage<'a>(
     if authorities.old.is_empty() {
         let alone = |e: &InstanceStatus| e.trusts.iter().all(|id| Some(id.as_str()) == active);
         let mut late = running(observed, alone);
-        // Whoever hasn't said anything yet doesn't hold up anything.
+        // An instance without a status entry does not block the rotation.
         late.retain(|name| entry(observed, name).is_some());
         return if late.is_empty() {
             Stage::Settled
@@ -250,12 +258,12 @@ fn stage<'a>(
     Stage::Signing(waits)
 }
 
-/// The instances that run and haven't said that it is so with them.
+/// Returns the running instances whose status entry is missing or does not satisfy `is_current`.
 fn running(observed: &Observed, so: impl Fn(&InstanceStatus) -> bool) -> BTreeSet<String> {
     observed
         .pods
         .iter()
-        // One that waits for a node reads its Secret when it starts.
+        // A pod that is not scheduled yet reads its Secret when it starts.
         .filter(|p| !finished(p) && p.spec.as_ref().is_some_and(|s| s.node_name.is_some()))
         .map(ResourceExt::name_any)
         .filter(|name| names::slot(&observed.store.name_any(), name).is_some())
@@ -263,10 +271,8 @@ fn running(observed: &Observed, so: impl Fn(&InstanceStatus) -> bool) -> BTreeSe
         .collect()
 }
 
-/// How long clients are to have, as a person says it.
-///
-/// # Errors
-/// In words, if it is no duration or out of bounds.
+/// Parses the client grace period from the value of the rotation annotation. Returns a user-facing
+/// message if it is not a duration or is out of range.
 pub fn clients_have(value: &str) -> Result<SignedDuration, String> {
     let refuse = |why: &str| {
         Err(format!(
@@ -298,7 +304,7 @@ fn tell(reason: &'static str, warning: bool, note: String) -> Step {
     }
 }
 
-/// Enough of an identifier to tell two apart.
+/// Abbreviates a CA identifier for display.
 fn short(id: &str) -> &str {
     id.get(..12).unwrap_or(id)
 }

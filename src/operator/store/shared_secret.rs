@@ -1,7 +1,8 @@
-//! What the clusters of one store have in common: a Secret with its authority, and a seed for passwords.
+//! Reads the Secret that all Kubernetes clusters of a multi-cluster store share, which holds the CA
+//! and a seed for passwords.
 //!
-//! Owns its keys. Each operator signs its instances' certificates with the same authority, and gives roles the same passwords, without
-//! knowing the others. Never: logs what is in it.
+//! With it, each operator signs certificates with the same CA and derives the same role passwords,
+//! without contacting the others. The contents of the Secret are never logged.
 
 use base64::Engine as _;
 use k8s_openapi::api::core::v1::Secret;
@@ -12,35 +13,34 @@ use ring::hmac;
 use super::app_secret;
 use crate::common::certificates::{self, Pair, keys};
 
-/// The key with what passwords are made from that aren't given.
+/// The key of the seed from which passwords are derived unless they are set explicitly.
 pub const SEED: &str = "seed";
-/// The key with the application's password, if it is given.
+/// The optional key of the application's password.
 pub const PASSWORD: &str = "password";
-/// The shortest seed.
+/// The minimum length of the seed, in bytes.
 const SHORTEST: usize = 32;
 
-/// How keys begin with declared roles' passwords.
+/// The prefix of the keys that hold the passwords of declared roles.
 const ROLE: &str = "role.";
 
-/// The key with a declared role's password, if it is given.
+/// Returns the optional key of a declared role's password.
 #[must_use]
 pub fn key_of(role: &str) -> String {
     format!("{ROLE}{role}")
 }
 
-/// What is known of it without its keys.
+/// Non-sensitive information about the shared Secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SharedFacts {
-    /// The identifier of its authority.
+    /// The identifier of the CA.
     pub authority: String,
-    /// The same for the same content. Whoever doesn't know its keys learns nothing by it.
+    /// A keyed hash for comparing the Secret between clusters. It reveals nothing without the
+    /// Secret's contents.
     pub fingerprint: String,
 }
 
-/// Reads it.
-///
-/// # Errors
-/// In words that repeat nothing, if it can't be used.
+/// Validates the shared Secret and returns its non-sensitive information. An error message never
+/// contains the Secret's contents.
 pub fn facts(name: &str, secret: Option<&Secret>) -> Result<SharedFacts, String> {
     let remedy = "generate it with `kubectl domicile shared-secret STORE`, and apply the same Secret in every cluster";
     let Some(secret) = secret else {
@@ -65,7 +65,8 @@ pub fn facts(name: &str, secret: Option<&Secret>) -> Result<SharedFacts, String>
     })
 }
 
-/// Of what passwords are made from, by its seed and the key of its authority.
+/// Returns an HMAC of the seed and the explicit passwords, keyed with the seed and the CA's private
+/// key.
 fn fingerprint(secret: &Secret) -> String {
     let data = secret.data.iter().flatten();
     let key = |name: &str| data.clone().find(|(key, _)| *key == name);
@@ -77,7 +78,7 @@ fn fingerprint(secret: &Secret) -> String {
     for (key, value) in passwords {
         let value = match key.as_str() {
             SEED => value.0.as_slice(),
-            // An editor's last newline changes no password.
+            // A trailing newline added by an editor does not change a password.
             _ => value.0.trim_ascii_end(),
         };
         for part in [key.as_bytes(), value] {
@@ -89,7 +90,7 @@ fn fingerprint(secret: &Secret) -> String {
     base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(sum)
 }
 
-/// What a new Secret's passwords are made from: 256 bits.
+/// Generates a random 256-bit seed for a new shared Secret.
 #[must_use]
 pub fn new_seed() -> String {
     let mut bytes = [0u8; 32];
@@ -102,18 +103,13 @@ fn seed(secret: &Secret) -> Option<&[u8]> {
     Some(seed.0.as_slice()).filter(|seed| seed.len() >= SHORTEST)
 }
 
-/// Its authority.
-///
-/// # Errors
-/// If it has none.
+/// Returns the certificate and private key of the shared CA.
 pub fn authority(secret: &Secret) -> anyhow::Result<Pair> {
     certificates::pair(secret, keys::ACTIVE)
 }
 
-/// The password under a key, or the one that the seed makes for it: whoever knows one learns nothing of another.
-///
-/// # Errors
-/// In words, if it can't be used.
+/// Returns the password stored under `key`, or derives one from the seed. One derived password
+/// reveals nothing about another. Errors are user-facing messages.
 pub fn password(secret: &Secret, key: &str) -> Result<String, String> {
     if let Some(given) = app_secret::password(secret, key)? {
         return Ok(given);

@@ -1,8 +1,10 @@
-//! One more copy while a node is emptied, where the store couldn't do without the one that is there.
+//! Adds a temporary standby during a node drain if the store cannot commit without the instance on
+//! that node.
 //!
-//! Of two instances that both must have each commit, none can be evicted. So a third copy is made first, and then the budget lets the
-//! old one go. Owns when that is, and that no volume is left of it afterwards. Pure. Never copies a volume that takes hours: that is for
-//! a person to decide.
+//! If both instances of a store must acknowledge each commit, neither can be evicted. A third
+//! instance is therefore created first, after which the PodDisruptionBudget allows the eviction.
+//! The surplus PVC is deleted afterward. Volumes that would take hours to clone are left to the
+//! user.
 
 use std::sync::Arc;
 
@@ -21,10 +23,11 @@ use crate::common::pods::pod_ready;
 use domicile_api::labels;
 use domicile_rules::residency::{NodeFacts, locate};
 
-/// No larger volume is copied unasked.
+/// The largest volume for which a temporary standby is created automatically.
 const MOST: &str = "100Gi";
 
-/// The store as it goes on while a node is emptied: as though one more instance were asked for.
+/// Returns the observed state with one more instance in the spec, if a node drain calls for a
+/// temporary standby.
 #[must_use]
 pub fn with_spare(observed: &Observed) -> Option<Observed> {
     let region = region_short_of_one(observed)?;
@@ -36,12 +39,13 @@ pub fn with_spare(observed: &Observed) -> Option<Observed> {
         makes_spare: true,
         ..observed.clone()
     };
-    // What is asked of new volumes is no fault of a store that needs none for itself.
+    // The requirements for new volumes must not stall a store that needs no new volume otherwise.
     let lawful = validate(&more).is_ok_and(|lawful| lawful.problems.is_empty());
     lawful.then_some(more)
 }
 
-/// Where an instance is on a node that is being emptied, and another node would take a copy.
+/// Returns the region of a ready instance on a cordoned node, if another node there can host a
+/// temporary standby or one already exists.
 fn region_short_of_one(observed: &Observed) -> Option<String> {
     let store = &observed.store;
     let small = || largest(observed).is_some_and(|held| amount(held) <= amount(MOST));
@@ -77,7 +81,8 @@ fn region_short_of_one(observed: &Observed) -> Option<String> {
     (made || observed.nodes.iter().any(free)).then(|| region.clone())
 }
 
-/// Whether the volume of an instance that goes is of no use to anybody: the store has one copy more than was asked for, or had until now.
+/// Returns whether a removed instance's PVC is surplus because of a temporary standby, so that it
+/// is deleted even under the `Retain` policy.
 pub(super) fn leaves_nothing(observed: &Observed, name: &str) -> bool {
     let marked = |name: Option<&str>| {
         let mut claims = observed.claims.iter();
@@ -86,11 +91,13 @@ pub(super) fn leaves_nothing(observed: &Observed, name: &str) -> bool {
                 && name.is_none_or(|name| c.name_any() == name)
         })
     };
-    // The spare one itself; or, if that is primary by now, the one that goes instead of it. Nobody speaks of volumes kept from before.
+    // Either the temporary standby itself or, if that has become the primary, the instance that is
+    // removed in its place. PVCs retained earlier have no status entry and are kept.
     marked(Some(name)) || (marked(None) && entry(observed, name).is_some())
 }
 
-/// Once a copy is one of those asked for, its volume is like any other.
+/// Plans the removal of the temporary annotation from a PVC whose instance has become a regular
+/// one.
 pub(super) fn keep(observed: &Observed, instances: &[Instance<'_>], steps: &mut Vec<Step>) {
     let stays = |name: &str| instances.iter().any(|i| i.name == name);
     if observed.makes_spare || !observed.pods.iter().all(|p| stays(&p.name_any())) {

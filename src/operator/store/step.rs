@@ -1,6 +1,6 @@
-//! The writes of which a plan is made.
+//! Defines the steps of a reconciliation plan.
 //!
-//! Data only: printable, comparable by eye, executed by `apply` and decided by `plan`.
+//! A step is plain, printable data. `plan` produces steps and `apply` executes them.
 
 use jiff::Timestamp;
 use kube::ResourceExt;
@@ -15,175 +15,153 @@ use super::other_ways::WaySecret;
 use super::tolerated_copies::Mark;
 use domicile_api::names;
 
-/// One write.
+/// One write to the Kubernetes API.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// Hold the store's deletion until its volumes are dealt with.
+    /// Adds the finalizer, which blocks the store's deletion until its PVCs have been handled.
     AddFinalizer,
-    /// Let the store go.
+    /// Removes the finalizer.
     RemoveFinalizer,
-    /// Durably say who is primary in which term.
+    /// Records the first primary and its term in the store status.
     RecordPrimary {
-        /// The instance.
+        /// The name of the instance.
         name: String,
-        /// Its term.
         term: i64,
-        /// Who was on record when this was decided.
+        /// The primary that was recorded when this step was planned.
         instead_of: Option<String>,
     },
-    /// Make the store's certificate authority. Those that instances trust already go on being trusted.
+    /// Creates the store's CA. The CAs that instances already trust remain in the bundle.
     CreateAuthority,
-    /// Make the authority that is to follow, and have it trusted.
+    /// Creates the next CA and adds it to the CA bundle.
     AnnounceAuthority {
-        /// It doesn't sign before.
+        /// The earliest time at which the new CA may become active.
         switch_after: Timestamp,
     },
-    /// Let the next authority sign.
+    /// Makes the next CA the active one.
     SwitchAuthority {
-        /// Its identifier.
+        /// The identifier of the next CA.
         next: String,
     },
-    /// Trust no other authority than this any more.
+    /// Removes the previous CAs from the CA bundle.
     RetireAuthorities {
-        /// The identifier of the one that signs.
+        /// The identifier of the active CA.
         active: String,
     },
-    /// Hand the present authorities to an instance, which keeps its certificate.
+    /// Writes the current CA bundle to an instance's TLS Secret, keeping its certificate.
     Entrust {
-        /// The instance.
         instance: String,
     },
-    /// Make or renew an instance's certificate.
+    /// Issues or renews an instance's certificate.
     IssueCertificate {
-        /// The instance.
         instance: String,
-        /// Its DNS names.
+        /// The DNS names of the certificate.
         names: Vec<String>,
     },
-    /// Make the application's Secret, or bring it up to date with its password kept.
+    /// Creates or updates the application Secret, keeping its password.
     WriteAppSecret(Box<AppSecret>),
-    /// The same for those who connect another way, with the same password.
+    /// Creates or updates the Secret of a connection variant, with the application's password.
     WriteWaySecret(Box<WaySecret>),
-    /// The same for a declared role.
+    /// Creates or updates the Secret of a declared role, keeping its password.
     WriteRoleSecret(Box<AppSecret>),
-    /// Have the instances' Secret hold the passwords of the declared roles.
+    /// Copies the passwords of the declared roles to the Secret that the instances mount.
     HandOverPasswords,
-    /// Have instances know by what the witness's bucket is opened.
+    /// Writes the Secret that gives the instances access to the witness bucket.
     WriteWitnessSecret,
-    /// Make an object that must not exist yet.
+    /// Creates an object that must not exist yet.
     Create(Object, Box<Value>),
-    /// Bring an object of ours to what it should be.
+    /// Updates a child object to its desired state.
     Update(ChildKind, Box<DynamicObject>),
-    /// Delete exactly this object, not a namesake.
+    /// Deletes an object.
     Delete {
-        /// Its kind.
         object: Object,
-        /// Its name.
         name: String,
-        /// Its uid: a re-created namesake is left alone.
+        /// A precondition that protects a recreated object of the same name.
         uid: String,
     },
-    /// Say on a volume claim since which term it holds the primary's data.
+    /// Annotates a PVC with the term in which it holds the primary's data.
     MarkPrimaryVolume {
-        /// The claim.
         name: String,
-        /// Its uid.
         uid: String,
-        /// The term.
         term: i64,
     },
-    /// Say on a volume claim since when its copy is outside, or that it isn't any more.
+    /// Sets or clears the residency violation annotations of a PVC.
     MarkClaim {
-        /// The claim.
         name: String,
-        /// Its uid.
         uid: String,
-        /// What it is to bear.
+        /// The violation state to record, or `None` to clear it.
         mark: Option<Mark>,
     },
-    /// Say on a volume claim that its copy is one of those asked for by now.
+    /// Removes the temporary annotation from a PVC whose instance has become a regular one.
     KeepVolume {
-        /// The claim.
         name: String,
-        /// Its uid.
         uid: String,
     },
-    /// Say on a volume claim that has no volume yet that its zone is another one.
+    /// Changes the zone label of an unbound PVC.
     MoveClaim {
-        /// The claim.
         name: String,
-        /// Its uid.
         uid: String,
-        /// Its version when this was decided: it may have got its volume meanwhile.
+        /// The observed resource version. It is a precondition, because the PVC may have been bound
+        /// since.
         version: String,
-        /// The zone.
         zone: String,
     },
-    /// Delete a volume claim that has no volume yet, to make it anew as it is wanted by now.
+    /// Deletes an unbound PVC so that it is recreated from the current spec.
     DiscardClaim {
-        /// The claim.
         name: String,
-        /// Its uid.
         uid: String,
-        /// Its version when this was decided: it may have got its volume meanwhile.
+        /// The observed resource version. It is a precondition, because the PVC may have been bound
+        /// since.
         version: String,
     },
-    /// Ask for a larger volume.
+    /// Raises the storage request of a PVC.
     EnlargeVolume {
-        /// The claim.
         name: String,
-        /// Its uid.
         uid: String,
-        /// The size.
+        /// The new size, as a Kubernetes quantity.
         size: String,
     },
-    /// Stop exactly this pod, not a namesake, which runs outside: it has seconds to end by itself.
+    /// Deletes a pod that violates the residency policy, with a grace period of a few seconds.
     Fence {
-        /// Its name.
         name: String,
-        /// Its uid.
+        /// A precondition that protects a recreated pod of the same name.
         uid: String,
     },
-    /// Tell something as an event.
+    /// Emits a Kubernetes event.
     Tell {
-        /// One word.
+        /// The event reason, in `UpperCamelCase`.
         reason: &'static str,
-        /// Whether a person should look.
+        /// Whether the event type is `Warning` instead of `Normal`.
         warning: bool,
-        /// A sentence, without personal data.
+        /// The event message. It must not contain personal data.
         note: String,
     },
-    /// Tell a failover as an event, once.
+    /// Emits the event for a failover, at most once.
     AnnounceFailover(Announcement),
-    /// Remove an annotation of the store that still has this value.
+    /// Removes an annotation from the store if it still has the given value.
     RemoveAnnotation {
-        /// The annotation.
         name: &'static str,
-        /// The value that was answered.
+        /// The value that the operator has processed.
         value: String,
     },
-    /// Remove what an instance that is gone said of itself from the store's status.
+    /// Removes the fields that a deleted instance reported from the store status.
     ForgetInstance {
-        /// The instance.
         name: String,
     },
 }
 
-/// The kind of object that a step makes or deletes.
+/// The kind of object that a step creates or deletes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Object {
-    /// A pod.
     Pod,
-    /// A volume claim.
+    /// A PersistentVolumeClaim.
     Claim,
-    /// A Secret.
     Secret,
-    /// One of [`ChildKind`].
+    /// Any other child object of the store.
     Child(ChildKind),
 }
 
 impl Step {
-    /// Deletes one of the store's objects as it was observed.
+    /// Returns the step that deletes an observed child object.
     #[must_use]
     pub fn delete_child(kind: ChildKind, found: &DynamicObject) -> Self {
         Self::Delete {
@@ -193,7 +171,7 @@ impl Step {
         }
     }
 
-    /// Deletes one of the store's Secrets.
+    /// Returns the step that deletes one of the store's Secrets.
     #[must_use]
     pub fn delete_secret(name: &str, uid: &str) -> Self {
         Self::Delete {
@@ -203,7 +181,8 @@ impl Step {
         }
     }
 
-    /// Whether nothing but people's way to `store` rests on it: declared roles, poolers, and what leads there by other ways.
+    /// Returns whether the step affects only client access to `store`: declared roles, poolers,
+    /// external Services and their Secrets. No other step depends on such a step.
     #[must_use]
     pub fn is_for_clients(&self, store: &str) -> bool {
         let pooler = names::pooler(store);

@@ -1,7 +1,7 @@
-//! Whether a store's volumes are as `spec.storage` asks, and what is done where they aren't.
+//! Reconciles a store's PVCs with `spec.storage` and computes the `Provisioned` condition.
 //!
-//! Pure. Never makes a volume smaller, never touches one that holds data but to enlarge it, and never makes one that the
-//! present data wouldn't fit into.
+//! A volume is never shrunk, and a volume that holds data is only ever expanded. A new volume is
+//! always large enough for the existing data.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ use domicile_api::quantity::{self, Quantity};
 
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 
-/// An amount as it is written; one that can't be read is none.
+/// Parses a Kubernetes quantity. An invalid quantity counts as zero.
 pub(super) fn amount(text: &str) -> Quantity {
     text.parse().unwrap_or(Quantity::ZERO)
 }
@@ -33,14 +33,16 @@ fn storage(amounts: Option<&BTreeMap<String, Text>>) -> Option<&str> {
     amounts?.get("storage").map(|t| t.0.as_str())
 }
 
-/// What a claim asks for.
+/// Returns the storage request of a PVC.
 pub(super) fn asked(claim: &PersistentVolumeClaim) -> &str {
     let resources = claim.spec.as_ref().and_then(|s| s.resources.as_ref());
     storage(resources.and_then(|r| r.requests.as_ref())).unwrap_or_default()
 }
 
-/// What its volume has: less than asked for while it grows. Some volumes have more than anybody asked for, which says nothing
-/// about what is in them.
+/// Returns the capacity of a PVC, capped at its request.
+///
+/// The capacity is below the request during an expansion. Some drivers provide more than requested,
+/// which does not indicate how much data the volume holds.
 fn has(claim: &PersistentVolumeClaim) -> &str {
     let asked = asked(claim);
     let given = claim.status.as_ref().and_then(|s| s.capacity.as_ref());
@@ -49,14 +51,14 @@ fn has(claim: &PersistentVolumeClaim) -> &str {
         .unwrap_or(asked)
 }
 
-/// Its StorageClass.
+/// Returns the name of a PVC's StorageClass, or an empty string.
 fn class(claim: &PersistentVolumeClaim) -> &str {
     let spec = claim.spec.as_ref();
     spec.and_then(|s| s.storage_class_name.as_deref())
         .unwrap_or_default()
 }
 
-/// What the largest of the store's volumes has, also one that was enlarged by hand. `None`: there is none.
+/// Returns the size of the store's largest bound PVC, including manually expanded ones.
 #[must_use]
 pub fn largest(observed: &Observed) -> Option<&str> {
     let claims = observed.claims.iter();
@@ -66,7 +68,7 @@ pub fn largest(observed: &Observed) -> Option<&str> {
         .max_by_key(|text| amount(text))
 }
 
-/// The size of a volume that is made now: what it's a copy of must fit into it.
+/// Returns the size for a new PVC, which must fit the data that is cloned into it.
 fn size_of_new(observed: &Observed) -> &str {
     let wanted = wanted_size(&observed.store, &observed.claims);
     let elsewhere = observed.store.status.iter().flat_map(|s| &s.elsewhere);
@@ -74,13 +76,14 @@ fn size_of_new(observed: &Observed) -> &str {
     largest(observed)
         .into_iter()
         .chain(elsewhere)
-        // The last of equals is taken: the one that a person wrote.
+        // `max_by_key` returns the last of equal values, so the notation in the spec wins.
         .chain([wanted])
         .max_by_key(|text| amount(text))
         .unwrap_or(wanted)
 }
 
-/// A new claim, with the size that it needs, and whether anybody has asked for its copy.
+/// Sets the storage request of a new PVC manifest, and annotates the PVC if it is for a temporary
+/// standby.
 #[must_use]
 pub fn sized(observed: &Observed, mut claim: Value) -> Value {
     claim["spec"]["resources"]["requests"]["storage"] = json!(size_of_new(observed));
@@ -90,13 +93,13 @@ pub fn sized(observed: &Observed, mut claim: Value) -> Value {
     claim
 }
 
-/// The classes of the claims that ask for less than `size`.
+/// Returns the StorageClasses of the PVCs that request less than `size`.
 pub fn classes_to_grow<'a>(claims: &'a [PersistentVolumeClaim], size: &str) -> BTreeSet<&'a str> {
     let smaller = claims.iter().filter(|c| amount(asked(c)) < amount(size));
     smaller.map(class).filter(|name| !name.is_empty()).collect()
 }
 
-/// Whether a claim is made from a copy, or was a primary's before.
+/// Returns whether a PVC has a data source or previously belonged to a primary.
 fn brings_data(claim: &PersistentVolumeClaim) -> bool {
     let term = claim.annotations().get(labels::PRIMARY_TERM);
     claim
@@ -108,9 +111,12 @@ fn brings_data(claim: &PersistentVolumeClaim) -> bool {
             .is_some_and(|t| t > 0)
 }
 
-/// Enlarges one volume, and the next one with the next pass, which that brings about. A claim that has no volume yet can't be
-/// changed: with another size or class than is wanted by now it's made anew, since it may wait for ever as it is. Never one that
-/// brings data back: a restored one has no volume either until its pod is there.
+/// Plans the expansion of one PVC and the recreation of outdated unbound PVCs. Each expansion
+/// triggers the reconciliation that expands the next PVC.
+///
+/// An unbound PVC cannot be modified and may stay pending forever, so it is recreated if its size
+/// or StorageClass is outdated. A PVC with existing data is never recreated: a restored PVC is also
+/// unbound until its pod exists.
 pub fn tend(observed: &Observed, instances: &[Instance<'_>], primary: &str, steps: &mut Vec<Step>) {
     let wanted = &observed.store.spec.storage;
     let size = wanted_size(&observed.store, &observed.claims);
@@ -119,7 +125,7 @@ pub fn tend(observed: &Observed, instances: &[Instance<'_>], primary: &str, step
     for (instance, claim) in claims().filter(|(_, c)| !bound(c) && !ending(c)) {
         let other_class = match wanted.storage_class_name.as_deref() {
             Some(name) => name != class(claim),
-            // The cluster's default is wanted again.
+            // The spec has reverted to the cluster's default StorageClass.
             None => claim.annotations().contains_key(labels::STORAGE_CLASS),
         };
         let outdated = other_class || !quantity::same(asked(claim), size_of_new(observed));
@@ -147,7 +153,8 @@ pub fn tend(observed: &Observed, instances: &[Instance<'_>], primary: &str, step
     }
 }
 
-/// Whether every instance has a volume of the size and class asked for.
+/// Returns the `Provisioned` condition: whether every instance has a volume of the requested size
+/// and StorageClass.
 #[must_use]
 pub fn verdict(observed: &Observed, instances: &[Instance<'_>]) -> ConditionDraft {
     let size = wanted_size(&observed.store, &observed.claims);
@@ -157,7 +164,7 @@ pub fn verdict(observed: &Observed, instances: &[Instance<'_>]) -> ConditionDraf
         reason: reasons::VOLUME_CANNOT_GROW,
         words,
     }));
-    // What a person can mend comes first, and gives the reason.
+    // Problems that a user can fix come first and determine the reason.
     findings.sort_by_key(|f| ORDER.iter().position(|reason| *reason == f.reason));
     let kind = conditions::PROVISIONED;
     match findings.first() {
@@ -172,7 +179,7 @@ pub fn verdict(observed: &Observed, instances: &[Instance<'_>]) -> ConditionDraf
     }
 }
 
-/// What is to be said of one volume.
+/// The reason and message that one volume contributes to the condition.
 struct Finding {
     reason: &'static str,
     words: String,
@@ -197,7 +204,7 @@ fn find(observed: &Observed, size: &str, instance: &Instance<'_>) -> Finding {
     }
     let (present, asked, class) = (has(claim), asked(claim), class(claim));
     if amount(asked) < amount(size) {
-        // It is to be larger than anybody has written.
+        // The size comes from automatic growth, not from `spec.storage.size`.
         let by_itself = amount(&wanted.size) < amount(size);
         let otherwise = if by_itself {
             "free disk space"
@@ -243,10 +250,10 @@ fn find(observed: &Observed, size: &str, instance: &Instance<'_>) -> Finding {
     }
 }
 
-/// What a claim without a volume waits for, in words that follow an instance's name.
+/// Describes what an unbound PVC is waiting for, as a phrase that follows the instance name.
 #[must_use]
 pub fn awaited(claim: &PersistentVolumeClaim) -> String {
-    // Kubernetes notes there whom it has asked for one.
+    // Kubernetes records the responsible provisioner in this annotation.
     let driver = claim.annotations().get(PROVISIONER);
     match (class(claim), driver) {
         ("", _) => "waiting for a volume without a StorageClass".to_owned(),
@@ -257,7 +264,7 @@ pub fn awaited(claim: &PersistentVolumeClaim) -> String {
     }
 }
 
-/// What keeps a volume from growing, as its driver says.
+/// Returns the message of a PVC condition that explains why an expansion has not completed.
 fn trouble(claim: &PersistentVolumeClaim) -> Option<&str> {
     let all = claim.status.as_ref()?.conditions.as_ref()?;
     all.iter()

@@ -1,6 +1,7 @@
-//! What the controller of stores has beside what all controllers share.
+//! Holds the in-memory state that the store controller keeps between reconciliations.
 //!
-//! Owns what it remembers from one pass to the next. All of it can be lost: a successor finds it in the cluster.
+//! All of it may be lost on a restart, because the next operator process recovers it from the
+//! cluster.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,22 +17,22 @@ use super::turns::Turns;
 use crate::common::context::Context;
 use domicile_api::PrivacyDataStore;
 
-/// All stores, as their controller works on them.
+/// The state shared by the reconciliations of all stores.
 pub struct Stores {
-    /// What it shares with other controllers.
+    /// The context shared with the other controllers.
     pub ctx: Arc<Context>,
-    /// What attesting needs and remembers.
+    /// The in-memory state of the attestation chains.
     pub attestor: Attestor,
-    /// Every store, as a watch keeps it.
+    /// The reflector cache of all stores.
     all: Store<PrivacyDataStore>,
-    /// Those that were stopped lately for the sake of residency.
+    /// Rate-limits stopping stores for residency violations.
     turns: Mutex<Turns>,
-    /// The term of the last failover announced of each, by uid: only so that its event isn't tried again at every pass.
+    /// The term of the last reported failover, by store UID. It only avoids retrying the event on
+    /// every reconciliation.
     announced: Mutex<HashMap<String, i64>>,
 }
 
 impl Stores {
-    /// Of an operator that has just begun.
     #[must_use]
     pub fn new(ctx: Arc<Context>, all: Store<PrivacyDataStore>, attestor: Attestor) -> Self {
         Self {
@@ -43,7 +44,7 @@ impl Stores {
         }
     }
 
-    /// The term of the last failover that was announced of this store.
+    /// Returns the term of the last failover that was reported for the store with this UID.
     #[must_use]
     pub fn announced_failover(&self, uid: &str) -> Option<i64> {
         let announced = self.announced.lock();
@@ -51,19 +52,20 @@ impl Stores {
         announced.get(uid).copied()
     }
 
-    /// Remembers that the failover of this term was announced.
+    /// Records that the failover of this term has been reported.
     pub fn remember_announced(&self, uid: &str, term: i64) {
         let announced = self.announced.lock();
         let mut announced = announced.unwrap_or_else(PoisonError::into_inner);
         announced.insert(uid.to_owned(), term);
     }
 
-    /// Whether a store that serves may be stopped now, since copies of it are outside.
+    /// Returns whether a serving store may be stopped now for a residency violation. If so, the
+    /// stop counts against the rate limit.
     #[must_use]
     pub fn may_stop(&self, store: &PrivacyDataStore, word: StopOrder, now: Timestamp) -> bool {
         let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
         let all = self.all.state();
-        // What this process doesn't remember, its predecessor may have done.
+        // Also count the stores that a previous operator process stopped.
         for other in &all {
             if let Some(at) = outside_copies::stopped_since(other) {
                 turns.see(&other.uid().unwrap_or_default(), at);

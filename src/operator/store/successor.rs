@@ -1,6 +1,6 @@
-//! Who could take over from a store's primary by a switchover.
+//! Selects the standby to propose as the target of a switchover.
 //!
-//! Owns the choice that is proposed. Pure. Never: decides; the instances refuse what isn't safe.
+//! The choice is only a proposal: the instances reject a switchover that is unsafe.
 
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::InstanceStatus;
@@ -15,7 +15,8 @@ fn entries(store: &PrivacyDataStore) -> &[InstanceStatus] {
         .map_or(&[], |s| s.instances.as_slice())
 }
 
-/// Why an instance can't become primary by a switchover, as far as the store tells.
+/// Returns the reason why an instance cannot be the target of a switchover, judging from the store
+/// object alone.
 #[must_use]
 pub fn obstacle(store: &PrivacyDataStore, name: &str) -> Option<String> {
     let Some(entry) = entries(store).iter().find(|e| e.name == name) else {
@@ -44,7 +45,8 @@ pub fn obstacle(store: &PrivacyDataStore, name: &str) -> Option<String> {
     None
 }
 
-/// How many of the primary's failover slots an instance has not synchronized. A switchover to it would lose them.
+/// Counts the primary's failover slots that an instance has not synchronized. A switchover to it
+/// would lose them.
 #[must_use]
 pub fn missing_slots(store: &PrivacyDataStore, name: &str) -> i32 {
     let slots = |name: &str| {
@@ -54,7 +56,10 @@ pub fn missing_slots(store: &PrivacyDataStore, name: &str) -> i32 {
     primary::of(store).map_or(0, |primary| (slots(primary.name) - slots(name)).max(0))
 }
 
-/// The standby that is best placed to become primary. Keeping the failover slots takes precedence.
+/// Returns the best eligible standby for a switchover.
+///
+/// Prefers the fewest missing failover slots, then a synchronous standby, then the primary's
+/// region.
 #[must_use]
 pub fn best(store: &PrivacyDataStore) -> Option<&str> {
     let primary = primary::of(store).map(|l| l.name.to_owned());

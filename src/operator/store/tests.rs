@@ -1,4 +1,5 @@
-//! Plans are executed on a world in memory, cut off after any step and begun again.
+//! Tests the store planner by executing its plans against an in-memory cluster, including crashes
+//! between steps.
 
 mod attest;
 mod cases;
@@ -59,7 +60,8 @@ fn a_store_comes_up_as_specified_and_is_then_left_alone() {
     assert_eq!(zones, ["a", "b", "a"]);
 }
 
-/// The operator dies after any step of any pass; its successor ends in the same world.
+/// If the operator crashes after any step of the first plan, the next operator process converges to
+/// the same state.
 #[test]
 fn a_crash_after_any_step_leaks_and_loses_nothing() {
     let mut reference = sample();
@@ -123,7 +125,7 @@ fn a_region_added_unlawfully_to_a_running_store_stops_nothing() {
     let before = world.digest();
     let spec = store(&[("us-west", 2), ("us-east", 1), ("eu-central", 1)]).spec;
     world.store(|s| s.spec = spec);
-    // The primary's pod is lost meanwhile: it must come back in spite of the bad spec.
+    // The primary's pod is lost at the same time, and must be recreated despite the invalid spec.
     world.seen.pods.retain(|p| p.name_any() != "consumers-1");
     world.settle();
     assert_eq!(world.digest(), before);
@@ -151,7 +153,8 @@ fn without_a_lawful_node_the_store_waits_and_says_so() {
     assert_eq!(world.condition(conditions::READY).0, "True");
 }
 
-/// Regions that go by what made the node as well, which no pod can ask for.
+/// Makes the Regions also match on the node's provider ID, which a pod's node affinity cannot
+/// express.
 fn by_provider(world: &mut World) {
     for region in &mut world.seen.regions {
         let mut new = (**region).clone();
@@ -163,7 +166,8 @@ fn by_provider(world: &mut World) {
     }
 }
 
-/// Where nodes can't be labelled, or an autoscaler adds none for a label that it doesn't know.
+/// Covers clusters where the operator cannot label nodes, or where an autoscaler adds no node for
+/// an unknown label.
 #[test]
 fn where_labels_say_it_all_no_stamp_is_needed() {
     let mut world = sample();
@@ -190,7 +194,8 @@ fn a_node_without_the_stamp_takes_nothing_where_labels_do_not_say_it_all() {
     );
 }
 
-/// Seen on a busy machine: both copies of a region on the first of its nodes that had its stamp, for as long as they live.
+/// Otherwise all instances of a region could land permanently on the first node that gets the
+/// verified region label.
 #[test]
 fn nothing_is_placed_while_a_regions_nodes_are_being_stamped() {
     let mut world = sample();
@@ -206,7 +211,7 @@ fn nothing_is_placed_while_a_regions_nodes_are_being_stamped() {
         "{message}"
     );
 
-    // One that takes no pods keeps nothing from the others.
+    // An unschedulable node does not block placement on the others.
     world.seen.nodes[1].usable = false;
     assert!(!world.plan().steps.is_empty());
 
@@ -242,8 +247,8 @@ fn a_lost_pod_comes_back_on_its_volume_and_an_evicted_one_is_replaced() {
 
 #[test]
 fn a_pod_that_was_killed_does_not_wait_for_the_kubelets_pauses() {
-    // What the kubelet says of a container that waits, the pod's age, how long it ran and how it ended; and whether a
-    // new pod is due.
+    // Columns: waiting reason, pod age in seconds, run time in seconds, exit code, and whether the
+    // pod is replaced.
     let cases = [
         ("CrashLoopBackOff", 60, 5, 137, true),
         ("CrashLoopBackOff", 59, 5, 137, false),
@@ -335,7 +340,7 @@ fn shrinking_removes_the_instance_and_keeps_its_volume() {
     let spec = store(&[("us-west", 2), ("us-east", 1)]).spec;
     world.store(|s| s.spec = spec);
     world.settle();
-    assert_eq!(world.seen.pods.len(), 3, "and takes it up again");
+    assert_eq!(world.seen.pods.len(), 3, "scaling up reuses the retained PVC");
     assert_eq!(world.seen.claims.len(), 3);
 }
 
@@ -343,12 +348,12 @@ fn shrinking_removes_the_instance_and_keeps_its_volume() {
 fn nobody_is_retired_before_the_successor_is_there() {
     let mut world = World::new(&[("us-west", 2)]);
     world.settle();
-    // The second instance is to move east, where no node is.
+    // Move the second instance to us-east, which has no node.
     world.seen.nodes.retain(|n| n.name != "e1");
     let spec = store(&[("us-west", 1), ("us-east", 1)]).spec;
     world.store(|s| s.spec = spec);
     world.settle();
-    assert_eq!(world.seen.pods.len(), 2, "the standby stays until then");
+    assert_eq!(world.seen.pods.len(), 2, "the standby stays until its replacement is ready");
     world.seen.nodes.push(node("e2", "us-east", "a"));
     world.settle();
     let names: Vec<String> = world.seen.pods.iter().map(ResourceExt::name_any).collect();
@@ -360,7 +365,7 @@ fn a_primary_whose_region_is_not_asked_for_stays_in_its_store() {
     let mut world = World::new(&[("us-west", 2), ("us-east", 1)]);
     world.seen.policy = Some(policy(&["us-west", "us-east"], &["us-west", "us-east"]));
     world.settle();
-    // Nobody else may be primary.
+    // No instance in us-east may become the primary.
     world.seen.policy = Some(policy(&["us-west"], &["us-west", "us-east"]));
     let spec = store(&[("us-east", 2)]).spec;
     world.store(|s| s.spec = spec);
@@ -372,7 +377,7 @@ fn a_primary_whose_region_is_not_asked_for_stays_in_its_store() {
             .pods
             .iter()
             .any(|p| p.name_any() == "consumers-1"),
-        "and is made again"
+        "the primary's pod is recreated"
     );
     assert!(world.seen.secrets.contains_key("consumers-1-tls"));
     let (status, _, message) = world.condition(conditions::READY);
@@ -389,7 +394,7 @@ fn a_primary_whose_region_is_not_asked_for_stays_in_its_store() {
 fn a_primary_in_a_region_no_longer_permitted_for_one_is_said_and_not_made_again() {
     let mut world = World::new(&[("us-west", 1), ("us-east", 1)]);
     world.settle();
-    // Nobody may be primary any more.
+    // No instance is in a region that permits a primary any longer.
     world.seen.policy = Some(policy(&["eu-central"], &["us-west", "us-east"]));
     world.settle();
     assert_eq!(world.condition(conditions::RESIDENT).0, "False");
@@ -398,7 +403,7 @@ fn a_primary_in_a_region_no_longer_permitted_for_one_is_said_and_not_made_again(
     assert_eq!(
         may,
         [Some(true), Some(false)],
-        "a failover goes by the old rule"
+        "failover eligibility follows the previous policy"
     );
     assert_eq!(world.condition(conditions::AVAILABLE).0, "True");
     world.seen.pods.retain(|p| p.name_any() != "consumers-1");
@@ -412,7 +417,8 @@ fn a_primary_in_a_region_no_longer_permitted_for_one_is_said_and_not_made_again(
     );
 }
 
-/// The primary is recorded, then nothing more comes to pass, and the world changes.
+/// The reconciliation is interrupted right after the primary is recorded, and then its region loses
+/// all nodes.
 #[test]
 fn a_primary_on_record_that_was_never_made_is_not_made_where_none_may_be() {
     let mut world = World::new(&[("us-west", 1), ("us-east", 1)]);
@@ -534,19 +540,21 @@ fn several_have_a_witness_and_what_it_holds_is_left_alone() {
     let mut world = World::new(&[("us-west", 2)]);
     world.settle();
     let object = world.seen.children.get_mut(&witness).unwrap();
-    assert_eq!(object.data.get("data"), None, "made empty");
+    assert_eq!(object.data.get("data"), None, "created without data");
     object.data["data"] = json!({ "register": "{}" });
     object.labels_mut().clear();
     let plan = world.plan();
     let [Step::Update(_, update)] = plan.steps.as_slice() else {
-        panic!("only its labels are mended");
+        panic!("expected only an update that restores the labels");
     };
     assert_eq!(update.data.get("data"), None);
-    // One more, and it may go on voting until the instances have let go of it.
+    // With a third instance the witness stays, because it may vote until the instances remove it
+    // from the configuration.
     world.store(|s| s.spec.placement = store(&[("us-west", 2), ("us-east", 1)]).spec.placement);
     world.settle();
     assert!(world.seen.children.contains_key(&witness));
-    // Of three that are to be two, each would be lost without the other.
+    // Three instances also get a witness: after a scale-down to two, neither could continue without
+    // the other.
     for (shape, has) in [(vec![("us-west", 3)], true), (vec![("us-west", 1)], false)] {
         let mut world = World::new(&shape);
         world.settle();
@@ -597,8 +605,8 @@ fn subset() -> impl Strategy<Value = Vec<&'static str>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
-    /// Whatever is edited, in whatever order: no pod or volume claim is ever made for a region that the
-    /// policy of that moment doesn't permit, and every history of edits settles.
+    /// For any sequence of edits, no pod or PVC is created in a region that the current policy
+    /// forbids, and the reconciliation converges.
     #[test]
     fn nothing_is_ever_made_outside(
         edits in proptest::collection::vec((subset(), subset(), proptest::collection::vec((0..3usize, 1..3i32), 1..3), subset()), 1..4),
@@ -636,7 +644,8 @@ proptest! {
     }
 }
 
-/// The requests that it keeps are to be closed first: until then it is looked after as if nobody had deleted it.
+/// The workflow's requests must be closed first. Until then, the store is reconciled as if it were
+/// not deleted.
 #[test]
 fn a_store_that_keeps_requests_serves_until_their_workflow_is_gone() {
     let mut world = sample();

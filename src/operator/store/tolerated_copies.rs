@@ -1,10 +1,12 @@
-//! Copies that a changed rule forbids where they are: the policy, a Region or the namespace's label is another, and the
-//! copy is where it was.
+//! Decides how long to tolerate instances that violate residency because the policy, a Region or
+//! the namespace label changed, and not because the instance moved.
 //!
-//! Owns for how long they go on. A primary hands over at once if somebody may follow it. The others go on through a grace
-//! period, in which a mistake can be put right, and then go like any copy outside; but not if the store could take no
-//! writes without them: that is a person's to say.
-//! Pure. Never calls off the end of a copy that was told to go.
+//! A primary switches over immediately if there is an eligible successor. Other instances keep
+//! running for a grace period, in which an administrator can correct a mistake, and are then
+//! evicted like any other violating instance. If the store could not accept writes without them,
+//! they are stopped only after an administrator confirms it.
+//!
+//! This module does no I/O, and never cancels an eviction that has already started.
 
 use std::collections::BTreeMap;
 
@@ -17,17 +19,17 @@ use super::outside_copies::takes_writes;
 use super::validate::Lawful;
 use domicile_api::labels;
 
-/// What is written on a volume claim while its copy is outside.
+/// The state of a residency violation, stored as an annotation on the instance's PVC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mark {
-    /// It goes on, and has been forbidden since then.
+    /// The instance has violated the policy since this time, but keeps running.
     Tolerated(Timestamp),
-    /// It is to go, since then.
+    /// The eviction of the instance started at this time.
     Leaves(Timestamp),
 }
 
 impl Mark {
-    /// The mark that a claim bears.
+    /// Reads the mark from the annotations of a PVC.
     #[must_use]
     pub fn on(claim: &PersistentVolumeClaim) -> Option<Self> {
         let at = |annotation: &str| claim.annotations().get(annotation)?.parse().ok();
@@ -36,7 +38,8 @@ impl Mark {
             .or_else(|| at(labels::TOLERATED_SINCE).map(Self::Tolerated))
     }
 
-    /// The annotations by which a claim bears it: a value, or that there is to be none.
+    /// Returns the annotations that represent `mark`. A value of `None` means that the annotation
+    /// must be removed.
     #[must_use]
     pub fn annotations(mark: Option<Self>) -> [(&'static str, Option<String>); 2] {
         let (leaves, tolerated) = match mark {
@@ -51,7 +54,7 @@ impl Mark {
         ]
     }
 
-    /// Whether the time is over in which a mistake can be put right.
+    /// Returns whether the grace period has expired or the eviction has already started.
     #[must_use]
     pub fn is_over(self, grace: SignedDuration, now: Timestamp) -> bool {
         match self {
@@ -61,18 +64,19 @@ impl Mark {
     }
 }
 
-/// Copies that go on though they are forbidden where they are.
+/// The instances that keep running although they violate the residency policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tolerated {
-    /// Each, and where it is.
+    /// The violation message of each instance, by instance name.
     copies: BTreeMap<String, String>,
-    /// When the first of them is to go. `None`: the store could take no writes without them.
+    /// When the first grace period expires. `None` if the store could not accept writes without
+    /// these instances.
     until: Option<Timestamp>,
 }
 
 impl Tolerated {
-    /// Of those that have `stayed` where a rule forbids them now. Those whose time is over join those that are `outside`
-    /// and have to go.
+    /// Selects the instances to tolerate among `candidates`, which have not moved but now violate
+    /// the policy. Instances whose grace period has expired are added to `to_evict` instead.
     pub(super) fn of(
         observed: &Observed,
         lawful: &Lawful,
@@ -114,40 +118,38 @@ impl Tolerated {
         }
     }
 
-    /// None of them is tolerated any more.
+    /// Stops tolerating all instances and returns them.
     pub(super) fn take(&mut self) -> BTreeMap<String, String> {
         std::mem::take(self).copies
     }
 
-    /// Whether there are none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.copies.is_empty()
     }
 
-    /// Whether this instance is one of them.
     #[must_use]
     pub fn contains(&self, name: &str) -> bool {
         self.copies.contains_key(name)
     }
 
-    /// Their names.
     pub fn names(&self) -> impl Iterator<Item = &String> {
         self.copies.keys()
     }
 
-    /// Where each is.
+    /// Returns the violation message of each instance.
     pub fn said(&self) -> impl Iterator<Item = &String> {
         self.copies.values()
     }
 
-    /// When the first of them is to go.
+    /// Returns when the first grace period expires.
     #[must_use]
     pub fn until(&self) -> Option<Timestamp> {
         self.until
     }
 
-    /// Where they are, why they go on, and for how long. `confirm`: how a person has them stopped at once.
+    /// Returns status messages that explain where the instances are, why they keep running and for
+    /// how long. `stop_command` is the command that stops them immediately.
     #[must_use]
     pub fn words(&self, observed: &Observed, confirm: &str) -> Vec<String> {
         let mut words: Vec<String> = self.said().cloned().collect();

@@ -1,30 +1,31 @@
-//! Whose turn it is to be stopped for the sake of residency.
+//! Rate-limits how many serving stores the operator stops because of residency violations.
 //!
-//! Owns the bound on how many stores that serve are stopped because copies are outside: a controller that relabels every
-//! node, or a rule that nobody meant so, must not take all databases of a cluster down at once.
-//! Pure. Never holds up a copy without which its store goes on.
+//! A controller that relabels every node, or a mistaken policy change, must not take down all
+//! databases of a cluster at once. The limit never delays stopping an instance that its store can
+//! serve without. This module does no I/O.
 
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 
-/// The time to which the bound applies.
+/// The sliding window to which the limit applies.
 const WINDOW: SignedDuration = SignedDuration::from_mins(15);
 
-/// The stores that were stopped lately, by uid, and when.
+/// Tracks when stores were recently stopped, by store UID.
 #[derive(Clone, Debug, Default)]
 pub struct Turns {
-    /// Those that were let through.
+    /// Stops that this process permitted.
     granted: BTreeMap<String, Timestamp>,
-    /// Those that look as if they had been, by another process.
+    /// Stops inferred from store statuses, which a previous operator process may have permitted.
     seen: BTreeMap<String, Timestamp>,
 }
 
 impl Turns {
-    /// Whether a store may be stopped now; if so, it is counted. One that was let through lately may go on with it.
+    /// Returns whether a store may be stopped now, and if so counts it against the limit. A store
+    /// that was already granted a stop within the window is always permitted.
     ///
-    /// `stores`: how many there are. `percent`: how many of a hundred may be stopped within a quarter of an hour, one at
-    /// least, and never two within the share of that time that one of them has; 100 is no bound.
+    /// Within [`WINDOW`], at most `percent` of `store_count` stores (but at least one) are stopped,
+    /// and the stops are spaced evenly across the window. A `percent` of 100 disables the limit.
     pub fn take(&mut self, uid: &str, stores: usize, percent: u8, now: Timestamp) -> bool {
         for all in [&mut self.granted, &mut self.seen] {
             all.retain(|_, at| now.duration_since(*at) < WINDOW);
@@ -49,12 +50,13 @@ impl Turns {
         free
     }
 
-    /// A store is stopped, in its turn or not.
+    /// Records a stop unconditionally, even if it exceeds the limit.
     pub fn grant(&mut self, uid: &str, at: Timestamp) {
         self.granted.insert(uid.to_owned(), at);
     }
 
-    /// A store is down, and copies of it are outside: it counts for the others, but nothing is permitted for that.
+    /// Records that a store is down with a residency violation. This counts against other stores,
+    /// but does not grant the store itself a stop.
     pub fn see(&mut self, uid: &str, at: Timestamp) {
         self.seen.insert(uid.to_owned(), at);
     }
@@ -70,23 +72,24 @@ mod tests {
         let mut turns = Turns::default();
         let at = |minutes| Timestamp::UNIX_EPOCH + SignedDuration::from_mins(minutes);
         assert!(turns.take("a", 3, 10, at(0)));
-        assert!(turns.take("a", 3, 10, at(1)), "it goes on being stopped");
+        assert!(turns.take("a", 3, 10, at(1)), "a granted stop stays granted");
         assert!(!turns.take("b", 3, 10, at(14)));
         assert!(turns.take("b", 3, 10, at(15)));
-        assert!(turns.take("c", 3, 100, at(15)), "no bound");
+        assert!(turns.take("c", 3, 100, at(15)), "100 percent disables the limit");
         turns.grant("d", at(16));
         assert!(
             !turns.take("e", 3, 10, at(30)),
-            "one whom a person had stopped counts"
+            "a manually confirmed stop counts against the limit"
         );
         let mut next = Turns::default();
         next.see("a", at(0));
-        assert!(!next.take("b", 3, 10, at(1)), "the predecessor stopped one");
-        assert!(next.take("a", 3, 10, at(1)), "it is the only one");
+        assert!(!next.take("b", 3, 10, at(1)), "the previous operator process already stopped a store");
+        assert!(next.take("a", 3, 10, at(1)), "the store does not count against itself");
     }
 
     proptest! {
-        /// However often and by whomever it is asked for: no quarter of an hour sees more than a tenth, but one.
+        /// For any sequence of requests, no window contains stops of more than 10% of the stores
+        /// (or one store, if that is more).
         #[test]
         fn no_quarter_of_an_hour_sees_more_than_a_tenth(
             stores in 1..200usize,

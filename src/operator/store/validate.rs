@@ -1,9 +1,11 @@
-//! Whether a store asks for something lawful.
+//! Validates a store's spec against its residency policy.
 //!
-//! Owns the order of the questions beyond those of `policy_use`: does the policy permit these regions, and could the volumes
-//! come to be elsewhere. The words of a refusal are `residency`'s own, the same that admission uses.
-//! Never does I/O. Never widens: a store that asks for one forbidden region gets no *new* instance anywhere
-//! until that is mended, while what it has already and lawfully keeps running.
+//! In addition to the checks shared with workflows, this verifies that the policy permits the
+//! requested regions and that the StorageClass cannot place volumes outside them. Rejections use
+//! the same messages as the admission policies.
+//!
+//! Validation does no I/O. A store that requests even one forbidden region gets no *new* instance
+//! anywhere until the spec is fixed, but its existing compliant instances keep running.
 
 use kube::ResourceExt;
 
@@ -18,18 +20,19 @@ use domicile_rules::residency::{Permissions, volumes};
 
 pub use crate::common::policy_use::Problem;
 
-/// The lawful part of what a store asks for.
+/// The part of a store's spec that the residency policy permits, and the problems with the rest.
 #[derive(Clone, Debug)]
 pub struct Lawful {
-    /// What its policy permits.
+    /// The effective permissions of the store's policy.
     pub permissions: Permissions,
-    /// The instances it asks for in permitted regions.
+    /// The desired number of instances in each permitted region.
     pub wants: Vec<Want>,
-    /// What it asks for that isn't permitted. Nothing new is made while this is not empty.
+    /// Validation problems. The operator creates nothing new while this is not empty.
     pub problems: Vec<Problem>,
 }
 
-/// Which kind of data an instance of this store is, wherever it is: a standby, unless it is the only one.
+/// Returns the data kind that every placement of a store must be permitted for: `Standby`, or
+/// `Primary` if the store has only one instance.
 #[must_use]
 pub fn data_of_instance(total: i32) -> Data {
     if total > 1 {
@@ -39,10 +42,10 @@ pub fn data_of_instance(total: i32) -> Data {
     }
 }
 
-/// Checks a store against its policy.
+/// Validates a store against its residency policy.
 ///
-/// # Errors
-/// A [`Problem`] if there is no policy to check against; then nothing can be called lawful.
+/// Returns an error only if no validation is possible, for example because the policy does not
+/// exist. All other problems are listed in the result.
 pub fn validate(observed: &Observed) -> Result<Lawful, Problem> {
     if let Some(words) = &observed.not_here {
         return Err(Problem {
@@ -72,7 +75,7 @@ pub fn validate(observed: &Observed) -> Result<Lawful, Problem> {
     };
     for placement in spec.placement() {
         match own.check(data, &placement.region) {
-            // Where only the ceiling forbids it, that was said already, and nothing goes there.
+            // Only the namespace's policy forbids this region, which was already reported above.
             Ok(()) if !lawful.permissions.permits(data, &placement.region) => continue,
             Ok(()) => lawful.wants.push(Want {
                 region: placement.region.clone(),
@@ -100,7 +103,7 @@ pub fn validate(observed: &Observed) -> Result<Lawful, Problem> {
             });
         }
     }
-    // With several clusters, only the one that makes the database has to have a place for a primary.
+    // In a multi-cluster store, only the bootstrap cluster needs a region that permits a primary.
     if elsewhere::founder(&observed.store).is_none()
         && !spec
             .placement()
@@ -130,7 +133,7 @@ pub fn validate(observed: &Observed) -> Result<Lawful, Problem> {
     Ok(lawful)
 }
 
-/// What keeps instances from belonging to a store of several clusters.
+/// Checks that existing PVCs and the CA are consistent with the store's multi-cluster settings.
 fn clusters(observed: &Observed) -> Option<Problem> {
     let store = &observed.store;
     let problem = |message: String| {
@@ -162,7 +165,7 @@ fn clusters(observed: &Observed) -> Option<Problem> {
     }
 }
 
-/// What is wrong with the class that new volumes would be of.
+/// Checks that the StorageClass for new volumes exists and stays within the permitted regions.
 fn storage_class(observed: &Observed, permissions: &Permissions, data: Data) -> Option<Problem> {
     let (reason, message) = match &observed.storage_class {
         StorageClassSeen::NotNeeded => return None,

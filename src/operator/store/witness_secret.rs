@@ -1,6 +1,7 @@
-//! The Secret by which instances find the witness's bucket.
+//! Builds the Secret that gives instances access to the witness bucket.
 //!
-//! Owns its content: the same folder in each cluster, by the names of namespace and store. Never: shows what it has read.
+//! The directory in the bucket depends only on the namespace and the store name, so it is the same
+//! in every cluster. Credentials are never logged or reported.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +16,10 @@ use crate::common::context::Context;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_backup::layout::store_folder;
 
-/// What it is to hold. None: the store names no bucket. Inside: what a person has to mend.
+/// Returns the desired content of the Secret, or `None` if the store has no witness bucket.
 ///
-/// # Errors
-/// As the API server's.
+/// The outer error is a failed API request. The inner error is a problem that an administrator must
+/// fix.
 pub async fn wanted(
     ctx: &Context,
     store: &PrivacyDataStore,
@@ -34,15 +35,14 @@ pub async fn wanted(
             return Ok(Some(Err(problem)));
         }
     };
-    // Without a store's uid: it belongs to all clusters, each of which has an object of its own.
+    // The directory is shared by all clusters, so it cannot include the store's UID, which differs
+    // in each.
     let place = place_in(s3, &store_folder(None, &namespace, &store.name_any()));
     Ok(Some(Ok(files(&place, &credentials)?)))
 }
 
-/// Whether instances have it as it should be.
-///
-/// # Errors
-/// As the API server's.
+/// Returns whether the Secret has the desired content. `None` and errors are as for
+/// [`desired_content`].
 pub async fn observe(
     ctx: &Context,
     store: &PrivacyDataStore,

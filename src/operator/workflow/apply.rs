@@ -1,8 +1,8 @@
-//! Executes a plan's steps, in order, and stops at the first failure.
+//! Applies the steps of a workflow's plan to the cluster.
 //!
-//! Owns every write to a workflow's objects, and what only whoever holds a key can do.
-//! Never decides, never deletes without a uid, never takes over an object that isn't this workflow's, never logs key
-//! material, and never writes over a key that is whole.
+//! This module performs the plan's writes and all operations that need key material, but makes no
+//! decisions. It deletes only with a UID precondition and never adopts an object that does not
+//! belong to the workflow. It never logs key material or overwrites a valid key.
 
 use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
@@ -24,13 +24,11 @@ use domicile_api::names::rights as names;
 use domicile_api::privacy_data_store::RightsAccess;
 use domicile_api::{GROUP, PrivacyDataStore, RightsWorkflow, VERSION, labels};
 
-/// Field manager of the finalizer alone, so that an apply of the status doesn't drop it.
+/// The finalizer has its own field manager, so that applying the status does not remove it.
 const FINALIZER_MANAGER: &str = "domicile-operator-finalizer";
 
-/// Executes `steps`.
-///
-/// # Errors
-/// The first step that fails; those behind it are not tried, since each relies on those before it.
+/// Applies `steps` in order. Stops at the first failure, because each step depends on the previous
+/// ones.
 pub async fn apply(
     ctx: &Context,
     workflow: &RightsWorkflow,
@@ -118,8 +116,10 @@ impl Writer<'_> {
         }
     }
 
-    /// What a store's status says of this workflow. Under a field manager of its own, so that it is taken back as a whole
-    /// and nothing else of the status with it.
+    /// Sets or removes this workflow's access request in a store's status.
+    ///
+    /// Each workflow uses its own field manager, so that its entry is removed as a whole without
+    /// affecting the rest of the status.
     async fn say(
         &self,
         store: &str,
@@ -131,10 +131,11 @@ impl Writer<'_> {
             Api::namespaced(owned.ctx.client.clone(), owned.namespace());
         let mut patch = json!({
             "apiVersion": format!("{GROUP}/{VERSION}"), "kind": "PrivacyDataStore",
-            // The uid: an apply would otherwise bring it onto a namesake.
+            // The UID keeps the patch from applying to a recreated store of the same name.
             "metadata": { "uid": uid },
         });
-        // An empty status would stay as something said, for each workflow that there ever was.
+        // Omit the status when withdrawing: an empty one would leave a `managedFields` entry behind
+        // for every workflow that ever existed.
         if let Some(access) = access {
             patch["status"] = json!({ "rights": [access] });
         }
@@ -145,14 +146,14 @@ impl Writer<'_> {
         )
         .await;
         match done {
-            // Gone: there is nothing to take back.
+            // The store was deleted, so there is nothing to withdraw.
             Err(error) if access.is_none() && is_not_found(&error) => Ok(()),
             Err(error) => Err(error),
             Ok(_) => Ok(()),
         }
     }
 
-    // --- keys
+    // Encryption keys
 
     async fn create_keys(
         &self,
@@ -171,7 +172,7 @@ impl Writer<'_> {
             .await
     }
 
-    /// Changes the keys, if they are still those of this version.
+    /// Updates the keys Secret, provided that its resource version is still `version`.
     async fn change_keys(
         &self,
         version: &str,
@@ -193,7 +194,7 @@ impl Writer<'_> {
         change(&mut secret);
         bounded(
             "update the Secret with the workflow's encryption keys",
-            // On the condition that they are still at this version, which the object carries.
+            // The object carries its resource version, which makes the replacement conditional.
             secrets.replace(&name, &PostParams::default(), &secret),
         )
         .await?;
@@ -215,7 +216,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    // --- certificates
+    // Certificates
 
     async fn issue(&self, wanted: &WantedCertificate) -> anyhow::Result<()> {
         let signers = self.signers(&wanted.store).await?;
@@ -230,7 +231,7 @@ impl Writer<'_> {
         self.put(wanted, certificates::bundle(&signers), pair).await
     }
 
-    /// The authorities that are trusted now, beside the certificate that is there.
+    /// Updates the CA bundle in a certificate Secret and keeps the existing certificate and key.
     async fn entrust(&self, wanted: &WantedCertificate) -> anyhow::Result<()> {
         let bundle = certificates::bundle(&self.signers(&wanted.store).await?);
         let secrets = self.owned.secrets();
@@ -266,13 +267,14 @@ impl Writer<'_> {
         Ok(())
     }
 
-    // --- the right to ask about people
+    // RBAC for authenticating and authorizing users
 
     async fn bind(&self, asker: Asker) -> anyhow::Result<()> {
         let (name, namespace) = (self.owned.name(), self.owned.namespace());
         let mut metadata = json!({ "name": asker.binding(namespace, name) });
         metadata["labels"] = json!(build::labels_of(name, Some(asker.component())));
-        // No owner: one with a namespace can't have an object without. It goes with the finalizer.
+        // A namespaced object cannot own a cluster-scoped one, so the finalizer deletes the
+        // binding.
         let value: Value = json!({
             "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
             "metadata": metadata,
@@ -295,7 +297,8 @@ impl Writer<'_> {
         )
         .await
         {
-            // Made just now by another pass: the next one looks whom it binds.
+            // If a concurrent reconciliation just created the binding, the next one verifies its
+            // subjects.
             Err(error) if !already_exists(&error) => Err(error),
             _ => Ok(()),
         }

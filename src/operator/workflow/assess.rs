@@ -1,7 +1,7 @@
-//! What can be said of a workflow: conditions, pools, backlog.
+//! Derives a workflow's status (conditions, worker pools and backlog) from the observed state.
 //!
-//! Owns the meaning of the workflow's conditions. Pure; no times and no counts of requests in words, so that an unchanged
-//! world gives unchanged words, and a busy ledger doesn't make a write of every request.
+//! This module does no I/O. Messages contain no timestamps or request counts, so that an unchanged
+//! state yields identical messages and a busy ledger does not cause a status write per request.
 
 use std::collections::BTreeSet;
 
@@ -27,14 +27,14 @@ use domicile_api::labels;
 use domicile_api::names::rights as names;
 use domicile_api::rights_workflow::{Backlog, PoolStatus, Scaling};
 
-/// The status, without times.
+/// The desired status, without transition times.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Draft {
-    /// Conditions, in their order.
+    /// The conditions, in display order.
     pub verdicts: Vec<ConditionDraft>,
-    /// The workers of each region.
+    /// The worker pool of each region.
     pub pools: Vec<PoolStatus>,
-    /// What is still to be done, when the ledger was last read.
+    /// The backlog as of the last successful ledger read.
     pub backlog: Option<Backlog>,
 }
 
@@ -65,7 +65,8 @@ fn unchecked() -> ConditionDraft {
     )
 }
 
-/// Nothing is worked on.
+/// Returns the status of a workflow that is not being reconciled because it is paused or being
+/// deleted.
 #[must_use]
 pub fn resting(observed: &Observed, words: (&'static str, String), reconciling: bool) -> Draft {
     draft(
@@ -80,19 +81,19 @@ pub fn resting(observed: &Observed, words: (&'static str, String), reconciling: 
     )
 }
 
-/// A person must act.
+/// Returns the status of a workflow that cannot progress until an administrator fixes `problems`.
 #[must_use]
 pub fn stalled(observed: &Observed, problems: &[Problem]) -> Draft {
     draft(observed, Progress::Stalled, sum_up(problems), unchecked())
 }
 
-/// Its namespace is being deleted, and its requests are open.
+/// Returns the status of a workflow whose namespace is terminating while requests may be open.
 #[must_use]
 pub fn held(observed: &Observed) -> Draft {
     draft(observed, Progress::Stalled, closing(observed), unchecked())
 }
 
-/// What is said of a workflow that is being deleted and may not go yet.
+/// Returns the reason and message that explain what the deletion of the workflow is waiting for.
 fn closing(observed: &Observed) -> (&'static str, String) {
     let how = format!(
         "The deletion cannot be canceled. To keep the workflow, finish the deletion by setting the annotation {}: \"true\", then \
@@ -114,7 +115,7 @@ fn closing(observed: &Observed) -> (&'static str, String) {
     )
 }
 
-/// The whole picture of a workflow that is worked on.
+/// Returns the status of a workflow that is being reconciled normally.
 #[must_use]
 pub fn assess(
     observed: &Observed,
@@ -137,7 +138,8 @@ pub fn assess(
         let words = format!("creating {}", obstacles.lacks.join(", "));
         (Progress::Reconciling, (below(observed), words))
     } else if let Some(first) = blocking.first() {
-        // No mistake of the workflow's own: what it names may be made later, by another tool.
+        // This does not stall the workflow, because another tool may still create the referenced
+        // object.
         let words = targets::words(blocking.iter().copied());
         (Progress::Reconciling, (first.reason, words))
     } else if let Some(words) = desk::lacks(observed) {
@@ -157,7 +159,8 @@ pub fn assess(
     draft
 }
 
-/// The reason of a workflow that isn't whole: it was once, or it comes to be.
+/// Returns the reason for a workflow that is not ready: `Degraded` if it was ready before,
+/// otherwise `Starting`.
 fn below(observed: &Observed) -> &'static str {
     let conditions = observed.workflow.status.iter().flat_map(|s| &s.conditions);
     let mut ready = conditions.filter(|c| c.type_ == conditions::READY);
@@ -168,7 +171,8 @@ fn below(observed: &Observed) -> &'static str {
     }
 }
 
-/// Whether a changed rule forbids a pod where it is; since when, the condition's own time says.
+/// Returns the `Respected` condition, which is false while a policy or Region change forbids the
+/// location of a pod. Its transition time starts the grace period.
 fn respected(obstacles: &Obstacles) -> ConditionDraft {
     let kind = conditions::RESPECTED;
     if obstacles.tolerated.is_empty() {
@@ -225,7 +229,7 @@ fn ready(observed: &Observed, component: &str, region: Option<&str>) -> i32 {
     i32::try_from(all.count()).unwrap_or(i32::MAX)
 }
 
-/// How many are ready of how many, in words; and whether any are missing.
+/// Returns a summary of ready and desired replicas, and whether any component has too few.
 fn counts(observed: &Observed, lawful: &Lawful<'_>) -> (String, bool) {
     let workflow = &observed.workflow;
     let name = workflow.name_any();
@@ -238,14 +242,15 @@ fn counts(observed: &Observed, lawful: &Lawful<'_>) -> (String, bool) {
     };
     let wanted = asked(&names::gateway(&name)).max(workflow.spec.gateway.replicas.min);
     let up = ready(observed, GATEWAY, None);
-    // One that the autoscaler has just asked for is on its way, and missing to nobody.
+    // Compare with the minimum: a replica that the autoscaler has just added is still starting and
+    // does not make the workflow degraded.
     let mut short = up < workflow.spec.gateway.replicas.min;
     let mut words = vec![format!("{up}/{wanted} gateways ready")];
     for pool in &lawful.pools {
         let up = ready(observed, WORKER, Some(&pool.region));
         let mut wanted = asked(&names::worker(&name, &pool.region));
         if workflow.spec.workers.scaling == Scaling::Recommend {
-            // Whoever sets the number may want fewer.
+            // The external scaler may choose fewer replicas than the pool's minimum.
             short |= up < pool.min.min(wanted);
         } else {
             short |= up < pool.min;
@@ -264,7 +269,8 @@ fn counts(observed: &Observed, lawful: &Lawful<'_>) -> (String, bool) {
     (words.join("; "), short)
 }
 
-/// What the cluster says of pods that it doesn't let be made, once each.
+/// Returns the distinct `ReplicaFailure` messages of the Deployments, which explain why pods could
+/// not be created.
 fn refused(observed: &Observed) -> BTreeSet<String> {
     let deployments = observed
         .children
@@ -280,7 +286,7 @@ fn refused(observed: &Observed) -> BTreeSet<String> {
         .collect()
 }
 
-/// What keeps pods from starting, each cause once.
+/// Returns the distinct causes that keep pods from becoming ready.
 fn why_not_ready(observed: &Observed) -> BTreeSet<String> {
     let waits = |pod: &&Pod| {
         let component = pod.labels().get(labels::COMPONENT).map(String::as_str);
@@ -293,7 +299,7 @@ fn why_not_ready(observed: &Observed) -> BTreeSet<String> {
     observed.pods.iter().filter(waits).filter_map(why).collect()
 }
 
-/// BacklogKnown, DeadlinesFeasible and Reviewed.
+/// Returns the `BacklogKnown`, `DeadlinesFeasible` and `Reviewed` conditions.
 fn of_ledger(observed: &Observed) -> [ConditionDraft; 3] {
     let store = &observed.workflow.spec.ledger_ref.name;
     let (known, feasible) = (conditions::BACKLOG_KNOWN, conditions::DEADLINES_FEASIBLE);
@@ -338,7 +344,7 @@ fn of_ledger(observed: &Observed) -> [ConditionDraft; 3] {
     [backlog, deadlines, reviewed(observed)]
 }
 
-/// Whether a person is to look at requests under which nobody was found.
+/// Returns the `Reviewed` condition, which is false while unmatched requests await a manual review.
 fn reviewed(observed: &Observed) -> ConditionDraft {
     let kind = conditions::REVIEWED;
     match observed.reading.tally() {
@@ -376,13 +382,13 @@ fn backlog(observed: &Observed) -> Option<Backlog> {
     }
 }
 
-/// A tally as the status has it.
+/// Converts a ledger summary to `status.backlog`.
 #[must_use]
 pub fn of_tally(tally: &Tally) -> Backlog {
     Backlog {
         open: tally.open,
         nearest_deadline: tally.nearest_deadline.map(Time),
-        // Only what is late already.
+        // Only requests that are already overdue. `backlog_status` adds the forecast.
         projected_late: tally.overdue,
     }
 }

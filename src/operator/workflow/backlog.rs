@@ -1,9 +1,11 @@
-//! What the ledgers say of how much is open.
+//! Polls each workflow's ledger for its backlog of open requests.
 //!
-//! Owns the reading: every few seconds per workflow, beside the passes and never on their way, bounded in time, as the
-//! one role that can count and nothing else. A pass sees the latest answer; a change worth telling begins one.
-//! Never holds anything of a person (the role can't ask for it), keeps the certificate anywhere but in memory, or tells
-//! what a database said in its own words.
+//! Polling runs in the background every few seconds, with a timeout, so that it does not block
+//! reconciliation. A reconciliation uses the latest result, and a significant change triggers one.
+//!
+//! The operator connects as the observer role, which cannot read personal data. Its client
+//! certificate exists only in memory, and errors are reported as fixed messages that never quote
+//! the database.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
@@ -31,40 +33,43 @@ use domicile_api::{PrivacyDataStore, RightsWorkflow, names};
 use domicile_ledger::Counts;
 use domicile_shared::postgres::{Address, ClientIdentity, Session, Trouble, code};
 
-/// Between two looks at who is due.
+/// How often the loop checks which ledgers are due for a poll.
 const TICK: Duration = Duration::from_secs(1);
-/// Between two readings of a ledger that answers.
+/// The poll interval for a healthy ledger.
 const EVERY: Duration = Duration::from_secs(10);
-/// Between two of one that doesn't.
+/// The poll interval after a failed read.
 const EVERY_IN_VAIN: Duration = Duration::from_secs(3);
-/// Between two for a while after the workflow has changed: its workers look at its rules then.
+/// The poll interval shortly after a spec change, when workers run their coverage scans.
 const EVERY_OF_NEW: Duration = Duration::from_secs(2);
-/// How long that is: new pods take their time.
+/// How long fast polling lasts. New pods need time to start.
 const NEW_FOR: Duration = Duration::from_secs(60);
-/// The longest that a reading may take, its parts included.
+/// The timeout for a whole read, including connecting.
 const LIMIT: Duration = Duration::from_secs(6);
-/// The cause that is reported when a read exceeds [`LIMIT`].
+/// The cause that is reported when a read exceeds [`READ_TIMEOUT`].
 const TIMED_OUT: &str = "timed out after 6s";
-/// The longest that the connection may take.
 const CONNECT: Duration = Duration::from_secs(3);
-/// Ledgers read at the same time.
 const CONCURRENCY: usize = 4;
-/// Numbers that merely moved are told this often.
+/// The minimum interval between status writes that only update backlog counters.
 const REPORT_EVERY: Duration = Duration::from_secs(30);
-/// A certificate is used this long: it is made in a moment, and a new authority is noticed so.
+/// How long a client certificate is reused. Issuing one is cheap, and reissuing picks up a rotated
+/// CA.
 const CERTIFICATE_FOR: Duration = Duration::from_secs(3600);
-/// What is asked; then the same of ledgers of earlier releases, the latest first.
+/// The backlog query, followed by fallbacks for the ledger schemas of earlier releases, newest
+/// first.
 const TALLIES: [&str; 3] = [
     "SELECT observer.census() || observer.omissions()",
     "SELECT observer.census()",
     "SELECT observer.tally()",
 ];
 
-/// Settings of the session: it can't hold anything up, and can't be held up. Not read-only: it is by being read-write that a
-/// primary is told from a standby. The role itself may call one function that reads.
+/// Session settings that keep the query from blocking others or being blocked for long.
+///
+/// The session is not read-only, because the primary is identified by being read-write. The role's
+/// privileges restrict it instead.
 const OPTIONS: &str = "-c search_path=pg_catalog -c statement_timeout=4s -c lock_timeout=1s \
     -c client_min_messages=warning";
 
+/// The polling state of one workflow's ledger.
 #[derive(Default)]
 struct Entry {
     reading: TallyReading,
@@ -72,14 +77,15 @@ struct Entry {
     asked: Option<Instant>,
     identity: Option<(Instant, Arc<ClientIdentity>)>,
     reported: Option<(Instant, Backlog)>,
-    /// Targets that refused somebody when the ledger was read last.
+    /// The targets that were failing for some requests at the previous read.
     refusing: BTreeSet<String>,
-    /// The workflow's generation, and when it came.
+    /// The workflow's generation, and when it was first observed.
     generation: Option<(i64, Instant)>,
 }
 
 impl Entry {
-    /// Notes which state of the workflow there is. `reported`: its status speaks of it, so that it isn't new.
+    /// Records the workflow's generation. On first sight, a generation that the status already
+    /// reflects (`in_status`) does not count as a change.
     fn see(&mut self, generation: i64, reported: bool, now: Instant) {
         let new = match self.generation {
             Some((known, _)) => known != generation,
@@ -104,7 +110,7 @@ impl Entry {
             .is_none_or(|at| now.saturating_duration_since(at) >= pause)
     }
 
-    /// Takes an answer. Whether it should be told now.
+    /// Records the result of a read, and returns whether it should trigger a reconciliation.
     fn take(&mut self, attempt: Result<Tally, &'static str>, now: Instant) -> bool {
         self.failures = if attempt.is_ok() {
             0
@@ -112,11 +118,11 @@ impl Entry {
             self.failures.saturating_add(1)
         };
         if self.failures > 0 {
-            // It may be the certificate.
+            // The certificate may have caused the failure, so issue a new one next time.
             self.identity = None;
         }
         let attempt = attempt.map(|mut tally| {
-            // Most failures are over at the next try. Only what lasts is told.
+            // Most target failures are transient. Report only those seen in two consecutive reads.
             let refusing = tally.refusing.iter().map(|f| f.target.clone()).collect();
             let before = std::mem::replace(&mut self.refusing, refusing);
             tally.refusing.retain(|f| before.contains(&f.target));
@@ -133,7 +139,7 @@ impl Entry {
     }
 }
 
-/// Whether conditions, keys or a deletion may depend on the difference.
+/// Returns whether conditions, keys or a pending deletion may depend on the difference.
 fn notable(before: &TallyReading, now: &TallyReading) -> bool {
     let facts = |reading: &TallyReading| {
         let failed = match reading {
@@ -141,7 +147,7 @@ fn notable(before: &TallyReading, now: &TallyReading) -> bool {
             _ => None,
         };
         let tally = reading.tally().cloned();
-        // Details vary from one attempt to the next.
+        // Ignore the details, which vary between attempts.
         let briefly = |all: Vec<Failing>| -> Vec<_> {
             all.into_iter().map(|f| (f.target, f.reason)).collect()
         };
@@ -157,7 +163,7 @@ fn notable(before: &TallyReading, now: &TallyReading) -> bool {
     facts(before) != facts(now)
 }
 
-/// The readings of all workflows, by uid.
+/// The polling state of all workflows, by UID.
 #[derive(Default)]
 pub struct Backlogs {
     entries: Mutex<HashMap<String, Entry>>,
@@ -172,7 +178,7 @@ impl Backlogs {
         use_it(entries.entry(uid.to_owned()).or_default())
     }
 
-    /// What is known of a workflow's ledger.
+    /// Returns the last known state of a workflow's ledger.
     #[must_use]
     pub fn reading(&self, uid: Option<&str>) -> TallyReading {
         uid.map_or(TallyReading::Never, |uid| {
@@ -180,7 +186,8 @@ impl Backlogs {
         })
     }
 
-    /// As [`Self::reading`], but without forgiveness: what was read before the last attempt counts only if that was none.
+    /// Like [`Self::ledger_state`], but returns `Failed` as soon as the most recent read has
+    /// failed.
     #[must_use]
     pub fn last_attempt(&self, uid: Option<&str>) -> TallyReading {
         let Some(uid) = uid else {
@@ -195,7 +202,7 @@ impl Backlogs {
         })
     }
 
-    /// Whether numbers that merely moved may be written to the status now.
+    /// Returns whether enough time has passed to write a status that only updates backlog counters.
     #[must_use]
     pub fn may_report(&self, uid: &str) -> bool {
         self.with(uid, |e| {
@@ -205,7 +212,7 @@ impl Backlogs {
         })
     }
 
-    /// They were written.
+    /// Records that `backlog` is now in the status.
     pub fn remember_reported(&self, uid: &str, backlog: Option<&Backlog>) {
         self.with(uid, |e| {
             e.reported = backlog.map(|b| (Instant::now(), b.clone()));
@@ -221,10 +228,10 @@ impl Backlogs {
     }
 }
 
-/// A workflow that is to be looked at.
+/// A reference to a workflow to reconcile.
 pub type Poke = ObjectRef<DeserializeGuard<RightsWorkflow>>;
 
-/// Reads ledgers until the process ends. `poke` begins passes.
+/// Polls all ledgers until the process exits, and triggers reconciliations through `reconcile_tx`.
 pub async fn run(
     workflows: Arc<Workflows>,
     references: Arc<References>,
@@ -264,7 +271,7 @@ pub async fn run(
     }
 }
 
-/// Reads one ledger now. Whether the answer should be reported.
+/// Reads one ledger immediately, and returns whether the result should trigger a reconciliation.
 pub async fn read_backlog(
     workflows: &Workflows,
     workflow: &RightsWorkflow,
@@ -294,10 +301,8 @@ pub async fn read_backlog(
         .with(&uid, |e| e.take(attempt, Instant::now()))
 }
 
-/// A session with the primary of a workflow's ledger, as the one role that can count and nothing else.
-///
-/// # Errors
-/// Why there is none, in words.
+/// Connects to the primary of a workflow's ledger as the observer role. The error is a message for
+/// the workflow's status.
 pub async fn reach(
     workflows: &Workflows,
     workflow: &RightsWorkflow,
@@ -352,7 +357,8 @@ async fn ask(
     let session = reach(workflows, workflow, store).await?;
     let [latest, former @ ..] = TALLIES;
     let mut asked = session.client.query_one(latest, &[]).await;
-    // The store's instances are upgraded after the operator: until then their ledger has the former functions.
+    // Instances are upgraded after the operator, and until then the ledger has only the older
+    // functions.
     let missing = |error: &tokio_postgres::Error| code(error).is_some_and(|c| c.code() == "42883");
     for sql in former {
         if asked.as_ref().is_err_and(missing) {
@@ -374,7 +380,7 @@ async fn ask(
     Ok(Tally::from(&counts))
 }
 
-/// The operator's own certificate at a store. It is made here and stays here.
+/// Issues the operator a client certificate from the store's CA. The certificate is never stored.
 async fn certificate(
     ctx: &Context,
     store: &PrivacyDataStore,

@@ -1,8 +1,8 @@
-//! The objects of a workflow, as they should be.
+//! Builds the desired child objects of a workflow.
 //!
-//! Owns their content. Pure: what reaches here has been validated, and the same input gives the same bytes.
-//! Never puts a secret or personal data into an object's name, label or annotation; never lets a gateway see the
-//! credentials of targets, or a worker the gateway's certificate.
+//! The functions are pure and deterministic, and take validated input. Names, labels and
+//! annotations never contain secrets or personal data. Gateways never receive target credentials,
+//! and workers never receive the gateway's certificate.
 
 use kube::ResourceExt;
 use kube::api::DynamicObject;
@@ -23,36 +23,35 @@ use domicile_api::{GROUP, Region, RightsWorkflow, VERSION, labels};
 
 /// The value of [`labels::COMPONENT`] on gateways.
 pub const GATEWAY: &str = "gateway";
-/// The same on workers.
+/// The value of [`labels::COMPONENT`] on workers.
 pub const WORKER: &str = "worker";
-/// The same on the pods of the desk.
+/// The value of [`labels::COMPONENT`] on the desk.
 pub const DESK: &str = "desk";
-/// Key of the workflow's ConfigMap.
+/// The key of the configuration file in the workflow's ConfigMap.
 pub const CONFIG_KEY: &str = "workflow.json";
 
-/// What building needs beside the workflow.
+/// The inputs from which the child objects are built.
 pub struct BuildInput<'a> {
-    /// The workflow.
     pub workflow: &'a RightsWorkflow,
-    /// What of it is lawful.
     pub lawful: &'a Lawful<'a>,
-    /// Every Region.
+    /// All Regions in the cluster.
     pub regions: &'a [Arc<Region>],
-    /// What the operator is told of itself and the cluster.
     pub settings: &'a Settings,
-    /// The content of the workflow's ConfigMap: what is wanted, or what is there while that can't be said.
+    /// The content of the workflow's ConfigMap: the desired configuration, or the existing one
+    /// while the spec cannot be resolved.
     pub config: Option<String>,
-    /// The authorities that sign the gateway's certificate, PEM.
+    /// The CAs that sign the gateway's certificate, in PEM format.
     pub authorities: &'a str,
-    /// With what the operator's image is pulled.
+    /// The pull Secrets for the operator's image, which the pods also run.
     pub pull_secrets: &'a [SecretRef],
-    /// Gateways and desks are stopped.
+    /// Whether gateways and desks are scaled to zero.
     pub closed: bool,
-    /// They take no new requests, but all calls by which open ones end.
+    /// Whether gateways and desks reject new requests. They still accept the calls that complete
+    /// open ones.
     pub ending: bool,
 }
 
-/// Labels of every object of a workflow.
+/// Returns the labels that every object of a workflow carries.
 #[must_use]
 pub fn labels_of(workflow: &str, component: Option<&str>) -> BTreeMap<String, String> {
     let mut all = BTreeMap::from([
@@ -66,7 +65,7 @@ pub fn labels_of(workflow: &str, component: Option<&str>) -> BTreeMap<String, St
     all
 }
 
-/// Metadata of an owned object.
+/// Returns the metadata of an object that the workflow owns.
 #[must_use]
 pub fn metadata(workflow: &RightsWorkflow, name: &str, component: Option<&str>) -> Value {
     json!({
@@ -80,7 +79,8 @@ pub fn metadata(workflow: &RightsWorkflow, name: &str, component: Option<&str>) 
     })
 }
 
-/// Metadata of an object that outlives the workflow, unless that is a drill's twin, of which nothing stays.
+/// Returns the metadata of an object that outlives the workflow. The objects of a drill's shadow
+/// workflow keep their owner reference, so that nothing is left behind.
 #[must_use]
 pub fn metadata_of_kept(workflow: &RightsWorkflow, name: &str) -> Value {
     let mut metadata = metadata(workflow, name, None);
@@ -92,7 +92,7 @@ pub fn metadata_of_kept(workflow: &RightsWorkflow, name: &str) -> Value {
     metadata
 }
 
-/// Labels that select the pods of a component, of one region or of all.
+/// Returns the labels that select a component's pods, optionally in one region.
 #[must_use]
 pub fn selector(workflow: &str, component: &str, region: Option<&str>) -> Value {
     let mut all = labels_of(workflow, Some(component));
@@ -100,7 +100,7 @@ pub fn selector(workflow: &str, component: &str, region: Option<&str>) -> Value 
     json!(all)
 }
 
-/// Every child, in the order in which they are made.
+/// Returns all desired child objects, in creation order.
 #[must_use]
 pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
     let workflow = input.workflow;
@@ -129,12 +129,15 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
                 "metadata": of(&gateway, GATEWAY),
                 "spec": {
                     "podSelector": { "matchLabels": selector(&name, GATEWAY, None) },
-                    // Out of it everything may go: the ledger, and the API server, whose address nobody can know here.
+                    // Egress is unrestricted: the gateway needs the ledger and the API server,
+                    // whose address is not known here.
                     "policyTypes": ["Ingress"],
                     "ingress": [
-                        // Requests from this namespace. Others are let in by a policy of one's own: policies add up.
+                        // Allow API requests from this namespace. Policies are additive, so users
+                        // can admit other clients with their own.
                         { "from": [{ "podSelector": {} }], "ports": [object_parts::port_rule(names::GATEWAY_PORT)] },
-                        // Probes and metrics: nothing secret, and whoever reads metrics is elsewhere.
+                        // Probes and metrics expose nothing secret, and scrapers run in other
+                        // namespaces.
                         { "ports": [object_parts::port_rule(domicile_api::names::HTTP_PORT)] },
                     ],
                 },
@@ -146,7 +149,7 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
                 "metadata": of(&workers, WORKER),
                 "spec": {
                     "podSelector": { "matchLabels": selector(&name, WORKER, None) },
-                    // Out of them everything may go: targets are anywhere.
+                    // Egress is unrestricted, because targets can be anywhere.
                     "policyTypes": ["Ingress"],
                     "ingress": [{ "ports": [object_parts::port_rule(domicile_api::names::HTTP_PORT)] }],
                 },
@@ -171,7 +174,8 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
     ];
     all.extend(desk::objects(input));
     if input.settings.open_network {
-        // What is said of Ingress alone leaves Egress to the other policies of the namespace, which may close it.
+        // An Ingress-only policy leaves egress to the namespace's other policies, which may deny
+        // it.
         for (_, policy) in all
             .iter_mut()
             .filter(|(kind, _)| *kind == ChildKind::NetworkPolicy)
@@ -215,7 +219,7 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
         .collect()
 }
 
-/// Whether the number of gateways follows their load.
+/// Returns whether a HorizontalPodAutoscaler controls the number of gateways.
 #[must_use]
 pub fn scaled(replicas: &ReplicaRange) -> bool {
     replicas.min < replicas.max
@@ -228,7 +232,8 @@ pub(super) fn budget(metadata: &Value, selector: &Value) -> Value {
     })
 }
 
-/// Follows the load within seconds, and lets go of it slowly: a burst comes back.
+/// Builds an HPA that scales up within seconds and scales down slowly, because bursts tend to
+/// recur.
 fn autoscaler(metadata: &Value, gateway: &str, replicas: &ReplicaRange) -> Value {
     json!({
         "metadata": metadata,
@@ -253,7 +258,7 @@ fn autoscaler(metadata: &Value, gateway: &str, replicas: &ReplicaRange) -> Value
     })
 }
 
-/// The directory of a file's path inside a pod.
+/// Returns the parent directory of a file path inside a pod.
 #[must_use]
 pub fn folder(path: &'static str) -> &'static str {
     Path::new(path)

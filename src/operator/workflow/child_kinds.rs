@@ -1,6 +1,4 @@
-//! The kinds of objects that a workflow is made of, beside its Secrets.
-//!
-//! Owns their list and how they are addressed; never touches one.
+//! The kinds of a workflow's child objects, other than Secrets.
 
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
@@ -9,27 +7,27 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::core::ApiResource;
 
-/// A kind of child that the operator keeps as specified.
+/// A kind of child object that the operator reconciles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ChildKind {
-    /// Identity of gateways, and of workers.
+    /// The identities of the gateways, the workers and the desk.
     ServiceAccount,
-    /// The workflow, resolved; and the authority of the gateway's certificate.
+    /// The resolved workflow configuration, the gateway's CA bundle and the desk's configuration.
     ConfigMap,
-    /// Who may connect to gateways and workers.
+    /// Restricts ingress to the workflow's pods.
     NetworkPolicy,
-    /// Where clients find the gateway.
+    /// The endpoints of the gateway and the desk.
     Service,
-    /// At most one gateway, and one worker of a region, down by an eviction at a time.
+    /// Limits evictions to one pod per Deployment at a time.
     PodDisruptionBudget,
-    /// Gateways, and the workers of each region.
+    /// The gateways, the desk, and the workers of each region.
     Deployment,
-    /// Gateways follow their load.
+    /// Scales the gateways by CPU load.
     HorizontalPodAutoscaler,
 }
 
 impl ChildKind {
-    /// All, in the order in which they are made: what pods need comes first.
+    /// All kinds, in creation order: the objects that pods depend on come first.
     pub const ALL: [Self; 7] = [
         Self::ServiceAccount,
         Self::ConfigMap,
@@ -40,7 +38,7 @@ impl ChildKind {
         Self::HorizontalPodAutoscaler,
     ];
 
-    /// How the API addresses it.
+    /// Returns the API resource of this kind.
     #[must_use]
     pub fn resource(self) -> ApiResource {
         match self {

@@ -1,7 +1,8 @@
-//! The desk of a workflow: its objects, the keys of its cookies, and what it lacks.
+//! Builds the objects of a workflow's desk (the web console), plans the rotation of its cookie
+//! keys, and checks its credentials.
 //!
-//! Pure. It runs where the policy permits Gateway. Never: gives it the credentials of targets, or puts one of its own secrets into
-//! a ConfigMap.
+//! This module does no I/O. The desk runs in the regions that the policy permits for `Gateway`. It
+//! never receives target credentials, and its own secrets are never written to a ConfigMap.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,17 +26,17 @@ use domicile_api::names::{HTTP_PORT, HTTP_PORT_NAME};
 use domicile_api::rights_desk::{DeskSpec, files};
 use domicile_api::rights_targets::SecretKeyRef;
 
-/// What of its fields is the business of the cluster alone.
+/// The spec fields that only affect the Deployment, and are omitted from the desk's configuration.
 const OF_PODS: [&str; 4] = ["replicas", "resources", "tolerations", "priorityClassName"];
 
-/// The host of its own address.
+/// Returns the host name in the desk's external URL.
 #[must_use]
 pub fn host(desk: &DeskSpec) -> Option<&str> {
     let origin = desk.origin()?.strip_prefix("https://")?;
     origin.split(':').next()
 }
 
-/// The Secrets that it names.
+/// Returns the names of the Secrets that the desk's spec references.
 pub fn secrets(desk: &DeskSpec) -> impl Iterator<Item = &str> {
     let keys = desk.credentials().into_iter();
     let certificate = desk.certificate_from.iter();
@@ -43,7 +44,7 @@ pub fn secrets(desk: &DeskSpec) -> impl Iterator<Item = &str> {
         .chain(certificate.map(|from| from.secret_ref.name.as_str()))
 }
 
-/// What of its Secrets isn't there, in words.
+/// Returns a message that lists the missing Secrets and keys, if there are any.
 #[must_use]
 pub fn lacks(observed: &Observed) -> Option<String> {
     let desk = observed.workflow.spec.desk.as_ref()?;
@@ -61,13 +62,14 @@ pub fn lacks(observed: &Observed) -> Option<String> {
     let why = keys
         .iter()
         .filter_map(|key| lacking(&observed.named_secrets, key));
-    // One that isn't there at all is said once.
+    // Deduplicate, so that a missing Secret is reported once and not for each key.
     let why: BTreeSet<String> = why.collect();
     let why: Vec<String> = why.into_iter().collect();
     (!why.is_empty()).then(|| format!("the desk is missing credentials: {}", why.join("; ")))
 }
 
-/// Renews the keys of its cookies. Those of yesterday stay, since a session lasts for hours.
+/// Returns a step that renews the cookie keys, if needed. Yesterday's key is kept because a session
+/// lasts for hours.
 #[must_use]
 pub fn cookie_keys(observed: &Observed, now: Timestamp) -> Option<Step> {
     observed.workflow.spec.desk.as_ref()?;
@@ -80,7 +82,7 @@ pub fn cookie_keys(observed: &Observed, now: Timestamp) -> Option<Step> {
     (!whole).then_some(Step::RenewCookieKeys { epochs })
 }
 
-/// Its objects, but for Secrets.
+/// Returns the desk's desired objects, other than Secrets.
 #[must_use]
 pub fn objects(input: &BuildInput<'_>) -> Vec<(ChildKind, Value)> {
     let workflow = input.workflow;
@@ -93,7 +95,8 @@ pub fn objects(input: &BuildInput<'_>) -> Vec<(ChildKind, Value)> {
     let service = metadata(workflow, &names::desk_service(&name), Some(DESK));
     let mut pages = json!({ "ports": [object_parts::port_rule(names::DESK_PORT)] });
     if desk.url.is_none() {
-        // Otherwise people come by an Ingress, which may be anywhere, and sign in.
+        // Without an external URL, allow only this namespace. With one, users sign in through an
+        // Ingress controller, which can run anywhere.
         pages["from"] = json!([{ "podSelector": {} }]);
     }
     let mut all = vec![
@@ -111,7 +114,8 @@ pub fn objects(input: &BuildInput<'_>) -> Vec<(ChildKind, Value)> {
                 "metadata": own,
                 "spec": {
                     "podSelector": { "matchLabels": pods },
-                    // Out of it everything may go: the ledger, the API server and the identity provider.
+                    // Egress is unrestricted: the desk needs the ledger, the API server and the
+                    // identity provider.
                     "policyTypes": ["Ingress"],
                     "ingress": [
                         pages,
@@ -142,7 +146,7 @@ pub fn objects(input: &BuildInput<'_>) -> Vec<(ChildKind, Value)> {
     all
 }
 
-/// What it is told of itself.
+/// Returns the configuration that the desk process reads.
 fn told(desk: &DeskSpec) -> Value {
     let mut told = json!(desk);
     if let Value::Object(fields) = &mut told {
@@ -156,7 +160,7 @@ fn deployment(input: &BuildInput<'_>, desk: &DeskSpec, config: &str) -> Value {
     let mut volumes = vec![
         ("config", pods::config_volume(&name), folder(paths::CONFIG)),
         ("tls", pods::secret(&names::desk_tls(&name)), paths::TLS),
-        // By which it shows who asked.
+        // The desk needs the workflow's keys to display a data subject's identifiers.
         ("keys", pods::secret(&names::keys(&name)), paths::KEYS),
         (
             "serving",
@@ -172,12 +176,12 @@ fn deployment(input: &BuildInput<'_>, desk: &DeskSpec, config: &str) -> Value {
     ];
     if let Some(from) = &desk.certificate_from {
         let mut certificate = pods::secret(&from.secret_ref.name);
-        // Until it is there, the desk shows the workflow's own.
+        // Until this Secret exists, the desk serves the certificate that the operator issued.
         certificate["secret"]["optional"] = json!(true);
         volumes.push(("certificate", certificate, paths::DESK_CERTIFICATE));
     }
     if let Some(from) = &desk.letters_from {
-        // Where it isn't there, the desk says so beside its own letters.
+        // If the ConfigMap is missing, the desk uses its built-in letters and shows a notice.
         let letters =
             json!({ "configMap": { "name": from.config_map_ref.name, "optional": true } });
         volumes.push(("letters", letters, paths::LETTERS));
@@ -200,7 +204,7 @@ fn deployment(input: &BuildInput<'_>, desk: &DeskSpec, config: &str) -> Value {
             ]),
             resources: desk.resources.as_ref(),
             grace: pods::GATEWAY_GRACE,
-            // It asks the API server what people may do.
+            // The desk authorizes users through the API server.
             token: true,
         },
         &regions,
@@ -217,21 +221,22 @@ fn deployment(input: &BuildInput<'_>, desk: &DeskSpec, config: &str) -> Value {
         spread(labels::NODE_ZONE),
         spread(labels::NODE_HOSTNAME),
     ]);
-    // What it is told is read when it begins.
+    // The desk reads its configuration only at startup, so include it in the pod template hash.
     let mut read: Value = serde_json::from_str(config).unwrap_or_default();
     read["desk"] = told(desk);
     pods::deployment(
         input.workflow,
         &names::desk(&name),
         &labels_of(&name, Some(DESK)),
-        // It files requests, too: where gateways are stopped for that, it is.
+        // The desk also accepts new requests, so it stops whenever the gateways do.
         Some(if input.closed { 0 } else { desk.replicas }),
         &read.to_string(),
         &pod,
     )
 }
 
-/// What it is told, and the secrets for it. These are optional: without one the desk says what it lacks.
+/// Returns a projected volume with the desk's configuration and credentials. The Secrets are
+/// optional, so that the desk can start and report what is missing.
 fn files_of(workflow: &str, desk: &DeskSpec) -> Value {
     let mut by_secret: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
     for (file, key) in desk.credentials() {

@@ -1,7 +1,8 @@
-//! A workflow's keys in their Secret: made, mended, destroyed; and those of its desk's cookies.
+//! Generates, replaces and destroys the key material in a workflow's keys Secret and cookie keys
+//! Secret.
 //!
-//! Owns what is written into these Secrets; `keys`, `lost_keys` and `desk` say when.
-//! Never writes over a key that is whole, and never shows one.
+//! The `keys`, `lost_keys` and `desk` modules decide when to do so. A valid key is never
+//! overwritten, and no key is ever logged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +16,10 @@ use super::keys::{BYTES, HASH, day, epoch};
 use super::step::Accepted;
 use domicile_api::labels;
 
-/// Keys by their names.
+/// Secret data: key material by key name.
 pub type NamedKeys = BTreeMap<String, ByteString>;
 
-/// New keys: the one by which people are known again, and those of these days.
+/// Generates a hash key and a daily key for each of `epochs`.
 #[must_use]
 pub fn of(epochs: &BTreeSet<Date>) -> NamedKeys {
     let mut keys = NamedKeys::from([(HASH.to_owned(), random())]);
@@ -26,12 +27,13 @@ pub fn of(epochs: &BTreeSet<Date>) -> NamedKeys {
     keys
 }
 
-/// Makes keys of more days.
+/// Generates the daily keys for `epochs` that do not exist yet.
 pub fn add(secret: &mut Secret, epochs: &BTreeSet<Date>) {
     fill(secret.data.get_or_insert_default(), epochs);
 }
 
-/// Keys of these days and no others, of which those that there are and are whole stay.
+/// Returns a hash key and the daily keys for exactly `epochs`, reusing the valid ones in
+/// `existing`.
 #[must_use]
 pub fn renewed(there: Option<NamedKeys>, epochs: &BTreeSet<Date>) -> NamedKeys {
     let mut keys = there.unwrap_or_default();
@@ -44,13 +46,13 @@ pub fn renewed(there: Option<NamedKeys>, epochs: &BTreeSet<Date>) -> NamedKeys {
     keys
 }
 
-/// Destroys the keys of these days.
 pub fn destroy(secret: &mut Secret, epochs: &BTreeSet<Date>) {
     let keys = secret.data.get_or_insert_default();
     keys.retain(|name, _| !day(name).is_some_and(|day| epochs.contains(&day)));
 }
 
-/// Makes new keys in the place of lost ones, as a person has decided.
+/// Replaces lost or corrupt keys with new ones, and records the administrator's acceptance of the
+/// loss on the Secret.
 pub fn mend(
     secret: &mut Secret,
     damaged: &BTreeSet<String>,
@@ -65,7 +67,7 @@ pub fn mend(
     secret.annotations_mut().extend(annotations(accepted));
 }
 
-/// How a decision is kept with the keys.
+/// Returns the annotations that record an accepted key loss on the Secret.
 #[must_use]
 pub fn annotations(accepted: &Accepted) -> BTreeMap<String, String> {
     let word = (labels::ACCEPT_LOST_KEYS.to_owned(), accepted.word.clone());

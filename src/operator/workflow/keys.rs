@@ -1,10 +1,12 @@
-//! A workflow's keys: made once, one more per day, and destroyed when nobody needs them.
+//! Plans the lifecycle of a workflow's encryption keys: one hash key, and one key per day (an
+//! *epoch*), which is destroyed when no open request needs it.
 //!
-//! Owns when. A request's identifiers are readable as long as the key of the day on which it was filed exists, so that
-//! destroying that key erases them from every standby, log segment and backup of the ledger at once.
-//! Pure. Never makes keys in the place of others that a ledger's requests were sealed with: whoever lost them needs to
-//! know, and a new hash key would not know again whom the ledger remembers as erased. What a person may then decide is
-//! the business of [`super::lost_keys`].
+//! A request's identifiers are readable only while the key of its submission day exists. Destroying
+//! that key therefore erases them from every standby, WAL segment and backup of the ledger at once.
+//!
+//! This module does no I/O. It never replaces keys that the ledger's requests were encrypted with:
+//! an administrator must learn of the loss, and a new hash key would not match the data subjects
+//! that the ledger records as erased. [`super::lost_keys`] handles recovery from a loss.
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
@@ -18,36 +20,37 @@ use super::step::Step;
 use super::tally::TallyReading;
 use domicile_api::labels;
 
-/// The key by which people are known again.
+/// The name of the key that hashes identifiers, so that a data subject can be recognized again.
 pub const HASH: &str = "hash";
-/// What the keys of days begin with.
+/// The name prefix of daily keys.
 pub const EPOCH: &str = "epoch-";
-/// How long a key is.
+/// The length of a key, in bytes.
 pub const BYTES: usize = 32;
-/// A day's key is kept so many days at least: clocks differ, and what is on its way is still sealed with it.
+/// The minimum age of a daily key before it is destroyed. Clocks differ, and in-flight requests may
+/// still be encrypted with it.
 const KEPT_DAYS: i64 = 2;
 
-/// What is known of the keys, without them.
+/// Describes the content of a keys Secret, without the key material.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeysSeen {
-    /// The hash key is whole.
+    /// Whether the hash key is present and valid.
     pub hash: bool,
-    /// The days whose key is whole.
+    /// The days that have a valid key.
     pub epochs: BTreeSet<Date>,
-    /// Keys of a wrong length, or names that mean nothing.
+    /// The names of entries that have the wrong length or an unrecognized name.
     pub damaged: BTreeSet<String>,
-    /// Requests filed before this can't be read any more, and a person has decided to go on without them.
+    /// Requests submitted before this time are unreadable, and an administrator has accepted the
+    /// loss.
     pub lost_at: Option<Timestamp>,
-    /// The same of days whose keys alone were lost.
+    /// Like `lost_at`, but for individual days whose keys were lost.
     pub lost_days: BTreeMap<Date, Timestamp>,
-    /// By which word.
+    /// The confirmation code with which the loss was accepted.
     pub accepted: Option<String>,
-    /// The Secret's version.
+    /// The resource version of the Secret.
     pub version: String,
 }
 
 impl KeysSeen {
-    /// Reads what may be known.
     #[must_use]
     pub fn of(secret: &Secret) -> Self {
         let said = |annotation: &str| secret.annotations().get(annotation);
@@ -76,33 +79,33 @@ impl KeysSeen {
     }
 }
 
-/// The name of a day's key.
+/// Returns the name of a daily key in the Secret.
 #[must_use]
 pub fn epoch(day: Date) -> String {
     format!("{EPOCH}{day}")
 }
 
-/// The day of a key's name.
+/// Returns the day that a daily key's name refers to.
 #[must_use]
 pub fn day(name: &str) -> Option<Date> {
     let day: Date = name.strip_prefix(EPOCH)?.parse().ok()?;
-    // Only as we write it.
+    // Accept only the canonical format.
     (epoch(day) == name).then_some(day)
 }
 
-/// What keys there are to be now, or why nobody can say.
+/// Whether the keys that the workflow needs are available.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyPresence {
-    /// They are there, or are made by the steps given.
+    /// The keys exist, or the planned steps create them.
     There,
-    /// Not before the ledger could be read.
+    /// Unknown until the ledger has been read.
     Waits,
-    /// Some that are needed are lost: a person must act.
+    /// Required keys are lost, and an administrator must act.
     Lost(KeyLoss),
 }
 
-/// The days of which there are to be keys: tomorrow's is there in time, since a changed Secret takes a minute or two to come
-/// into a pod.
+/// Returns the days that need a key: today and tomorrow (UTC). Tomorrow's key is created in advance
+/// because a Secret update takes a minute or two to reach the pods.
 #[must_use]
 pub fn wanted(now: Timestamp) -> BTreeSet<Date> {
     let today = now.to_zoned(TimeZone::UTC).date();
@@ -111,7 +114,8 @@ pub fn wanted(now: Timestamp) -> BTreeSet<Date> {
         .collect()
 }
 
-/// Decides.
+/// Appends the steps that create, add or destroy keys, and returns whether the required keys are
+/// available.
 pub fn keep(
     seen: Option<&KeysSeen>,
     reading: &TallyReading,
@@ -120,7 +124,7 @@ pub fn keep(
 ) -> KeyPresence {
     let wanted = wanted(now);
     let Some(seen) = seen else {
-        // What it said once doesn't make room for new ones.
+        // Only a current read proves that the ledger is empty and that new keys are safe to create.
         let fresh = matches!(reading, TallyReading::Known(_));
         return match reading.tally() {
             Some(tally) if tally.empty && fresh => {
@@ -136,7 +140,8 @@ pub fn keep(
     };
     let loss = KeyLoss::of(seen, reading.tally());
     let outcome = loss.clone().map_or(KeyPresence::There, KeyPresence::Lost);
-    // One that is lost isn't made anew under the same name: nobody could tell any more which of them a request needs.
+    // Never recreate a lost key under the same name: it would be impossible to tell which of the
+    // two a request was encrypted with.
     let lost = |day: &Date| loss.as_ref().is_some_and(|l| l.names(*day));
     let missing: BTreeSet<Date> = wanted
         .difference(&seen.epochs)
@@ -146,17 +151,18 @@ pub fn keep(
     let version = seen.version.clone();
     if !missing.is_empty() {
         if matches!(reading, TallyReading::Never) {
-            // An older backup of the Secret may have been restored. Whether there were others the ledger says in a moment.
+            // An older backup of the Secret may have been restored. Wait for the ledger to show
+            // whether requests were encrypted with the missing keys.
             return outcome;
         }
         steps.push(Step::AddEpochs {
             epochs: missing,
             version,
         });
-        // The version is another one then: what else is to be done is done at the next pass.
+        // This changes the resource version, so further changes wait for the next reconciliation.
         return outcome;
     }
-    // Only what the ledger itself says, and not what it said once.
+    // Destroy keys only on the basis of a current read of the ledger.
     if let TallyReading::Known(tally) = reading {
         let today = now.to_zoned(TimeZone::UTC).date();
         let old = |day: &Date| {

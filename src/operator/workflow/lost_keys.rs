@@ -1,8 +1,12 @@
-//! Keys that are lost, and a person's decision to go on without them.
+//! Detects lost encryption keys, and plans their replacement once an administrator accepts the
+//! loss.
 //!
-//! Owns what a loss is, in words, and the way to new keys: gateways stop first, since they still seal with the old ones; what was
-//! filed until then, by the ledger's clock, and sealed with a key that is lost is what nobody can read; workers end that.
-//! Pure. Never decides for a person, never takes an earlier word for a later loss, and leaves every key alone that is whole.
+//! The gateways stop first, because they still encrypt with the old keys. Requests that were
+//! submitted until then (by the ledger's clock) and encrypted with a lost key are unreadable, and
+//! the workers close them.
+//!
+//! This module does no I/O. It never accepts a loss automatically, never applies an earlier
+//! confirmation code to a later loss, and never changes a valid key.
 
 use std::collections::BTreeSet;
 
@@ -21,36 +25,37 @@ use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::names::rights as names;
 use domicile_api::{RightsWorkflow, labels};
 
-/// So many names are listed.
+/// The maximum number of names listed in a message.
 const NAMED: usize = 5;
-/// A gateway's clock and the ledger's may differ by so much where a day ends.
+/// The tolerated clock skew between a gateway and the ledger around midnight.
 const CLOCKS: SignedDuration = SignedDuration::from_mins(1);
 
-/// What is lost of a workflow's keys.
+/// The extent of a key loss.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyLoss {
-    /// The Secret itself.
+    /// The whole Secret is missing.
     Whole,
-    /// Some of what it had.
+    /// Some of the Secret's keys are missing or corrupt.
     Part {
-        /// The key by which people are known again.
+        /// Whether the hash key is lost.
         hash: bool,
-        /// Days of which open requests are, and no key is there.
+        /// The days that have open requests but no key.
         days: BTreeSet<Date>,
-        /// Keys of days that are damaged. No gateway and no worker begins with one of these.
+        /// The names of corrupt daily keys. Gateways and workers refuse to start with a corrupt
+        /// key.
         damaged: BTreeSet<String>,
     },
 }
 
 impl KeyLoss {
-    /// What is lost of keys that are there, if anything.
+    /// Returns the loss in an existing keys Secret, if any.
     #[must_use]
     pub fn of(seen: &KeysSeen, tally: Option<&Tally>) -> Option<Self> {
-        // What a person gave up is no loss again; workers end it in a moment.
+        // An accepted loss is not reported again. The workers will close its requests shortly.
         let given_up = |day: &Date| {
             let decided = seen.lost_at.max(seen.lost_days.get(day).copied());
             let decided = decided.and_then(|at| at.checked_add(CLOCKS).ok());
-            // A day that wasn't over then has got another key.
+            // A day that had not ended by then received a new key, which can be lost again.
             decided.is_some_and(|at| *day < at.to_zoned(TimeZone::UTC).date())
         };
         let needed = tally.into_iter().flat_map(|t| &t.epochs);
@@ -68,7 +73,7 @@ impl KeyLoss {
         })
     }
 
-    /// Whether the key of this day is lost.
+    /// Returns whether the key of `day` is lost.
     #[must_use]
     pub fn names(&self, day: Date) -> bool {
         match self {
@@ -79,7 +84,8 @@ impl KeyLoss {
         }
     }
 
-    /// Whether no gateway and no worker can begin. Otherwise only requests of some days are concerned.
+    /// Returns whether the loss keeps gateways and workers from starting. Otherwise it affects only
+    /// the requests of some days.
     #[must_use]
     pub fn stops(&self) -> bool {
         match self {
@@ -95,7 +101,7 @@ impl KeyLoss {
         }
     }
 
-    /// What is wrong, and what to do.
+    /// Returns a message that describes the loss and the remedy.
     #[must_use]
     pub fn words(&self, workflow: &str) -> String {
         let what = match self {
@@ -131,7 +137,7 @@ impl KeyLoss {
         )
     }
 
-    /// What going on without costs.
+    /// Describes the consequences of continuing without the lost keys.
     fn cost(&self) -> String {
         let mut all = Vec::new();
         match self {
@@ -153,7 +159,7 @@ impl KeyLoss {
         all.join(", and ")
     }
 
-    /// The same, for a workflow that can't go on.
+    /// Converts the loss to a problem that stalls the workflow.
     #[must_use]
     pub fn problem(&self, workflow: &str) -> Problem {
         Problem {
@@ -171,7 +177,7 @@ fn listed<T: ToString>(all: &BTreeSet<T>) -> String {
     names.join(", ")
 }
 
-/// What is wrong with a Secret that has the right name and not the labels.
+/// Returns the problem for a Secret that has the name of the keys Secret but not its labels.
 #[must_use]
 pub fn unlabelled(workflow: &str) -> Problem {
     Problem {
@@ -187,7 +193,7 @@ pub fn unlabelled(workflow: &str) -> Problem {
     }
 }
 
-/// The condition KeysPresent.
+/// Returns the `KeysPresent` condition.
 #[must_use]
 pub fn verdict(workflow: &str, seen: Option<&KeysSeen>, loss: Option<&KeyLoss>) -> ConditionDraft {
     let kind = conditions::KEYS_PRESENT;
@@ -218,7 +224,8 @@ pub fn verdict(workflow: &str, seen: Option<&KeysSeen>, loss: Option<&KeyLoss>) 
     ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, words)
 }
 
-/// The word by which a person accepts the loss that this condition tells: it fits no other.
+/// Returns the code with which an administrator accepts the loss that `condition` reports. The code
+/// includes the transition time, so it matches no other loss.
 #[must_use]
 pub fn word(condition: &Condition) -> Option<String> {
     let lost = [reasons::KEYS_LOST, reasons::KEYS_DAMAGED].contains(&condition.reason.as_str());
@@ -229,23 +236,25 @@ pub fn word(condition: &Condition) -> Option<String> {
     Some(format!("{}@{since}", condition.reason))
 }
 
-/// The word that would be right now.
+/// Returns the confirmation code for the key loss in the workflow's status, if there is one.
 #[must_use]
 pub fn word_of(workflow: &RightsWorkflow) -> Option<String> {
     let mut conditions = workflow.status.iter().flat_map(|s| &s.conditions);
     conditions.find_map(word)
 }
 
-/// What a person has said of a loss.
+/// An administrator's decision about a key loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LossDecision {
-    /// Nothing that fits it.
+    /// No confirmation matches the current loss.
     None,
-    /// To go on without. New keys are made by the steps given, or once the gateways have stopped.
+    /// The loss is accepted. The new keys are created by the planned steps, or once the gateways
+    /// have stopped.
     GoOn,
 }
 
-/// Goes on without lost keys, if a person says so. `now`: by the operator's clock, for the days that get keys.
+/// Plans new keys if an administrator has accepted the loss. `now` is the operator's time, and
+/// determines which days get keys.
 pub fn decide(
     observed: &Observed,
     loss: &KeyLoss,
@@ -272,9 +281,9 @@ pub fn decide(
     if observed.filers() > 0 {
         return LossDecision::GoOn;
     }
-    // Read since the last pod went that files requests: see `observe`.
+    // `observe` has read the ledger after the last gateway or desk pod terminated.
     let (accepted, given_up) = give_up(said, loss, tally, observed.keys.as_ref());
-    // Told first: a record twice is better than none.
+    // Record the event first: a duplicate event is better than a missing one.
     steps.push(Step::Tell {
         reason: reasons::LOST_KEYS_ACCEPTED,
         note: format!(
@@ -298,7 +307,8 @@ pub fn decide(
     LossDecision::GoOn
 }
 
-/// What is given up with a loss, beside what was before; for the keys, and in words.
+/// Combines the loss with earlier accepted losses. Returns the record to store with the keys and a
+/// description of the impact.
 fn give_up(
     word: &str,
     loss: &KeyLoss,
@@ -310,7 +320,7 @@ fn give_up(
         lost_at: before.and_then(|k| k.lost_at),
         lost_days: before.map(|k| k.lost_days.clone()).unwrap_or_default(),
     };
-    // What no open request needs is nobody's loss any more.
+    // Forget earlier losses that no longer affect an open request.
     accepted
         .lost_days
         .retain(|day, _| tally.epochs.contains(day));
@@ -338,7 +348,8 @@ fn give_up(
     (accepted, if concerned { words } else { nobody() })
 }
 
-/// Takes a word off that has been acted on, or that speaks of no loss.
+/// Removes a confirmation annotation that was already acted on, or that was set although no key is
+/// lost.
 pub fn answered(observed: &Observed, steps: &mut Vec<Step>) {
     let Some(said) = observed
         .workflow

@@ -1,7 +1,7 @@
-//! The metrics of workflows' workers, in OpenMetrics' text.
+//! Exports the worker autoscaling metrics of all workflows.
 //!
-//! Owns their names. The numbers are those that were decided last, read when somebody asks: what isn't known, and a workflow
-//! that is gone or paused, has no line. Never: a label whose value isn't the name of an object of Kubernetes.
+//! Values come from the latest scaling decisions and are read at scrape time. Unknown values and
+//! deleted or paused workflows have no series. Label values are always names of Kubernetes objects.
 
 use std::fmt;
 use std::sync::Arc;
@@ -25,9 +25,9 @@ struct RegionLabels {
     region: String,
 }
 
-/// A number of a region's workers; none: it isn't known.
+/// Extracts a gauge value for a worker pool. `None` means unknown.
 type OfPool = fn(&PoolStanding) -> Option<u32>;
-/// A number of a workflow; none: it isn't known.
+/// Extracts a gauge value for a workflow. `None` means unknown.
 type OfWorkflow = fn(&WorkflowStanding) -> Option<u64>;
 
 const POOLS: [(&str, &str, OfPool); 4] = [
@@ -67,7 +67,7 @@ const WORKFLOWS: [(&str, &str, OfWorkflow); 2] = [
     ),
 ];
 
-/// What was decided of all workflows' workers, as metrics.
+/// A Prometheus collector for the latest scaling decisions of all workflows.
 pub struct WorkerMetrics(pub Arc<Standings>);
 
 impl fmt::Debug for WorkerMetrics {
@@ -201,7 +201,7 @@ mod tests {
         }
     }
 
-    /// Names of these metrics, without their prefix.
+    /// Returns the metric names without the `domicile_` prefix.
     fn names() -> Vec<&'static str> {
         let pools = POOLS.iter().map(|(name, ..)| *name);
         pools
@@ -217,7 +217,7 @@ mod tests {
         }
     }
 
-    /// An alert or a panel on a metric that isn't there would never show anything.
+    /// An alert or a panel that uses a nonexistent metric would silently show nothing.
     #[test]
     fn alerts_and_panels_name_metrics_that_there_are_and_alerts_have_a_runbook() {
         let alerts = include_str!("../../../charts/domicile/files/alerts/workers.yaml");

@@ -1,8 +1,12 @@
-//! The controller of `RightsWorkflow`.
+//! The `RightsWorkflow` controller.
 //!
-//! A pass: [`observe`] → [`plan`], which begins by [`validate`] → [`apply`] → [`report`]. `plan` is pure; the others hold a client.
-//! Beside the passes, [`backlog`] reads the ledgers, [`scaling`] sets the number of workers, and [`record`] signs what people did.
-//! Never: holds anything of a person; is needed for a request to be taken in, or to be carried out while there are workers.
+//! A reconciliation runs [`observe`] → [`plan`] (which starts with [`validate`]) → [`apply`] →
+//! [`report`]. Planning is pure, and the other phases call the API server. In the background,
+//! [`backlog`] polls the ledgers, [`scaling`] scales the workers, and [`audit_log`] signs the audit
+//! logs.
+//!
+//! The controller never holds personal data. Gateways accept requests and running workers execute
+//! them even while it is down.
 
 pub mod apply;
 pub mod assess;
@@ -54,28 +58,29 @@ use plan::Plan;
 use step::Step;
 use workflows::Workflows;
 
-/// A workflow as it comes: perhaps not understood.
+/// A workflow that may have failed to deserialize.
 type Guarded = DeserializeGuard<RightsWorkflow>;
 
-/// Every workflow is looked at this often even if nothing was heard: certificates age, and days begin. Reads only.
+/// How often a workflow is reconciled without a trigger, so that certificates are renewed and daily
+/// keys are added in time. A resync that finds nothing to change only reads.
 const RESYNC: Duration = Duration::from_secs(60);
-/// While a Secret is missing that a target needs: it may be made at any moment, and isn't watched.
+/// The requeue interval while a referenced Secret is missing. Such Secrets are not watched.
 const SECRETS: Duration = Duration::from_secs(10);
-/// Between two looks at which workflows are concerned by what changed around them.
+/// The minimum interval between checks for workflows affected by a change to related objects.
 const PACE: Duration = Duration::from_millis(500);
 
-/// A pass that failed.
+/// The reason that a reconciliation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The world couldn't be read, or the status not written.
+    /// Failed to read the observed state or to write the status.
     #[error("{}", words(.0))]
     Io(#[from] anyhow::Error),
-    /// A step didn't succeed.
+    /// Failed to apply a step.
     #[error(transparent)]
     Apply(#[from] ApplyError),
 }
 
-/// Runs until the process ends.
+/// Runs the controller and its background tasks until the process exits.
 pub async fn run(workflows: Arc<Workflows>, references: Arc<References>, triggers: Triggers) {
     let concerned = affected::stream(
         workflows.ctx.clone(),
@@ -116,7 +121,8 @@ pub async fn run(workflows: Arc<Workflows>, references: Arc<References>, trigger
     .with_config(Config::default().debounce(Duration::from_millis(200)))
     .run(logged("workflow", reconcile), on_error, workflows.clone())
     .for_each(|outcome| async move {
-        // Failures are logged where they happen; an object that is gone meanwhile is no failure.
+        // Errors are logged where they occur, and an object that was deleted in the meantime is not
+        // an error.
         drop(outcome);
     });
     let (deployments, followed) = watches::worker_pools(&client);
@@ -134,7 +140,6 @@ fn by_label<K: Resource>(object: &PartialObjectMeta<K>) -> Option<ObjectRef<Guar
     Some(ObjectRef::new(name).within(&object.namespace()?))
 }
 
-/// One pass.
 async fn reconcile(object: Arc<Guarded>, workflows: Arc<Workflows>) -> Result<Action, Error> {
     let ctx = &workflows.ctx;
     let place = ctx.passes.acquire().await.map_err(anyhow::Error::from)?;
@@ -160,11 +165,13 @@ async fn reconcile(object: Arc<Guarded>, workflows: Arc<Workflows>) -> Result<Ac
     Ok(Action::requeue(pause(&draft)))
 }
 
-/// What there is of a workflow. `None`: it is gone, or can't be understood, which is said.
+/// Reads the observed state. Returns `None` if the workflow no longer exists or cannot be
+/// deserialized. The latter is reported on the object.
 async fn observe(workflows: &Workflows, object: &Guarded) -> anyhow::Result<Option<Observed>> {
     let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
     if let Err(error) = &object.0 {
-        // Whether its requests are closed can't be known: only a person's word lets it go.
+        // Whether requests are open is unknown, so only the abandon annotation releases the
+        // finalizer.
         let abandoned = |object: &kube::api::DynamicObject| {
             let said = object.annotations().get(labels::ABANDON_REQUESTS);
             said.is_some_and(|v| v == "true")
@@ -180,11 +187,11 @@ async fn observe(workflows: &Workflows, object: &Guarded) -> anyhow::Result<Opti
         .await?;
         return Ok(None);
     }
-    // Boxed: it holds everything that is read of a workflow.
+    // Boxed because the future holds the whole observed state.
     Box::pin(observe::observe(workflows, &namespace, &name)).await
 }
 
-/// When to begin the next pass if nothing is heard.
+/// Returns the delay until the next reconciliation if nothing triggers one earlier.
 fn pause(draft: &Draft) -> Duration {
     let mut all = draft.verdicts.iter().map(|v| v.reason);
     if all.any(|r| r == reasons::CREDENTIALS_MISSING) {
@@ -194,12 +201,13 @@ fn pause(draft: &Draft) -> Duration {
     }
 }
 
-/// Failures are counted by name, and a store may have the same.
+/// Returns the key under which failures are counted. The prefix distinguishes the workflow from a
+/// store of the same name.
 fn counted(name: &str) -> String {
     format!("workflow/{name}")
 }
 
-// The controller hands these over by value.
+// `Controller::run` requires this signature.
 #[allow(clippy::needless_pass_by_value)]
 fn on_error(object: Arc<Guarded>, error: &Error, workflows: Arc<Workflows>) -> Action {
     let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());

@@ -1,9 +1,10 @@
-//! Reads the world of one workflow into a plain struct.
+//! Reads the observed state of one workflow into a plain struct.
 //!
-//! Owns every read that a pass makes, but for the ledger's (`backlog`). Nodes, Regions and policies come from caches that
-//! watches keep; what belongs to the workflow is listed afresh.
-//! Never writes, never decides, and keeps no value of a Secret that isn't Domicile's own, only which keys it has:
-//! credentials of targets go from their Secret into the workers' pods.
+//! Nodes, Regions and policies come from reflector caches, and the ledger state comes from
+//! `backlog`. The workflow's own objects are listed from the API server on every reconciliation.
+//!
+//! This module never writes. Of Secrets that Domicile does not own it retains only the key names:
+//! target credentials go directly from their Secret to the worker pods.
 
 use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
@@ -27,74 +28,72 @@ use crate::common::owned_objects::{is_forbidden, is_not_found};
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels, names};
 use domicile_rules::residency::NodeFacts;
 
-/// What a pass knows.
+/// The state that a reconciliation plans from.
 #[derive(Clone, Debug)]
 pub struct Observed {
-    /// The workflow as it is now, not as the cache had it.
+    /// The workflow, read from the API server and not from the cache.
     pub workflow: Arc<RightsWorkflow>,
-    /// Labels of its namespace.
     pub namespace_labels: BTreeMap<String, String>,
-    /// Its namespace is being deleted: nothing can be made in it any more.
+    /// Whether the namespace is being deleted, in which case no objects can be created in it.
     pub namespace_ending: bool,
-    /// The policy it refers to, if it exists.
+    /// The referenced residency policy, if it exists.
     pub policy: Option<Arc<ResidencyPolicy>>,
-    /// The policy that its namespace names as its ceiling, if it names one and that exists.
+    /// The policy that limits all policies in the namespace, if the namespace names one that
+    /// exists.
     pub ceiling: Option<Arc<ResidencyPolicy>>,
-    /// Every Region.
+    /// All Regions, sorted by name.
     pub regions: Vec<Arc<Region>>,
-    /// Every node.
+    /// All nodes.
     pub nodes: Vec<NodeFacts>,
-    /// The stores of its namespace.
+    /// The stores in the namespace, by name.
     pub stores: BTreeMap<String, Arc<PrivacyDataStore>>,
-    /// The authorities of those stores that it names.
+    /// The CAs of the referenced stores, by store name.
     pub authorities: BTreeMap<String, Signers>,
-    /// The workflow's pods.
     pub pods: Vec<Pod>,
     /// The workflow's other objects, by kind and name.
     pub children: BTreeMap<(ChildKind, String), DynamicObject>,
-    /// The keys, if their Secret exists.
+    /// The encryption keys, if their Secret exists.
     pub keys: Option<keys::KeysSeen>,
-    /// There is a Secret of their name, but without the labels by which it is the workflow's: restored by hand, perhaps.
+    /// Whether the keys Secret exists without the workflow's labels, for example after a manual
+    /// restore.
     pub keys_unlabelled: bool,
     /// Certificates, by the name of their Secret.
     pub certificates: BTreeMap<String, CertificateFacts>,
-    /// The workflow's Secrets, with their uids.
+    /// The UIDs of the workflow's Secrets, by name.
     pub secrets: BTreeMap<String, String>,
-    /// The binding by which the gateway may ask about tokens.
+    /// The ClusterRoleBinding that lets the gateway review tokens.
     pub binding: Option<Binding>,
-    /// The same of the desk.
+    /// The equivalent ClusterRoleBinding of the desk.
     pub desk_binding: Option<Binding>,
-    /// The keys of the desk's cookies, if their Secret exists.
+    /// The desk's cookie keys, if their Secret exists.
     pub cookie_keys: Option<keys::KeysSeen>,
-    /// Which keys the Secrets have that the workflow names. One that may not be read isn't here.
+    /// The key names of each referenced Secret. Secrets that the operator may not read are omitted.
     pub named_secrets: BTreeMap<String, SecretKeys>,
-    /// What the ledger said.
+    /// The last known state of the ledger.
     pub reading: TallyReading,
-    /// What was decided last of its workers.
+    /// The latest scaling decision for the workers.
     pub workers: Option<ExplainedStanding>,
 }
 
-/// A store's authorities.
+/// The public information about a store's CAs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Signers {
-    /// What is known of them.
     pub known: Authorities,
-    /// All of their certificates, PEM.
+    /// All CA certificates, in PEM format.
     pub bundle: String,
 }
 
-/// A ClusterRoleBinding.
+/// The observed state of a ClusterRoleBinding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Binding {
-    /// Its uid.
     pub uid: String,
-    /// It binds this workflow's gateway or desk to the role meant for it, and nobody else.
+    /// Whether it binds exactly the expected ServiceAccount to the expected ClusterRole.
     pub right: bool,
-    /// It carries our labels.
+    /// Whether it carries this workflow's labels.
     pub ours: bool,
 }
 
-/// The stores that a workflow names.
+/// Returns the names of the stores that hold the workflow's ledger and targets.
 #[must_use]
 pub fn named_stores(workflow: &RightsWorkflow) -> BTreeSet<&str> {
     let targets = workflow.spec.targets.iter();
@@ -106,10 +105,7 @@ pub fn named_stores(workflow: &RightsWorkflow) -> BTreeSet<&str> {
         .collect()
 }
 
-/// Reads everything. `None`: the workflow is gone.
-///
-/// # Errors
-/// If a read fails or takes too long; nothing has been changed then.
+/// Reads the observed state, or returns `None` if the workflow no longer exists.
 pub async fn observe(
     workflows: &Workflows,
     namespace: &str,
@@ -178,7 +174,7 @@ pub async fn observe(
         .map(|n| n.labels().clone())
         .unwrap_or_default();
     let mut regions = ctx.regions.state();
-    // Caches iterate in random order; decisions must not depend on it.
+    // The cache's iteration order is random, and the plan must not depend on it.
     regions.sort_by_key(|r| r.name_any());
     let mut observed = Observed {
         namespace_ending: namespace_object
@@ -229,8 +225,8 @@ pub async fn observe(
             .annotations()
             .contains_key(labels::ACCEPT_LOST_KEYS);
     if decides && observed.filers() == 0 && !observed.namespace_ending {
-        // Whether it may go, and what was sealed with lost keys, depends on the answer: not on one from before the last of
-        // those went.
+        // Deletion and key replacement must account for every submitted request, so the ledger has
+        // to be read after the last gateway or desk pod has terminated.
         let workflow = observed.workflow.clone();
         let store = observed.stores.get(&workflow.spec.ledger_ref.name);
         super::backlog::read_backlog(workflows, &workflow, store.map(AsRef::as_ref)).await;
@@ -239,7 +235,8 @@ pub async fn observe(
     Ok(Some(observed))
 }
 
-/// The keys of somebody else's Secret; its values are passed over as the answer is read. `None`: it may not be read.
+/// Returns the key names of a user's Secret, skipping the values during deserialization. Returns
+/// `None` if the operator is not permitted to read the Secret.
 async fn keys_of(ctx: &Context, namespace: &str, name: &str) -> anyhow::Result<Option<SecretKeys>> {
     #[derive(Deserialize)]
     struct Keys {
@@ -296,7 +293,7 @@ fn binding_seen(
 }
 
 impl Observed {
-    /// How many of its pods there are that file requests, ready or not: gateways and desks.
+    /// Returns the number of pods that can accept new requests (gateways and desks), ready or not.
     #[must_use]
     pub fn filers(&self) -> usize {
         let all = self.pods.iter().filter(|p| {
@@ -306,7 +303,7 @@ impl Observed {
         all.count()
     }
 
-    /// Keeps of a Secret what planning needs, and nothing that is secret.
+    /// Records the non-secret information about a Secret that planning needs.
     fn note_secret(&mut self, secret: &Secret) {
         let name = secret.name_any();
         self.secrets

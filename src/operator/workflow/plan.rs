@@ -1,10 +1,13 @@
-//! What to do next for one workflow.
+//! Plans the steps that bring one workflow to its desired state.
 //!
-//! Owns the order of steps: what runs outside is stopped first, stores are told what is needed before anybody needs it,
-//! keys and certificates are there before pods, removal comes last. [`plan`] is a function of what was observed and of
-//! the time; executed to its end and observed again it comes to nothing.
-//! Never does I/O, never makes randomness, and never steps outside: every region in a step is one that `validate` found
-//! lawful. Never lets a workflow go whose requests are open, unless a person says so.
+//! Steps are ordered: first stop pods that violate residency, then request access from the stores,
+//! create keys and certificates before the pods that mount them, and delete obsolete objects after
+//! that.
+//!
+//! [`plan`] is a pure function of the observed state and the time, without I/O or randomness. Once
+//! a plan is fully applied, planning again yields no steps. Every region in a step has passed
+//! validation, and a workflow with open requests is released for deletion only if an administrator
+//! abandons them.
 
 mod access;
 mod certificates;
@@ -37,37 +40,39 @@ use domicile_api::labels;
 use objects::{Extent, furnish};
 use residence::{grace_is_over, stop_outside};
 
-/// What comes of a pass.
+/// The result of planning one reconciliation.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// What to write, in this order; the first failure ends the pass.
+    /// The writes to apply, in order. The first failure aborts the reconciliation.
     pub steps: Vec<Step>,
-    /// What to say.
+    /// The status to report.
     pub draft: Draft,
 }
 
-/// What keeps a workflow from being as specified, beside what is wrong with it.
+/// What planning found that keeps a workflow from matching its spec, other than validation
+/// problems.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Obstacles {
-    /// What is waited for, in words.
+    /// Messages about what the workflow is waiting for.
     pub waits: Vec<String>,
-    /// Pods outside, in words.
+    /// Messages about pods that violate the residency policy.
     pub outside: Vec<String>,
-    /// Pods that a changed rule forbids where they are, in words. They go on for a while.
+    /// Messages about pods that violate a changed policy or Region and are within the grace period.
     pub tolerated: Vec<String>,
-    /// Pods of which it can't be known.
+    /// Messages about pods whose location cannot be verified.
     pub unsure: Vec<String>,
-    /// The names of both.
+    /// The names of the pods in `tolerated` and `unverified`.
     pub spared: BTreeSet<String>,
-    /// It is being deleted, and its requests are to be closed first.
+    /// Whether the workflow is being deleted and is waiting for its open requests to finish.
     pub closing: bool,
-    /// Objects that requests need, and that are being made, by kind and name.
+    /// The kind and name of each object being created that request processing depends on.
     pub lacks: Vec<String>,
-    /// The condition KeysPresent. None: it can't be known now, and stays as it was.
+    /// The `KeysPresent` condition. `None` if it cannot be determined now, which keeps the previous
+    /// value.
     pub keys: Option<conditions::ConditionDraft>,
 }
 
-/// Decides.
+/// Returns the steps to apply and the status to report.
 #[must_use]
 pub fn plan(observed: &Observed, settings: &Settings, now: Timestamp) -> Plan {
     let workflow = &observed.workflow;
@@ -99,9 +104,9 @@ pub fn plan(observed: &Observed, settings: &Settings, now: Timestamp) -> Plan {
             "reconciliation is paused while the annotation {} is \"true\"",
             labels::PAUSE
         );
-        // Its gateways go on taking requests in, and seal each day's with a key of that day.
+        // Gateways keep accepting requests during a pause, and need a new key every day.
         let mut steps = upkeep(observed, now);
-        // Whoever pauses may be restoring a backup: nothing is destroyed meanwhile that can't be made again.
+        // The administrator may be restoring a backup, so do not destroy keys during the pause.
         steps.retain(|step| !matches!(step, Step::DestroyEpochs { .. }));
         return Plan {
             steps,
@@ -111,8 +116,8 @@ pub fn plan(observed: &Observed, settings: &Settings, now: Timestamp) -> Plan {
     let lawful = match validate(observed) {
         Ok(lawful) => lawful,
         Err(problem) => {
-            // A policy that is briefly gone (renamed, re-applied) must not take anything down. What runs needs a new key
-            // every day all the same.
+            // A briefly missing policy (renamed or re-applied) must not take anything down, and the
+            // running pods still need a new key every day.
             return Plan {
                 steps: upkeep(observed, now),
                 draft: assess::stalled(observed, &[problem]),
@@ -180,7 +185,8 @@ pub fn plan(observed: &Observed, settings: &Settings, now: Timestamp) -> Plan {
     Plan { steps, draft }
 }
 
-/// Keeps the keys. Whether pods can begin with what there is, and whether gateways are to stop until there are new ones.
+/// Plans the encryption keys. Returns whether pods can start with the available keys, and whether
+/// gateways and desks must stop until lost keys are replaced.
 fn provide_keys(
     observed: &Observed,
     now: Timestamp,
@@ -212,7 +218,7 @@ fn provide_keys(
     }
     match keys::keep(seen, &observed.reading, now, steps) {
         keys::KeyPresence::There => {
-            // Which of them open requests need only the ledger knows.
+            // Only the ledger knows which keys the open requests need.
             if observed.reading.tally().is_some() {
                 obstacles.keys = Some(lost_keys::verdict(&name, seen, None));
                 lost_keys::answered(observed, steps);
@@ -246,7 +252,7 @@ fn provide_keys(
     }
 }
 
-/// What is being made that requests need, in words.
+/// Describes the object that `step` creates, if request processing depends on it.
 fn needed_by_requests(step: &Step) -> Option<String> {
     match step {
         Step::Create(ChildKind::PodDisruptionBudget | ChildKind::HorizontalPodAutoscaler, _) => {
@@ -261,7 +267,8 @@ fn needed_by_requests(step: &Step) -> Option<String> {
     }
 }
 
-/// Renews the keys and certificates of a workflow that runs. One that has no keys yet takes no requests in, and gets nothing.
+/// Plans only the renewal of keys and certificates. A workflow without keys accepts no requests
+/// yet, so it needs no renewal.
 fn upkeep(observed: &Observed, now: Timestamp) -> Vec<Step> {
     let mut steps = Vec::new();
     if observed.keys.is_some() {

@@ -1,7 +1,9 @@
-//! The Deployments of a workflow: its gateway, and the workers of each region; and what those have in common with its desk's.
+//! Builds the gateway and worker Deployments of a workflow, and the parts that the desk's
+//! Deployment shares with them.
 //!
-//! Owns what is in their pods. Pure. Never asks for a region without the label that only the operator sets, and beside it
-//! the labels that the Region itself says its nodes carry, so that a stamp which isn't taken back yet attracts nothing.
+//! This module does no I/O. Node affinity combines the operator's verified region label with the
+//! node labels that the Region specifies, so that a stale verified label alone cannot attract a
+//! pod.
 
 use kube::ResourceExt;
 use kube::api::DynamicObject;
@@ -19,21 +21,21 @@ use domicile_api::rights_workflow::WorkerPool;
 use domicile_api::{RightsWorkflow, labels};
 use domicile_ledger::workflow_file::V2_KEY;
 
-/// Name of the gateway's port.
+/// The name of the HTTPS port of the gateway and the desk.
 pub const HTTPS: &str = "https";
-/// Annotation of pods with the hash of the configuration that they begin with: another one replaces them.
+/// The pod annotation that holds the hash of the startup configuration. A changed hash rolls the
+/// pods.
 const CONFIG_HASH: &str = "domicile.dev/config-hash";
-/// The field of the configuration that grows with every change of the workflow, also with one that is no business of its pods.
-/// They read it again by themselves.
+/// The configuration field that increases with every spec change, even one that does not affect the
+/// pods. It is excluded from the hash, because the pods reload it themselves.
 const REVISION: &str = "revision";
-/// Whom the image's processes run as.
+/// The user ID that the image's processes run as.
 const UID: i64 = 65532;
-/// A gateway finishes what it has taken in.
+/// The time that a terminating gateway has to finish in-flight requests.
 pub(super) const GATEWAY_GRACE: u32 = 45;
-/// A worker finishes the batch that it has begun, or its lease ends.
+/// The time that a terminating worker has to finish its current batch. Otherwise its lease expires.
 const WORKER_GRACE: u32 = 60;
 
-/// The gateway's Deployment.
 pub fn gateway(input: &BuildInput<'_>, config: &str) -> Value {
     let workflow = input.workflow;
     let name = workflow.name_any();
@@ -53,7 +55,7 @@ pub fn gateway(input: &BuildInput<'_>, config: &str) -> Value {
     }
     let authority = format!("{}/ca.crt", paths::TLS);
     if workflow.is_twin() {
-        // The drill's client has a certificate of the store's authority, in the name of the run.
+        // The drill client has a certificate from the store's CA, with the run's name as its CN.
         command.extend(["--client-ca", &authority, "--allow-cn", &name]);
     }
     let spec = &workflow.spec.gateway;
@@ -71,7 +73,7 @@ pub fn gateway(input: &BuildInput<'_>, config: &str) -> Value {
             ports,
             resources: spec.resources.as_ref(),
             grace: GATEWAY_GRACE,
-            // It asks the API server whose a token is.
+            // The gateway authenticates bearer tokens through the API server.
             token: true,
         },
         &regions,
@@ -90,7 +92,7 @@ pub fn gateway(input: &BuildInput<'_>, config: &str) -> Value {
     let replicas = if input.closed {
         Some(0)
     } else {
-        // Otherwise the autoscaler's to say.
+        // If the gateway is autoscaled, leave the replica count to the HPA.
         (!scaled(&spec.replicas)).then_some(spec.replicas.min)
     };
     deployment(
@@ -103,7 +105,7 @@ pub fn gateway(input: &BuildInput<'_>, config: &str) -> Value {
     )
 }
 
-/// The workers' Deployment of a region.
+/// Builds the worker Deployment of one region.
 pub fn worker(input: &BuildInput<'_>, pool: &WorkerPool, config: &str) -> Value {
     let workflow = input.workflow;
     let name = workflow.name_any();
@@ -154,7 +156,7 @@ pub fn worker(input: &BuildInput<'_>, pool: &WorkerPool, config: &str) -> Value 
         workflow,
         &names::worker(&name, &pool.region),
         &all,
-        // Set by `scaling`, or by somebody else.
+        // The replica count is set by the `scaling` module or by an external scaler.
         None,
         config,
         &pod,
@@ -201,7 +203,7 @@ fn hash(config: &str) -> String {
     object_parts::hash(&content)
 }
 
-/// A command that listens on every address that pods of this cluster have.
+/// Returns the container command, with listen addresses that match the cluster's IP family.
 pub(super) fn listening(
     input: &BuildInput<'_>,
     command: &[&str],
@@ -211,7 +213,7 @@ pub(super) fn listening(
         .chain(command.iter().copied())
         .map(str::to_owned)
         .collect();
-    // Without a word they listen on all of IPv4.
+    // Without these flags, the process listens on all IPv4 addresses.
     if input.settings.ipv6 {
         for (flag, port) in ports {
             all.extend([(*flag).to_owned(), format!("[::]:{port}")]);
@@ -220,8 +222,8 @@ pub(super) fn listening(
     all
 }
 
-/// Name of the port for probes and metrics. That of a drill's twin is another, so that nobody collects its metrics with those of real
-/// workflows: its requests are nobody's.
+/// Returns the name of the probe and metrics port. A shadow workflow uses a different name, so that
+/// the metrics of its synthetic requests are not scraped with those of real workflows.
 fn probes(workflow: &RightsWorkflow) -> &'static str {
     if workflow.is_twin() {
         "drill"
@@ -230,7 +232,7 @@ fn probes(workflow: &RightsWorkflow) -> &'static str {
     }
 }
 
-/// What is other in each component's pods.
+/// The pod settings that differ between components.
 pub(super) struct Process<'a> {
     pub(super) component: &'a str,
     pub(super) account: &'a str,
@@ -238,7 +240,7 @@ pub(super) struct Process<'a> {
     pub(super) ports: Value,
     pub(super) resources: Option<&'a Resources>,
     pub(super) grace: u32,
-    /// Whether it asks the API server.
+    /// Whether the component calls the API server and needs a ServiceAccount token.
     pub(super) token: bool,
 }
 
@@ -274,8 +276,8 @@ pub(super) fn pod(
         "containers": [{
             "name": process.component, "image": input.settings.image, "imagePullPolicy": "IfNotPresent",
             "command": process.command,
-            // One heap for all threads: with one each, as the C library has it, what a burst took on one thread's is
-            // kept there, and a worker that drained a backlog came to 53 MiB instead of 45.
+            // Use one malloc arena. With glibc's per-thread arenas, memory allocated in a burst
+            // stays in each arena, and a worker that drained a backlog used 53 MiB instead of 45.
             "env": [{ "name": "MALLOC_ARENA_MAX", "value": "1" }],
             "ports": process.ports,
             "startupProbe": { "httpGet": probe("/livez"), "periodSeconds": 1, "timeoutSeconds": 3, "failureThreshold": 60 },
@@ -293,14 +295,14 @@ pub(super) fn pod(
     pod
 }
 
-/// One alternative per region, or two.
+/// Returns the node selector terms for `regions`, one or two per region.
 fn terms(input: &BuildInput<'_>, regions: &[&str]) -> Vec<Value> {
     let of = |region: &&str| Witnesses::of(input.regions, region).terms(region, &[]);
     regions.iter().flat_map(of).collect()
 }
 
-/// What a process may use: as asked for, or enough for what was measured, with room. A request for CPU is always there:
-/// the autoscaler measures by it.
+/// Returns the container resources from the spec, or defaults that cover measured usage with
+/// headroom. A CPU request is always set, because the HPA measures utilization against it.
 fn resources(asked: Option<&Resources>) -> Value {
     let Some(asked) = asked else {
         return json!({
@@ -308,7 +310,7 @@ fn resources(asked: Option<&Resources>) -> Value {
         });
     };
     let mut all = object_parts::resources(asked);
-    // With a limit alone, that is the request.
+    // If only a limit is set, Kubernetes uses it as the request.
     if all["requests"]["cpu"].is_null() && all["limits"]["cpu"].is_null() {
         all["requests"]["cpu"] = json!(CPU);
     }
@@ -320,7 +322,6 @@ fn resources(asked: Option<&Resources>) -> Value {
     all
 }
 
-/// What a process asks for if nobody says otherwise.
 const CPU: &str = "100m";
 
 pub(super) fn spread(workflow: &str, component: &str, key: &str) -> Value {
@@ -338,9 +339,14 @@ pub(super) fn secret(name: &str) -> Value {
     json!({ "secret": { "secretName": name, "defaultMode": 0o440 } })
 }
 
-/// Each target's credentials, in a folder of its name, and beside a URL `ca.crt` if the same Secret has one; of a target in another store than the ledger's, the
-/// certificate by which workers are a role there. All of it optional: where a Secret is missing, one target can't be
-/// reached and says so, and the others go on.
+/// Returns a projected volume with the credentials of each target, in a directory named after the
+/// target.
+///
+/// A connection URL is accompanied by `ca.crt` if its Secret has that key. For a target in a store
+/// other than the ledger's, the directory holds the workers' client certificate for that store.
+///
+/// All sources are optional, so that a missing Secret makes only one target fail and report the
+/// error.
 fn credentials(workflow: &RightsWorkflow, region: &str) -> Value {
     let mut sources = Vec::new();
     let ledger = &workflow.spec.ledger_ref.name;
@@ -354,7 +360,7 @@ fn credentials(workflow: &RightsWorkflow, region: &str) -> Value {
     for target in &workflow.spec.targets {
         let name = &target.name;
         let at = |file: &str| format!("{name}/{file}");
-        // Not what workers of this region may not touch.
+        // Workers get no credentials for targets in other regions.
         let here = target.region.as_deref().is_none_or(|r| r == region);
         let all = if here {
             target.credentials()
@@ -366,7 +372,7 @@ fn credentials(workflow: &RightsWorkflow, region: &str) -> Value {
         }
         let authority = all.iter().any(|(file, _)| *file == files::CA);
         let url = all.iter().find(|(file, _)| *file == files::URL);
-        // Beside the URL, where nothing else is said.
+        // Unless a CA is configured explicitly, take it from the URL's Secret.
         if let Some((_, url)) = url.filter(|(_, url)| !authority && url.key != files::CA) {
             add(&url.name, &[(files::CA, at(files::CA))]);
         }
@@ -389,7 +395,7 @@ fn credentials(workflow: &RightsWorkflow, region: &str) -> Value {
     json!({ "projected": { "defaultMode": 0o440, "sources": sources } })
 }
 
-/// With how many pods a Deployment begins whose number others set later.
+/// Returns the initial replica count of a Deployment that is scaled separately afterward.
 #[must_use]
 pub fn first_replicas(workflow: &RightsWorkflow, wanted: &DynamicObject) -> i32 {
     let region = wanted.labels().get(labels::REGION);
@@ -400,7 +406,7 @@ pub fn first_replicas(workflow: &RightsWorkflow, wanted: &DynamicObject) -> i32 
     }
 }
 
-/// A Deployment as it is made first: whoever sets its number later begins there.
+/// Sets `spec.replicas` of a new Deployment, unless it is already set.
 pub fn with_replicas(mut value: Value, replicas: i32) -> Value {
     if let Some(spec) = value["spec"].as_object_mut() {
         let spec: &mut Map<String, Value> = spec;

@@ -1,8 +1,12 @@
-//! Signs the record of what people do with a workflow's requests, once a minute if anything is new, so that nobody changes it unseen.
+//! Signs the head of each workflow's audit log once a minute if it has new entries, which makes
+//! tampering detectable.
 //!
-//! Owns the ConfigMap `WORKFLOW-record` with what was signed last: whoever has taken the ledger over can't reach it. It has no owner, since the
-//! ledger outlives its workflow. What is signed, and when, is decided in `rules::record`.
-//! Beside the passes: nothing waits for it. Never: sees what an entry says.
+//! The latest checkpoint is stored in the ConfigMap `WORKFLOW-record`, out of reach of an attacker
+//! who controls the ledger. The ConfigMap has no owner reference, because the ledger outlives its
+//! workflow. The `domicile_rules` crate decides what is signed and when.
+//!
+//! Signing runs in the background and blocks no reconciliation. The operator never sees the content
+//! of an entry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,18 +33,16 @@ use domicile_rules::record::{Checkpoint, Owner, PAYLOAD_TYPE, next};
 use domicile_rules::residency::attestation::seal::NamedKey;
 use domicile_shared::postgres::Session;
 
-/// Between two looks at a ledger.
 const EVERY: Duration = Duration::from_secs(60);
-/// The longest that one may take.
+/// The timeout for checking and signing one audit log.
 const LIMIT: Duration = Duration::from_secs(30);
-/// Ledgers looked at at the same time.
 const CONCURRENCY: usize = 4;
 
-/// Signs until the process ends.
+/// Signs the audit logs of all workflows until the process exits.
 pub async fn run(workflows: Arc<Workflows>, references: Arc<References>) {
     loop {
         let mut all = references.workflows.state();
-        // Nobody does anything with the requests of a drill.
+        // A shadow workflow has no user actions to audit.
         all.retain(|w| !w.is_twin() && w.metadata.deletion_timestamp.is_none());
         futures::stream::iter(all)
             .for_each_concurrent(CONCURRENCY, |workflow| {
@@ -69,15 +71,13 @@ async fn look(
     };
     match reach(workflows, workflow, &store).await {
         Ok(session) => sign(&workflows.ctx, workflow, &session, Timestamp::now()).await,
-        // A condition tells of that.
+        // The `BacklogKnown` condition reports an unreachable ledger.
         Err(_) => Ok(()),
     }
 }
 
-/// Signs the end of a workflow's record, if it is new. `session` is an observer's.
-///
-/// # Errors
-/// If it can't be signed or kept now. It may be said again at any time.
+/// Signs the head of a workflow's audit log if it has changed. `session` must use the observer
+/// role. It is safe to retry after an error.
 pub async fn sign(
     ctx: &Context,
     workflow: &RightsWorkflow,
@@ -105,7 +105,8 @@ pub async fn sign(
         && there.hash == said.hash
         && there.signature != Some(serde_json::to_value(signature)?)
     {
-        // The ledger was away when this was signed, or has lost it since.
+        // The ledger was unreachable when this checkpoint was signed, or has since lost the
+        // signature.
         let kept = record::sign(session, number, signature).await;
         kept.map_err(Error::msg)?;
     }
@@ -128,7 +129,7 @@ pub async fn sign(
     let envelope = serde_json::to_string(&signature.envelope)?;
     let entry = (entry_key(next.number), envelope);
     let mut data = old.changes(old.entries.len(), entry, &key.public());
-    // For people, and for `verify --head`.
+    // For administrators, and for `verify --head`.
     data.insert("head".to_owned(), Value::String(next.hash.clone()));
     map.write(kept.as_ref(), data).await?;
     // Auditors filter the operator's log by this message, so it must not change.
@@ -152,7 +153,7 @@ pub async fn sign(
     kept.map_err(Error::msg)
 }
 
-/// What was signed last, as it is kept.
+/// Returns the most recent stored checkpoint and its signature, after verifying the signature.
 fn newest(kept: Option<&KeptEnvelopes>) -> anyhow::Result<Option<(Checkpoint, Signature)>> {
     let Some(kept) = kept else { return Ok(None) };
     let mut entries = kept.entries()?;

@@ -1,7 +1,8 @@
-//! Writes what a pass found into the workflow's status, and tells changes as events.
+//! Writes a workflow's status and records events for condition changes.
 //!
-//! Owns the whole status. Byte-stable: an unchanged finding writes nothing, and numbers that merely move are written at
-//! most twice a minute, so that neither a failing workflow nor a busy ledger costs the API server more.
+//! An unchanged status is not written, and changes that only affect backlog counters are written at
+//! most twice a minute. Neither a failing workflow nor a busy ledger therefore adds load on the API
+//! server.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -18,7 +19,7 @@ use crate::common::owned_objects::{ACTION, is_conflict, is_not_found, short};
 use domicile_api::rights_workflow::RightsWorkflowStatus;
 use domicile_api::{GROUP, RightsWorkflow, VERSION, conditions, names};
 
-/// The status that `draft` comes to.
+/// Builds the status from `draft`, keeping the transition times of unchanged conditions.
 #[must_use]
 pub fn status(workflow: &RightsWorkflow, draft: &Draft, now: Timestamp) -> RightsWorkflowStatus {
     let old = workflow.status.clone().unwrap_or_default();
@@ -31,11 +32,12 @@ pub fn status(workflow: &RightsWorkflow, draft: &Draft, now: Timestamp) -> Right
     }
 }
 
-/// Whether the new status must be written: it differs, and not only in numbers that were written just now.
+/// Returns whether the new status must be written. Changes to backlog counters count only if
+/// `counters_due` is set, or if the backlog became empty or non-empty.
 #[must_use]
 pub fn due(old: &RightsWorkflowStatus, new: &RightsWorkflowStatus, may_report: bool) -> bool {
     let mut old = old.clone();
-    // The API server keeps the order in which entries came; it means nothing.
+    // The API server keeps list entries in insertion order, which is not significant.
     old.pools.sort_by(|a, b| a.region.cmp(&b.region));
     let emptied = |s: &RightsWorkflowStatus| s.backlog.as_ref().map(|b| b.open == 0);
     if !may_report && emptied(&old) == emptied(new) {
@@ -44,7 +46,8 @@ pub fn due(old: &RightsWorkflowStatus, new: &RightsWorkflowStatus, may_report: b
     old != *new
 }
 
-/// Conditions of which a person hears when they become False, or for another reason. Ready has events of its own.
+/// The conditions that cause a warning event when they become false or change their reason while
+/// false. `Ready` has its own events.
 const TOLD: [&str; 7] = [
     conditions::KEYS_PRESENT,
     conditions::TARGETS_READY,
@@ -55,7 +58,8 @@ const TOLD: [&str; 7] = [
     conditions::SCALED,
 ];
 
-/// The events of what has come to be wrong. What Ready says as well is said once.
+/// Returns warning events for newly failed conditions, except those whose message `Ready` already
+/// reports.
 #[must_use]
 pub fn news(old: &[Condition], new: &[Condition]) -> Vec<Event> {
     let of = |all: &[Condition], kind: &str| all.iter().find(|c| c.type_ == kind).cloned();
@@ -77,10 +81,7 @@ pub fn news(old: &[Condition], new: &[Condition]) -> Vec<Event> {
         .collect()
 }
 
-/// Writes the status if that is due.
-///
-/// # Errors
-/// If the API server refuses or doesn't answer in time.
+/// Writes the status if needed, and records events for the changes.
 pub async fn report(
     workflows: &Workflows,
     workflow: &RightsWorkflow,
@@ -101,7 +102,7 @@ pub async fn report(
     let api: Api<RightsWorkflow> = Api::namespaced(ctx.client.clone(), &namespace);
     let patch = json!({
         "apiVersion": format!("{GROUP}/{VERSION}"), "kind": "RightsWorkflow",
-        // The uid: an apply would otherwise bring a deleted workflow's status onto its namesake.
+        // The UID keeps the status from being applied to a recreated workflow of the same name.
         "metadata": { "uid": workflow.uid() }, "status": new,
     });
     let params = PatchParams::apply(names::OPERATOR_FIELD_MANAGER).force();
@@ -122,7 +123,7 @@ pub async fn report(
         .into_iter()
         .chain(news(&old.conditions, &new.conditions))
     {
-        // An event that can't be written must not fail the pass.
+        // A failure to record an event must not fail the reconciliation.
         let written = bounded("create an event", ctx.recorder.publish(&event, &reference));
         if let Err(error) = written.await {
             tracing::warn!(workflow = %name, %namespace, error = words(&error), "failed to record a Kubernetes event");

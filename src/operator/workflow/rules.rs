@@ -1,17 +1,19 @@
-//! What workers found when they looked at the rules of a workflow's targets.
+//! Derives the `RulesComplete` condition from the findings of the workers' coverage scans.
 //!
-//! Owns how that is said: what can't work hinders requests (see `targets`), what is left out is a condition of its own
-//! unless the workflow accepts it, and advice makes nothing false. Pure. Names of objects only, as the workers found them.
+//! An omission makes the condition false unless the spec accepts it, and advice never does. Rules
+//! that cannot work are reported by `targets` instead. Messages contain only the object names that
+//! the workers reported. This module does no I/O.
 
 use super::observe::Observed;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::rights_workflow::AcceptedOmission;
 use domicile_ledger::model::{Finding, Weight};
 
-/// So many are told in a condition. `kubectl domicile requests` shows all.
+/// The maximum number of findings in a condition message. `kubectl domicile requests` shows all.
 const TOLD: usize = 8;
 
-/// Findings of this weight, with their targets, of those that the workflow has.
+/// Returns the findings of one severity with their target names, for targets that are still in the
+/// spec.
 pub fn findings(observed: &Observed, weight: Weight) -> impl Iterator<Item = (&str, &Finding)> {
     let targets = &observed.workflow.spec.targets;
     let all = observed.reading.tally().into_iter();
@@ -20,7 +22,7 @@ pub fn findings(observed: &Observed, weight: Weight) -> impl Iterator<Item = (&s
         .map(|(name, finding)| (name.as_str(), finding))
 }
 
-/// What the workflow's spec accepts of a finding that leaves something out.
+/// Returns the entry of `spec.acceptedOmissions` that accepts a finding, if any.
 fn accepted<'o>(
     observed: &'o Observed,
     target: &str,
@@ -30,7 +32,7 @@ fn accepted<'o>(
     all.find(|a| a.target == target && finding.is_called(&a.omission))
 }
 
-/// A finding with the name by which it can be accepted, if it has one.
+/// Formats a finding, including the name under which it can be accepted, if it has one.
 fn named(target: &str, finding: &Finding) -> String {
     let detail = &finding.detail;
     match &finding.about {
@@ -44,7 +46,8 @@ fn named(target: &str, finding: &Finding) -> String {
     }
 }
 
-/// What is accepted, and isn't left out: misspelt, or in the rules by now.
+/// Returns the accepted omissions that match no finding, because they are misspelled or a rule now
+/// covers the data.
 fn needless(observed: &Observed) -> Vec<String> {
     let found = |a: &&AcceptedOmission| {
         let mut all = findings(observed, Weight::LeavesOut);
@@ -66,7 +69,7 @@ fn listed(mut all: Vec<String>) -> Option<String> {
     (!all.is_empty()).then(|| all.join("; "))
 }
 
-/// The condition RulesComplete.
+/// Returns the `RulesComplete` condition.
 #[must_use]
 pub fn verdict(observed: &Observed) -> ConditionDraft {
     let kind = conditions::RULES_COMPLETE;

@@ -1,6 +1,6 @@
-//! The writes of which a workflow's plan is made.
+//! The steps of a workflow's plan.
 //!
-//! Data only: printable, comparable by eye, executed by `apply` and decided by `plan`.
+//! Steps are plain, printable data. `plan` produces them and `apply` executes them.
 
 use jiff::Timestamp;
 use jiff::civil::Date;
@@ -16,126 +16,107 @@ use crate::common::certificates::Use;
 use domicile_api::names::rights as names;
 use domicile_api::privacy_data_store::RightsAccess;
 
-/// One write.
+/// One write to the cluster.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// Hold the workflow's deletion until its requests are closed.
+    /// Adds the finalizer that blocks deletion while requests are open.
     AddFinalizer,
-    /// Let the workflow go.
     RemoveFinalizer,
-    /// Say on a store what the workflow needs of it.
+    /// Writes the workflow's access request to a store's status.
     GrantAccess {
-        /// The store.
         store: String,
-        /// Its uid.
         uid: String,
-        /// What is needed.
         access: Box<RightsAccess>,
     },
-    /// Take that back.
+    /// Removes the workflow's access request from a store's status.
     WithdrawAccess {
-        /// The store.
         store: String,
-        /// Its uid.
         uid: String,
     },
-    /// Make the workflow's keys, which must not exist yet.
+    /// Creates the keys Secret, which must not exist yet.
     CreateKeys {
-        /// The days.
+        /// The days that get a key.
         epochs: BTreeSet<Date>,
-        /// Of those whose place they take: what a person has decided.
+        /// The accepted loss, if the new keys replace lost ones.
         accepted: Option<Accepted>,
     },
-    /// Make new keys in the place of lost ones, and leave the others.
+    /// Replaces lost keys and keeps the valid ones.
     MendKeys {
-        /// Names of keys that are damaged, and go.
+        /// The names of the corrupt keys to remove.
         damaged: BTreeSet<String>,
-        /// Days that get one.
+        /// The days that get a new key.
         epochs: BTreeSet<Date>,
-        /// What a person has decided.
         accepted: Accepted,
-        /// The Secret's version when this was decided.
+        /// The resource version of the Secret at planning time.
         version: String,
     },
-    /// Make keys of more days.
+    /// Adds daily keys.
     AddEpochs {
-        /// The days.
         epochs: BTreeSet<Date>,
-        /// The Secret's version when this was decided.
+        /// The resource version of the Secret at planning time.
         version: String,
     },
-    /// Destroy the keys of days that no open request was filed on.
+    /// Destroys the keys of days on which no open request was submitted.
     DestroyEpochs {
-        /// The days.
         epochs: BTreeSet<Date>,
-        /// The Secret's version when this was decided.
+        /// The resource version of the Secret at planning time.
         version: String,
     },
-    /// Have the desk's cookies sealed with keys of these days, of which those that there are stay.
+    /// Rotates the desk's cookie keys to exactly these days, keeping the existing keys among them.
     RenewCookieKeys {
-        /// The days.
         epochs: BTreeSet<Date>,
     },
-    /// Make or renew a certificate.
+    /// Issues or renews a certificate.
     IssueCertificate(WantedCertificate),
-    /// Hand the present authorities to whoever has a certificate, which stays.
+    /// Updates the CA bundle in a certificate Secret and keeps the certificate.
     Entrust(WantedCertificate),
-    /// Make an object that must not exist yet.
+    /// Creates a child object, which must not exist yet.
     Create(ChildKind, Box<Value>),
-    /// Bring an object of ours to what it should be.
+    /// Updates a child object to its desired state.
     Update(ChildKind, Box<DynamicObject>),
-    /// Delete exactly this object, not a namesake.
+    /// Deletes an object, with its UID as a precondition.
     Delete {
-        /// Its kind.
         object: Object,
-        /// Its name.
         name: String,
-        /// Its uid.
         uid: String,
     },
-    /// Stop exactly this pod, not a namesake, which runs outside: it has seconds to end by itself.
+    /// Deletes a pod that violates residency, with a grace period of a few seconds and its UID as a
+    /// precondition.
     Fence {
-        /// Its name.
         name: String,
-        /// Its uid.
         uid: String,
     },
-    /// Let somebody ask whose a token is, and what people may do.
+    /// Creates the ClusterRoleBinding that lets a component authenticate tokens and authorize
+    /// users.
     Bind(Asker),
-    /// Take that right back.
+    /// Deletes a component's ClusterRoleBinding.
     Unbind {
-        /// Whose.
         asker: Asker,
-        /// The binding's uid.
+        /// The UID of the binding.
         uid: String,
     },
-    /// Take off an annotation that is answered.
+    /// Removes an annotation that has been handled.
     RemoveAnnotation {
-        /// Its name.
         name: &'static str,
-        /// What it says: another value is another request.
+        /// The handled value. A different value is a new request and is not removed.
         value: String,
     },
-    /// Tell something as an event.
+    /// Records a warning event.
     Tell {
-        /// One word.
         reason: &'static str,
-        /// A sentence, without personal data. Always a warning.
+        /// The event message. It must not contain personal data.
         note: String,
     },
 }
 
-/// Who asks the API server about people.
+/// A component that serves users, and calls the API server to authenticate and authorize them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asker {
-    /// The gateway.
     Gateway,
-    /// The desk.
     Desk,
 }
 
 impl Asker {
-    /// Its ServiceAccount.
     #[must_use]
     pub fn account(self, workflow: &str) -> String {
         match self {
@@ -144,7 +125,7 @@ impl Asker {
         }
     }
 
-    /// Its ClusterRoleBinding.
+    /// Returns the name of the component's ClusterRoleBinding.
     #[must_use]
     pub fn binding(self, namespace: &str, workflow: &str) -> String {
         match self {
@@ -153,7 +134,7 @@ impl Asker {
         }
     }
 
-    /// What its objects are labelled as.
+    /// Returns the value of the component label.
     #[must_use]
     pub fn component(self) -> &'static str {
         match self {
@@ -163,38 +144,34 @@ impl Asker {
     }
 }
 
-/// A person's decision to go on without lost keys, as it is kept with the new ones.
+/// An administrator's acceptance of a key loss, which is stored with the new keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Accepted {
-    /// Their word.
     pub word: String,
-    /// No request filed before this can be read any more.
+    /// All requests submitted before this time are unreadable.
     pub lost_at: Option<Timestamp>,
-    /// Nor any that was sealed with the key of one of these days, if it was filed before the time given.
+    /// Requests encrypted with the key of one of these days are unreadable if they were submitted
+    /// before the associated time.
     pub lost_days: BTreeMap<Date, Timestamp>,
 }
 
-/// A certificate that is wanted.
+/// A certificate that the workflow needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WantedCertificate {
-    /// The Secret.
+    /// The name of the Secret that holds the certificate.
     pub secret: String,
-    /// The store whose authority signs it.
+    /// The store whose CA signs the certificate.
     pub store: String,
-    /// The common name.
     pub common_name: String,
-    /// DNS names, sorted.
+    /// The subject alternative names, sorted.
     pub names: Vec<String>,
-    /// What for.
     pub purpose: Use,
 }
 
 /// The kind of object that a step deletes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Object {
-    /// A Secret.
     Secret,
-    /// One of [`ChildKind`].
     Child(ChildKind),
 }
 

@@ -1,7 +1,7 @@
-//! What a ledger says of its requests, as far as the workflow's controller needs it.
+//! The summary of a ledger's requests that the workflow controller uses, and the rule for when it
+//! becomes stale.
 //!
-//! Owns the types, and for how long an answer counts. Pure.
-//! Never: anything of a person. Counts, names of targets, and words about them.
+//! A summary holds counts, target names and messages about targets, and never personal data.
 
 use std::collections::BTreeSet;
 
@@ -11,46 +11,46 @@ use jiff::civil::Date;
 use domicile_ledger::model::{Acceptance, Finding, Weight};
 use domicile_ledger::{Counts, HeldUp, StepCount};
 
-/// After so many failures in a row what was read before counts no more: a failover takes about a second.
+/// The number of consecutive failed reads after which the previous result is stale. Fewer are
+/// tolerated because a failover takes about a second.
 pub const FORGIVEN: u32 = 3;
 
-/// What a ledger said.
+/// The result of one read of a ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Requests that are not ended.
+    /// The number of open requests.
     pub open: i64,
-    /// Those past their legal deadline.
+    /// The number of open requests that are past their legal deadline.
     pub overdue: i64,
     /// The earliest legal deadline, in whole seconds.
     pub nearest_deadline: Option<Timestamp>,
-    /// Days whose keys open requests were sealed with.
+    /// The days whose keys open requests were encrypted with.
     pub epochs: BTreeSet<Date>,
-    /// Nothing was ever filed: no request, open or ended, and nobody remembered as erased.
+    /// Whether the ledger has no requests, open or closed, and no record of erased data subjects.
     pub empty: bool,
-    /// When, by the ledger's clock.
+    /// The time of the read, by the ledger's clock.
     pub at: Timestamp,
-    /// Whether a person is to look at some of them, since nobody was found.
+    /// Whether any request matched no data and needs a manual review.
     pub in_review: bool,
-    /// Targets from which nobody can be erased, as workers find.
+    /// The targets that are failing for all requests, as reported by the workers.
     pub failing: Vec<Failing>,
-    /// Targets from which some can't be erased.
+    /// The targets that are failing for some requests.
     pub refusing: Vec<Failing>,
-    /// Targets that the workflow doesn't have any more, while requests wait for them.
+    /// The targets that were removed from the spec while requests still wait for them.
     pub retired: BTreeSet<String>,
-    /// What workers found in the rules of targets.
+    /// The findings of the workers' coverage scans, with their target names.
     pub findings: BTreeSet<(String, Finding)>,
-    /// The regions whose workers found that the rules leave something out, if requests are held for that. None: none is.
+    /// The regions whose workers found omissions. `None` if no request is blocked by an omission.
     pub held: Option<BTreeSet<String>>,
 }
 
-/// A target that fails, while requests wait for it.
+/// The failure of a target that requests are waiting for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failing {
-    /// The target.
     pub target: String,
-    /// One word.
+    /// The error category.
     pub reason: String,
-    /// What is wrong, where, and what to do.
+    /// A message that describes the error and the remedy.
     pub detail: String,
 }
 
@@ -63,14 +63,14 @@ impl From<&Counts> for Tally {
             reason: why.reason.clone(),
             detail: why.detail.clone(),
         };
-        // Of one that the workflow has no more nothing else needs to be known.
+        // Only the name of a removed target is needed.
         let (retired, current): (Vec<&StepCount>, Vec<_>) =
             counts.steps.iter().partition(|s| s.retired);
         let said = |why: fn(&StepCount) -> Option<&HeldUp>| {
             let all = current.iter();
             let all = all.filter_map(|s| Some(failing(&s.target, why(s)?)));
             let mut all: Vec<Failing> = all.collect();
-            // Steps of a target that moved are counted apart.
+            // A target whose regions changed has several entries.
             all.dedup();
             all
         };
@@ -88,14 +88,14 @@ impl From<&Counts> for Tally {
             failing: said(|s| s.held_up.as_ref()),
             refusing: said(|s| s.last_failure.as_ref().filter(|_| s.held_up.is_none())),
             retired: retired.iter().map(|s| s.target.clone()).collect(),
-            // Workers of several regions find the same.
+            // The set deduplicates identical findings from several regions.
             findings: counts
                 .findings
                 .iter()
                 .map(|f| {
                     let reason = f.accepted.as_ref().map(|accepted| accepted.reason.as_str());
                     let finding = Finding {
-                        // From here on the flag means that the ledger does defer it.
+                        // From here on, the flag means that the ledger actually defers the finding.
                         deferrable: reason == Some(Acceptance::PENDING_REVIEW),
                         ..f.finding.clone()
                     };
@@ -106,25 +106,24 @@ impl From<&Counts> for Tally {
     }
 }
 
-/// What is known of a ledger.
+/// The last known state of a ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum TallyReading {
-    /// It was not read yet.
+    /// The ledger has not been read yet.
     #[default]
     Never,
-    /// It said so within the last half minute.
+    /// The ledger was read successfully within about the last 30 seconds.
     Known(Tally),
-    /// It can't be read.
+    /// The ledger cannot be read.
     Failed {
-        /// Why.
         why: &'static str,
-        /// What it said before.
+        /// The result of the last successful read.
         last: Option<Tally>,
     },
 }
 
 impl TallyReading {
-    /// The latest that it said.
+    /// Returns the result of the last successful read, even if it is stale.
     #[must_use]
     pub fn tally(&self) -> Option<&Tally> {
         match self {
@@ -134,7 +133,8 @@ impl TallyReading {
         }
     }
 
-    /// The reading after an attempt, of which there were `failures` in vain by now, this one included.
+    /// Returns the state after a read attempt. `failures` is the number of consecutive failed
+    /// attempts, including this one.
     #[must_use]
     pub fn after(self, attempt: Result<Tally, &'static str>, failures: u32) -> Self {
         match (attempt, self) {
@@ -184,7 +184,7 @@ mod tests {
         assert_eq!(names(&tally.refusing), ["a"]);
         assert_eq!(names(&tally.failing), ["b"]);
         assert_eq!(tally.retired, ["old".to_owned()].into());
-        assert_eq!(tally.findings.len(), 1, "two regions find the same");
+        assert_eq!(tally.findings.len(), 1, "identical findings of two regions are deduplicated");
         assert_eq!(tally.held, None);
         counts.held = 1;
         let both = ["us-east", "us-west"].map(str::to_owned);

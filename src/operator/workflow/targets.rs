@@ -1,8 +1,9 @@
-//! What keeps requests from ending at a workflow's targets, as far as it is known.
+//! Collects the known issues that keep requests from completing at a workflow's targets, and
+//! derives the `TargetsReady` condition.
 //!
-//! Owns the gathering of what three witnesses say, each in its own words: the Secrets that the workflow names, the
-//! primaries of its stores, and the workers. Pure.
-//! Never carries a value of a Secret: only which keys there are.
+//! Issues come from three sources: the referenced Secrets, the primaries of the referenced stores,
+//! and the workers. This module does no I/O, and sees only the key names of Secrets, never their
+//! values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,25 +21,26 @@ use domicile_api::rights_targets::SecretKeyRef;
 use domicile_api::{PrivacyDataStore, RightsWorkflow, conditions, labels};
 use domicile_ledger::model::Weight;
 
-/// So many keys of a Secret are named.
+/// The maximum number of a Secret's keys listed in a message.
 const KEYS_NAMED: usize = 10;
 
-/// The keys that a Secret has. `None`: there is no such Secret.
+/// The key names of a Secret, or `None` if the Secret does not exist.
 pub type SecretKeys = Option<BTreeSet<String>>;
 
-/// Something that keeps requests from ending.
+/// An issue that keeps requests from completing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hindrance {
-    /// Whether the workflow isn't ready for it: nothing ends at that target before a person has acted. Otherwise it may pass:
-    /// a system is away, a table isn't made yet.
+    /// Whether the issue makes the workflow not ready, because nothing completes at the target
+    /// until an administrator acts. Other issues may resolve by themselves, such as an outage or a
+    /// table that has not been created yet.
     pub blocks: bool,
-    /// One word.
+    /// The condition reason.
     pub reason: &'static str,
-    /// What is wrong, and what to do.
+    /// A description of the issue and its remedy.
     pub message: String,
 }
 
-/// The Secrets that a workflow names.
+/// Returns the names of the Secrets that the targets and the desk reference.
 #[must_use]
 pub fn named_secrets(workflow: &RightsWorkflow) -> BTreeSet<&str> {
     let targets = workflow.spec.targets.iter();
@@ -49,7 +51,7 @@ pub fn named_secrets(workflow: &RightsWorkflow) -> BTreeSet<&str> {
         .collect()
 }
 
-/// Everything that is known to keep requests from ending, what blocks first.
+/// Returns all known issues, starting with those that block readiness.
 #[must_use]
 pub fn hindrances(observed: &Observed) -> Vec<Hindrance> {
     let mut all = Vec::new();
@@ -72,7 +74,7 @@ pub fn hindrances(observed: &Observed) -> Vec<Hindrance> {
             continue;
         };
         all.extend(kept_volumes(found, &observed.workflow));
-        // What a former primary said last is no more than that.
+        // Use only the current primary's report. That of a former primary is stale.
         let primary = primary::of(found).map(|l| l.name);
         let instances = found.status.iter().flat_map(|s| &s.instances);
         let said = instances.filter(|i| Some(i.name.as_str()) == primary);
@@ -87,7 +89,7 @@ pub fn hindrances(observed: &Observed) -> Vec<Hindrance> {
         }
     }
     if let Some(tally) = observed.reading.tally() {
-        // Workers say of a target without credentials only that again.
+        // For a target without credentials, the workers would only repeat that they are missing.
         let failing = |all: &[Failing]| -> Vec<Failing> {
             let all = all.iter().filter(|f| !without.contains(f.target.as_str()));
             all.cloned().collect()
@@ -103,12 +105,12 @@ pub fn hindrances(observed: &Observed) -> Vec<Hindrance> {
                 .iter()
                 .map(|f| fails(f, reasons::REQUESTS_FAIL, "some privacy requests")),
         );
-        // What requests fail for needn't be said twice.
+        // Skip findings that are already reported as the cause of failing requests.
         let said = |target: &str, detail: &str| {
             let mut all = failing.iter().chain(&refusing);
             without.contains(target) || all.any(|f| f.target == target && f.detail == detail)
         };
-        // Nobody looks again before there is work.
+        // Without a worker, the finding is not rechecked until a request arrives.
         let by = match observed.pods.iter().any(is_worker) {
             true => "",
             false => {
@@ -128,8 +130,8 @@ pub fn hindrances(observed: &Observed) -> Vec<Hindrance> {
     all
 }
 
-/// Volumes of instances that a store has no more, where this workflow erases: as with a standby that is away, whoever was in
-/// them stays.
+/// Returns an issue if a target store retains the volumes of removed instances. As with an offline
+/// standby, erasures do not reach the data on them.
 fn kept_volumes(store: &PrivacyDataStore, workflow: &RightsWorkflow) -> Option<Hindrance> {
     let (name, kept) = (store.name_any(), &store.status.as_ref()?.kept_volumes);
     let targets = workflow.spec.targets.iter();
@@ -151,7 +153,6 @@ fn is_worker(pod: &Pod) -> bool {
         .is_some_and(|c| c == WORKER)
 }
 
-/// A target that fails, while requests wait for it.
 fn fails(failing: &Failing, reason: &'static str, whom: &str) -> Hindrance {
     Hindrance {
         blocks: false,
@@ -163,7 +164,7 @@ fn fails(failing: &Failing, reason: &'static str, whom: &str) -> Hindrance {
     }
 }
 
-/// A target that the workflow has no more, while requests wait for it.
+/// Returns the issue for a target that was removed from the spec while requests wait for it.
 fn retired(target: &str) -> Hindrance {
     Hindrance {
         blocks: false,
@@ -175,13 +176,13 @@ fn retired(target: &str) -> Hindrance {
     }
 }
 
-/// Why a key can't be had, if that is known.
+/// Returns why a referenced Secret key is unavailable, or `None` if it is not known to be missing.
 pub(super) fn lacking(
     seen: &BTreeMap<String, SecretKeys>,
     wanted: &SecretKeyRef,
 ) -> Option<String> {
     let SecretKeyRef { name, key } = wanted;
-    // One that may not be read says nothing.
+    // A Secret that the operator may not read is not reported as missing.
     let Some(keys) = seen.get(name)? else {
         return Some(format!("Secret {name} does not exist"));
     };
@@ -200,14 +201,13 @@ pub(super) fn lacking(
     Some(format!("Secret {name} has no key {key} ({there})"))
 }
 
-/// The messages as one.
 #[must_use]
 pub fn words<'a>(all: impl IntoIterator<Item = &'a Hindrance>) -> String {
     let all: Vec<&str> = all.into_iter().map(|h| h.message.as_str()).collect();
     all.join("; ")
 }
 
-/// The condition TargetsReady.
+/// Returns the `TargetsReady` condition.
 #[must_use]
 pub fn verdict(all: &[Hindrance]) -> ConditionDraft {
     let kind = conditions::TARGETS_READY;

@@ -1,4 +1,5 @@
-//! Plans are executed on a world in memory, cut off after any step and begun again.
+//! Tests of the workflow planner. Plans are applied to an in-memory cluster, and can be interrupted
+//! after any step.
 
 mod deletion;
 mod desk;
@@ -100,7 +101,8 @@ fn a_workflow_comes_up_as_specified_and_is_then_left_alone() {
     );
 }
 
-/// The operator dies after any step of any pass; its successor ends in the same world.
+/// If the operator crashes after any step of any reconciliation, the restarted operator reaches the
+/// same state.
 #[test]
 fn a_crash_after_any_step_leaks_and_loses_nothing() {
     let reference = settled().digest();
@@ -119,12 +121,12 @@ fn a_crash_after_any_step_leaks_and_loses_nothing() {
             }
             world.run();
             world.settle();
-            assert_eq!(world.digest(), reference, "pass {passes}, step {k}");
+            assert_eq!(world.digest(), reference, "reconcile {passes}, step {k}");
         }
     }
 }
 
-/// One that copies another isn't left out if both are targets.
+/// A stream that copies another stream is not an omission if both are targets.
 #[test]
 fn a_streams_worker_knows_which_others_are_targets() {
     let mut world = sample();
@@ -159,7 +161,7 @@ fn targets_that_cannot_be_served_are_told() {
         (reason, message)
     };
     let (reason, message) = stalled(&|s| {
-        // A later release's, whose block this one doesn't know.
+        // A target type from a later release, whose settings this release does not know.
         s["targets"][1] = json!({ "name": "mail", "type": "MongoDB", "region": "us-west" });
     });
     assert_eq!(reason, reasons::TARGET_NOT_SUPPORTED);
@@ -260,7 +262,7 @@ fn a_gateway_never_sees_targets_and_a_worker_never_the_gateways_certificate() {
         container["command"],
         json!(["/domicile", "worker", "--region", "us-west"])
     );
-    // The Redis is in the west, and nobody in the east has its credentials.
+    // Redis is in us-west, so workers in us-east do not get its credentials.
     let (east, _) = volumes(names::worker("consumers", "us-east"));
     assert!(!east.contains("sessions"), "{east}");
 }
@@ -273,7 +275,7 @@ fn the_autoscaler_has_the_last_word_on_gateways() {
     world.run();
     world.settle();
     assert_eq!(world.seen.children[&gateway].data["spec"]["replicas"], 5);
-    // Without a range there is none to ask.
+    // With a fixed replica count there is no HPA.
     world.workflow(|w| {
         w.spec.gateway.replicas.min = 3;
         w.spec.gateway.replicas.max = 3;
@@ -304,7 +306,7 @@ fn a_changed_configuration_replaces_pods_and_an_unchanged_one_does_not() {
     assert_ne!(hash(&world), before);
 }
 
-/// What workers and the ledger go by to tell an old state from a new one, and a stranger from somebody who was erased.
+/// Workers and the ledger use the revision to tell an outdated configuration from the current one.
 #[test]
 fn a_later_state_of_the_workflow_has_a_higher_number() {
     let mut world = settled();
@@ -315,7 +317,7 @@ fn a_later_state_of_the_workflow_has_a_higher_number() {
     let second = config_of(&world);
     assert!(second.revision > first.revision);
     assert_eq!(second.nobody_found.requests, WhenNobody::Close);
-    // Deleted and made anew: it begins with 1 again.
+    // A recreated workflow starts at generation 1 again.
     world.workflow(|w| {
         w.metadata.generation = Some(1);
         w.metadata.creation_timestamp = Some(Time(world::begin() + SignedDuration::from_secs(9)));
@@ -357,7 +359,7 @@ fn what_is_deleted_is_made_again_and_missed_meanwhile() {
     assert_eq!(
         world.condition(conditions::READY).0,
         "True",
-        "nobody needs it now"
+        "requests do not depend on the PDB"
     );
     world.seen.children.remove(&service).unwrap();
     let plan = world.plan();
@@ -386,7 +388,7 @@ fn what_is_deleted_is_made_again_and_missed_meanwhile() {
     );
 }
 
-/// An autoscaler doesn't touch what has no replicas.
+/// An HPA does not scale a Deployment up from zero.
 #[test]
 fn a_gateway_that_somebody_scaled_to_nothing_is_back() {
     let mut world = settled();

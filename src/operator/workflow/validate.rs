@@ -1,9 +1,12 @@
-//! Whether a workflow asks for something lawful, and what it comes to.
+//! Validates a workflow's spec against its residency policy and stores, and resolves the
+//! configuration that its pods read.
 //!
-//! Owns the order of the questions beyond those of `policy_use`: does the policy permit a gateway anywhere and workers where
-//! they are asked for, and does every target have workers that may touch it; and the workflow as its processes read it.
-//! Pure. Never widens: a workflow that asks for one forbidden region gets nothing *new* anywhere until that is mended,
-//! while what it has already and lawfully keeps running.
+//! In addition to the checks shared with stores, this verifies that the policy permits a gateway in
+//! some region and workers in each pool's region, and that every target has a worker pool that may
+//! access it.
+//!
+//! Validation does no I/O. A workflow that requests even one forbidden region gets no *new* object
+//! anywhere until the spec is fixed, but its existing compliant pods keep running.
 
 use kube::ResourceExt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,27 +24,27 @@ use domicile_ledger::workflow_file;
 use domicile_rules::residency::Permissions;
 use domicile_shared::postgres::Database;
 
-/// The lawful part of what a workflow asks for.
+/// The part of a workflow's spec that the residency policy permits, and the problems with the rest.
 #[derive(Clone, Debug)]
 pub struct Lawful<'a> {
-    /// What its policy permits.
+    /// The effective permissions of the workflow's policy.
     pub permissions: Permissions,
-    /// Where its gateways may run, sorted. Empty: nowhere.
+    /// The regions in which gateways may run, sorted.
     pub gateways: Vec<String>,
-    /// The pools that are permitted.
+    /// The worker pools in permitted regions.
     pub pools: Vec<&'a WorkerPool>,
-    /// What its processes are to know, if every target can be served.
+    /// The configuration for the pods. `None` unless every target could be resolved.
     pub config: Option<workflow_file::Workflow>,
-    /// What it needs of which store.
+    /// The access that the workflow needs in each store, by store name.
     pub access: BTreeMap<String, RightsAccess>,
-    /// What is wrong. Nothing new is made while this is not empty.
+    /// Validation problems. The operator creates nothing new while this is not empty.
     pub problems: Vec<Problem>,
 }
 
-/// Checks a workflow against its policy and the stores that it names.
+/// Validates a workflow against its residency policy and the stores that it references.
 ///
-/// # Errors
-/// A [`Problem`] if there is no policy to check against; then nothing can be called lawful.
+/// Returns an error only if no validation is possible, for example because the policy does not
+/// exist. All other problems are listed in the result.
 pub fn validate(observed: &Observed) -> Result<Lawful<'_>, Problem> {
     let spec = &observed.workflow.spec;
     let namespace = observed.workflow.namespace().unwrap_or_default();
@@ -107,7 +110,8 @@ pub fn validate(observed: &Observed) -> Result<Lawful<'_>, Problem> {
     Ok(lawful)
 }
 
-/// The workflow as its processes read it. `access`: what is needed of each store.
+/// Resolves the configuration that the pods read, and fills `access` with the access needed in each
+/// store.
 fn resolve(
     observed: &Observed,
     access: &mut BTreeMap<String, RightsAccess>,
@@ -156,7 +160,8 @@ fn resolve(
     for wanted in access.values_mut() {
         wanted.tables = merged(std::mem::take(&mut wanted.tables));
     }
-    // A store that has no instance yet is waited for in silence: its own status says why.
+    // A store without instances is not reported as a problem, because its own status gives the
+    // cause.
     let waits = targets.len() < spec.targets.len();
     match ledger {
         Some(ledger) if problems.is_empty() && !waits => Ok(workflow_file::Workflow {
@@ -188,7 +193,8 @@ fn resolve(
     }
 }
 
-/// A number that grows with every change of the workflow, and beyond it if it is deleted and made anew.
+/// Returns a number that increases with every spec change, and also when the workflow is deleted
+/// and recreated.
 fn revision(workflow: &domicile_api::RightsWorkflow) -> i64 {
     let made = workflow.metadata.creation_timestamp.as_ref();
     let made = made.map_or(0, |t| t.0.as_second());
@@ -205,7 +211,8 @@ fn not_found(store: &str, field: &str) -> Problem {
     }
 }
 
-/// The operator beside a primary elsewhere doesn't know what a workflow here needs of the store.
+/// Rejects a multi-cluster store. If its primary ran in another cluster, the operator there would
+/// not know which access this workflow needs.
 fn in_one_cluster(store: &PrivacyDataStore, field: &str) -> Result<(), Problem> {
     if store.spec.other_clusters().is_empty() {
         return Ok(());
@@ -220,7 +227,8 @@ fn in_one_cluster(store: &PrivacyDataStore, field: &str) -> Result<(), Problem> 
     })
 }
 
-/// A target with the regions whose workers may touch it; none while its store has no instance yet.
+/// Resolves a target, including the regions whose workers may access it. Returns `None` while the
+/// target's store has no instances.
 fn resolve_target(
     observed: &Observed,
     target: &Target,
@@ -237,7 +245,7 @@ fn resolve_target(
         follows_listed(&target.name, &postgres.erase, |t| split_or("public", t))?;
     }
     if let Some(mysql) = &target.mysql {
-        // Only the target's URL has the database of a name without one.
+        // The default database is known only from the target's URL, so compare table names alone.
         let named = |t: &str| (String::new(), split_or("", t).1);
         follows_listed(&target.name, &mysql.erase, named)?;
     }
@@ -253,7 +261,7 @@ fn resolve_target(
             let store = store.ok_or_else(|| not_found(&reference.name, &field))?;
             in_one_cluster(store, &field)?;
             let database = match observed.workflow.is_twin() {
-                // Never the application's.
+                // A shadow workflow must never use the application's database.
                 true => observed.workflow.name_any(),
                 false => store.spec.database.name.clone(),
             };
@@ -309,8 +317,10 @@ fn resolve_target(
     }))
 }
 
-/// Rows can be followed only from tables whose rows are a person's by a rule of their own. What else a rule needs only the
-/// database can say: see `rules`. `named`: the schema and the name of a table, as far as they are compared.
+/// Checks that every table that a rule joins to has a rule of its own, which identifies the data
+/// subject's rows in it. `table_key` maps a table name to the schema and name to compare.
+///
+/// All other rule checks need the database and are made by the workers' coverage scans.
 fn follows_listed(
     target: &str,
     erase: &[TableErasure],
@@ -333,16 +343,19 @@ fn follows_listed(
     }
 }
 
-/// A database of a store, on every instance that may serve it; none while there is no instance.
+/// Returns the connection settings for a store's database, with every instance as a candidate host.
+/// Returns `None` while the store has no instances.
 #[must_use]
 pub fn database_of(store: &PrivacyDataStore, name: String) -> Option<Database> {
     let namespace = store.namespace().unwrap_or_default();
     let mut instances: Vec<_> = store.status.iter().flat_map(|s| &s.instances).collect();
-    // Those that are placed: an entry without a region is one of an instance that is gone.
+    // An entry without a region belongs to an instance that no longer exists.
     instances.retain(|i| i.region.is_some());
-    // By number: every host is tried at once, and an order that followed the primary would restart everybody with it.
+    // Sort by instance number. All hosts are tried concurrently, and an order that followed the
+    // primary would restart all pods on every failover.
     instances.sort_by_key(|i| names::slot(&store.name_any(), &i.name));
-    // As the application's Secret has them: whole names, since the operator asks from another namespace.
+    // Use namespace-qualified names, as in the application's Secret, because the operator connects
+    // from another namespace.
     let hosts: Vec<String> = instances
         .iter()
         .map(|i| format!("{}.{namespace}.svc", i.name))
@@ -365,7 +378,8 @@ fn tables(postgres: &PostgreSqlTarget) -> impl Iterator<Item = TableAccess> {
     })
 }
 
-/// One entry per table, sorted: several rules, or targets, may name the same.
+/// Merges the entries for each table, which several rules or targets may name, and sorts them by
+/// table.
 fn merged(all: Vec<TableAccess>) -> Vec<TableAccess> {
     let mut by_name: BTreeMap<String, TableAccess> = BTreeMap::new();
     for one in all {

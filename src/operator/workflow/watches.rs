@@ -1,8 +1,8 @@
-//! Watches on what belongs to workflows.
+//! Watches the child objects of workflows, so that an edit or a deletion is corrected immediately
+//! and not at the next resync.
 //!
-//! Owns the question whom a change concerns: what somebody deletes or edits is put right at once, not with the next pass.
-//! Metadata only. Never begins a pass for what a controller of Kubernetes writes into a status, as the autoscaler does all
-//! the time.
+//! These watches fetch metadata only. They ignore status updates, which controllers such as the HPA
+//! write constantly.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -26,8 +26,8 @@ use domicile_api::names::rights as names;
 
 type Meta = PartialObjectMeta<DynamicObject>;
 
-/// The workflows whose objects were made, edited or deleted by somebody. Without those that the controller owns by itself: see
-/// `workflow::run`.
+/// Returns a stream of the workflows whose child objects were created, edited or deleted.
+/// Deployments are excluded, because `workflow::run` watches them through `Controller::owns`.
 pub fn touched(
     client: &Client,
     config: &watcher::Config,
@@ -54,8 +54,8 @@ fn follow(
         .boxed()
 }
 
-/// The workers' Deployments, kept by the future beside them for as long as that is polled. Of their content only what their
-/// number needs.
+/// Returns a cache of the worker Deployments and the future that must be polled to keep it current.
+/// Pod templates are dropped, because scaling does not need them.
 pub fn worker_pools(client: &Client) -> (Store<Deployment>, impl Future<Output = ()> + use<>) {
     let (store, writer) = reflector::store();
     let workers = format!("{},{}={WORKER}", labels::WORKFLOW, labels::COMPONENT);
@@ -68,16 +68,16 @@ pub fn worker_pools(client: &Client) -> (Store<Deployment>, impl Future<Output =
     (store, followed)
 }
 
-/// What was last seen of each object, as far as people and the operator write it.
+/// Detects changes to objects of one kind, ignoring status updates.
 #[derive(Default)]
 struct Edits {
     seen: HashMap<Option<String>, u64>,
-    /// What a new list has had so far: the rest is gone.
+    /// The UIDs returned so far by the current relist. All other objects were deleted.
     listed: HashSet<Option<String>>,
 }
 
 impl Edits {
-    /// The workflow that an event concerns.
+    /// Returns the workflow to reconcile for a watch event, if any.
     fn concerned(&mut self, event: Event<Meta>) -> Option<Poke> {
         if let Event::InitApply(object) = &event {
             self.listed.insert(object.uid());
@@ -98,7 +98,7 @@ impl Edits {
                 self.listed.clear();
                 None
             }
-            // What was deleted while nobody watched is missed by the next pass.
+            // The next resync notices objects that were deleted while the watch was down.
             Event::InitDone => {
                 self.seen.retain(|uid, _| self.listed.contains(uid));
                 None
@@ -107,7 +107,7 @@ impl Edits {
     }
 }
 
-/// Changes with every write but those of a status.
+/// Returns a hash that changes with every write other than a status update.
 fn edition(object: &Meta) -> u64 {
     let mut hasher = DefaultHasher::new();
     let writes = object.metadata.managed_fields.iter().flatten();
@@ -121,12 +121,12 @@ fn edition(object: &Meta) -> u64 {
     hasher.finish()
 }
 
-/// The workflow that an object's label names.
+/// Returns the workflow that an object's label names.
 fn workflow(object: &Meta) -> Option<Poke> {
     let name = object.labels().get(labels::WORKFLOW)?;
     let namespace = match object.namespace() {
         Some(namespace) => namespace,
-        // Of those without one the name tells.
+        // A cluster-scoped binding has the workflow's namespace in its name.
         None => {
             let own = object.name_any();
             let namespace = own.split(':').nth(1)?.to_owned();

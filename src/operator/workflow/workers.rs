@@ -1,7 +1,8 @@
-//! What is said of a workflow's workers: how many each region has and why, and whether every deadline holds.
+//! Derives the worker-related parts of a workflow's status: the pools, and the `Scaled` and
+//! `DeadlinesFeasible` conditions.
 //!
-//! Pure. Numbers that move with every reading are in the status and not in words, so that an unchanged world gives unchanged
-//! words.
+//! This module does no I/O. Counters that change with every read go in status fields and not in
+//! messages, so that an unchanged state yields identical messages.
 
 use super::observe::Observed;
 use super::scaling::known_workflows::{PoolStanding, WorkflowStanding};
@@ -16,14 +17,15 @@ fn standing(observed: &Observed) -> Option<&WorkflowStanding> {
     observed.workers.as_ref().map(|known| &known.standing)
 }
 
-/// How many requests will be late, those not counted that are.
+/// Returns the number of requests projected to miss their deadline, excluding those already
+/// overdue.
 #[must_use]
 pub fn late(observed: &Observed) -> i64 {
     let outlook = standing(observed).and_then(|s| s.outlook.as_ref());
     outlook.map_or(0, |o| i64::try_from(o.late.steps).unwrap_or(i64::MAX))
 }
 
-/// The workers of each region, of which `ready` says how many are.
+/// Returns the status of each pool. `ready` returns the number of ready workers in a region.
 #[must_use]
 pub fn pools(observed: &Observed, ready: impl Fn(&str) -> i32) -> Vec<PoolStatus> {
     let said = observed.workflow.status.iter().flat_map(|s| &s.pools);
@@ -33,7 +35,8 @@ pub fn pools(observed: &Observed, ready: impl Fn(&str) -> i32) -> Vec<PoolStatus
     let of_pool = |region: &String| {
         let known = standing(observed).into_iter().flat_map(|s| &s.pools);
         let wish = known.map(|p| &p.wish).find(|wish| wish.region == *region);
-        // What isn't decided at present stays as it was said: others may scale by it.
+        // Without a current decision, keep the previous values, because an external scaler may use
+        // them.
         let before = said.iter().find(|p| p.region == *region);
         let reasons = observed.workers.as_ref().map(|known| &known.reasons);
         PoolStatus {
@@ -52,7 +55,7 @@ pub fn pools(observed: &Observed, ready: impl Fn(&str) -> i32) -> Vec<PoolStatus
     all
 }
 
-/// The condition Scaled.
+/// Returns the `Scaled` condition.
 #[must_use]
 pub fn scaled(observed: &Observed) -> ConditionDraft {
     let kind = conditions::SCALED;
@@ -123,7 +126,8 @@ fn set_elsewhere(pool: &PoolStanding) -> Option<String> {
     ))
 }
 
-/// Whether the operator sets the number of workers of these regions, so that nobody needs to tell it to any more.
+/// Returns whether the operator now manages the worker count in all of the comma-separated
+/// `regions`, so that the takeover annotation can be removed.
 #[must_use]
 pub fn are_taken_over(observed: &Observed, regions: &str) -> bool {
     let named = |pool: &&PoolStanding| regions.split(',').any(|r| r.trim() == pool.wish.region);
@@ -131,7 +135,8 @@ pub fn are_taken_over(observed: &Observed, regions: &str) -> bool {
     standing(observed).is_some() && pools.all(|p| !named(&p) || p.scaled == Scaled::AsDecided)
 }
 
-/// The condition DeadlinesFeasible, of a ledger that could be read. `overdue`: open requests are past their deadline.
+/// Returns the `DeadlinesFeasible` condition for a ledger that has been read. `overdue` is whether
+/// any open request is already past its deadline.
 #[must_use]
 pub fn feasible(observed: &Observed, overdue: bool) -> ConditionDraft {
     const LATE: &str = "some open requests are past their legal deadline";
@@ -163,7 +168,7 @@ pub fn feasible(observed: &Observed, overdue: bool) -> ConditionDraft {
     }
 }
 
-/// Why requests will be late, and what helps.
+/// Returns the reason and message that explain why requests will be late, and the remedy.
 fn at_risk(outlook: &Outlook) -> (&'static str, String) {
     let target = outlook.target.as_deref().unwrap_or("(unknown)");
     let begin = format!(

@@ -1,4 +1,4 @@
-//! What the controller of workflows has beside what all controllers share.
+//! The shared state of the workflow controller.
 
 use std::sync::Arc;
 
@@ -6,12 +6,12 @@ use super::backlog::Backlogs;
 use super::scaling::known_workflows::Standings;
 use crate::common::context::Context;
 
-/// All workflows, as their controller works on them.
+/// The state shared by all workflow reconciliations and background tasks.
 pub struct Workflows {
-    /// What it shares with other controllers.
+    /// The context shared with the other controllers.
     pub ctx: Arc<Context>,
-    /// What the ledgers of requests said.
+    /// The last known state of each ledger.
     pub backlogs: Backlogs,
-    /// What was decided of workers. Metrics show it, too.
+    /// The latest scaling decisions, which are also exported as metrics.
     pub standings: Arc<Standings>,
 }

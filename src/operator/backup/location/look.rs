@@ -1,7 +1,8 @@
-//! Asks a bucket where it is, and tries whether it can be used.
+//! Probes a bucket: queries its location and configuration, and tests that it is writable.
 //!
-//! Owns what is asked, and how long one waits for it. Never: asks an address that no administrator vouches for. Whoever may make a
-//! location could else have the operator call anything that it reaches.
+//! Only endpoints that an administrator has listed in a Region are contacted. Otherwise any user
+//! who can create a `BackupLocation` could make the operator call any address that it can reach
+//! (SSRF).
 
 use std::time::Duration;
 
@@ -19,12 +20,13 @@ use crate::backup::credentials::{self, Credentials};
 use crate::common::context::Context;
 use crate::common::policy_use::Problem;
 
-/// For all that is asked at one look.
+/// Timeout for all requests of one probe together.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How the object is called that is written to see whether one can. With the location's uid: others may share the bucket.
+/// Name prefix of the write test object. The location's UID follows it, because several locations
+/// may share a bucket.
 const CHECK: &str = ".domicile-check-";
 
-/// Everything that asking needs.
+/// The inputs for probing the bucket of one `BackupLocation`.
 pub struct Question {
     place: BackupFolder,
     uid: String,
@@ -32,19 +34,21 @@ pub struct Question {
     credentials: Result<Credentials, Problem>,
 }
 
-/// What came of it.
+/// The result of probing a bucket.
 #[derive(Debug)]
 pub enum BucketLook {
-    /// It can't be asked.
+    /// A configuration problem prevented the probe.
     NotAsked(Problem),
-    /// It didn't answer, or refused.
+    /// The object store did not respond, or rejected the request.
     Failed(Failure),
-    /// It said where it is; and what is wrong when one uses it, if anything.
+    /// The bucket reported its configuration. Also holds the write test's error, if the test
+    /// failed.
     Answered(Told, Option<Failure>),
 }
 
 impl Question {
-    /// What the answer rests on: one that was asked on another is no answer.
+    /// Returns a string that changes when the location, its Region or its Secrets change. A cached
+    /// result is valid only for the same fingerprint.
     #[must_use]
     pub fn basis(&self) -> String {
         let credentials = match &self.credentials {
@@ -55,13 +59,14 @@ impl Question {
     }
 }
 
-/// The bucket of a location. `folder`: within its prefix, with a slash at its end.
+/// Returns a directory in the location's bucket. `dir` is relative to the location's prefix and
+/// ends with a slash.
 #[must_use]
 pub fn place(location: &BackupLocation, folder: &str) -> Option<BackupFolder> {
     Some(place_in(location.spec.s3.as_ref()?, folder))
 }
 
-/// A folder of a bucket, within its prefix, with a slash at its end.
+/// Returns a directory in an S3 bucket. `dir` is relative to `s3.prefix` and ends with a slash.
 #[must_use]
 pub fn place_in(s3: &S3Location, folder: &str) -> BackupFolder {
     let prefix = s3.prefix.as_ref().map(|prefix| format!("{prefix}/"));
@@ -82,10 +87,8 @@ pub fn place_in(s3: &S3Location, folder: &str) -> BackupFolder {
     }
 }
 
-/// Reads what is needed to ask.
-///
-/// # Errors
-/// As the API server's.
+/// Validates the endpoint and reads the credentials. Fails if `spec.s3` is unset or the Kubernetes
+/// API fails.
 pub async fn question(
     ctx: &Context,
     location: &BackupLocation,
@@ -118,7 +121,7 @@ pub async fn question(
     })
 }
 
-/// Whether anybody who may say so has said that this address is an object store, and where.
+/// Checks that the location's Region exists and vouches for the endpoint.
 fn may_ask(location: &BackupLocation, region: Option<&Region>) -> Result<(), Problem> {
     let name = &location.spec.region;
     let Some(region) = region else {
@@ -138,7 +141,8 @@ fn may_ask(location: &BackupLocation, region: Option<&Region>) -> Result<(), Pro
     })
 }
 
-/// Asks. `changed`: it is tried whether it can be written even if that leaves something behind.
+/// Probes the bucket. A bucket with Object Lock gets the write test only if `changed` is set,
+/// because the test leaves an object version behind.
 pub async fn look(question: &Question, changed: bool) -> BucketLook {
     let credentials = match &question.credentials {
         Ok(credentials) => credentials,
@@ -147,7 +151,7 @@ pub async fn look(question: &Question, changed: bool) -> BucketLook {
     let asked = async {
         let bucket = Bucket::open(&question.place, &credentials.access)?;
         let told = whereabouts::ask(bucket.store(), &question.place.folder).await?;
-        // Each try would leave a version behind that can't be deleted.
+        // With Object Lock, every write test leaves a version that cannot be deleted.
         let tried = changed || told.seen.lock_days.is_none();
         let trouble = match tried {
             true => try_out(&bucket, &question.uid).await.err(),
@@ -168,7 +172,7 @@ pub async fn look(question: &Question, changed: bool) -> BucketLook {
     }
 }
 
-/// Whether a bucket that could be used still lets the access key in: one small question.
+/// Checks with one cheap list request that the bucket still accepts the access key.
 pub async fn lets_in(question: &Question) -> bool {
     let Ok(credentials) = &question.credentials else {
         return false;
@@ -182,7 +186,7 @@ pub async fn lets_in(question: &Question) -> bool {
     answer.is_ok_and(|answer| answer.is_ok())
 }
 
-/// Keeps an object, finds it, and deletes it.
+/// Writes a test object, checks that it is listed, and deletes it.
 async fn try_out(bucket: &Bucket, uid: &str) -> Result<(), Failure> {
     let name = format!("{CHECK}{uid}");
     let content =
@@ -194,7 +198,7 @@ async fn try_out(bucket: &Bucket, uid: &str) -> Result<(), Failure> {
             object store with consistent listings";
         return Err(Failure::new(Reason::Protocol, words));
     }
-    // What a lock holds goes later; that it is locked is in the status.
+    // Object Lock may delay the deletion. The location's status reports the lock.
     bucket.delete(&[name]).await?;
     Ok(())
 }

@@ -1,8 +1,9 @@
-//! The controller of `BackupLocation`.
+//! The `BackupLocation` controller.
 //!
-//! A pass reads the credentials, asks the bucket ([`look`]) and says what that comes to ([`verdict`]). Who answers well is asked everything
-//! again every few minutes; at once if the location, its Region or its Secrets have changed, or the access key isn't let in any more.
-//! Owns the locations' statuses. Never: lets one bucket that hangs hold up another, or a store.
+//! Each reconcile reads the credentials, probes the bucket ([`probe`]) and writes the resulting
+//! conditions ([`assessment`]). A healthy bucket gets a full probe every few minutes, and
+//! immediately if the location, its Region or its Secrets change, or if the access key is rejected.
+//! An unresponsive bucket never blocks another location or a store.
 
 pub mod look;
 pub mod verdict;
@@ -27,33 +28,32 @@ use crate::common::unreadable;
 use domicile_api::backup_location::BackupLocationStatus;
 use domicile_api::{BackupLocation, conditions, names};
 
-/// A location as it comes: perhaps not understood.
+/// A watched `BackupLocation` that may have failed to deserialize.
 type Guarded = DeserializeGuard<BackupLocation>;
 
-/// Secrets aren't watched: whether they have changed is looked at so often.
+/// Interval between reconciles. Secrets are not watched, so this is also how often they are polled.
 const RESYNC: Duration = Duration::from_secs(30);
-/// A bucket that can be used is asked again after so long: its rules may have changed.
+/// Interval between full probes of a healthy bucket, whose configuration can change at any time.
 const ASKED_AGAIN: Duration = Duration::from_secs(300);
-/// Between two passes over all locations because something has changed around them.
+/// Minimum interval between triggered reconciles of all locations.
 const PACE: Duration = Duration::from_secs(2);
 
-/// What this controller remembers. All of it can be lost.
+/// The controller's in-memory state. It is only a cache and is safe to lose.
 pub struct Locations {
     ctx: Arc<Context>,
     asked: Mutex<HashMap<String, Asked>>,
 }
 
-/// When a bucket was asked last.
+/// The last full probe of a bucket.
 #[derive(Clone, Debug)]
 struct Asked {
-    /// What that rested on.
+    /// The fingerprint of the probe's inputs.
     basis: String,
     at: Instant,
     ready: bool,
 }
 
 impl Locations {
-    /// Of an operator that has just begun.
     #[must_use]
     pub fn new(ctx: Arc<Context>) -> Self {
         Self {
@@ -67,16 +67,17 @@ impl Locations {
     }
 }
 
-/// Runs until the process ends.
+/// Runs the controller until the process exits.
 pub async fn run(locations: Arc<Locations>, triggers: Triggers) {
     let all = Api::<Guarded>::all(locations.ctx.client.clone());
     Controller::new(all, watcher::Config::default().timeout(60))
         .reconcile_all_on(triggers.paced(PACE))
-        // Each has a place of its own: most of a pass is waiting for its bucket.
+        // No concurrency limit: a reconcile spends most of its time waiting for the bucket.
         .with_config(Config::default().debounce(Duration::from_millis(200)))
         .run(logged("location", reconcile), on_error, locations)
         .for_each(|outcome| async move {
-            // Failures are logged where they happen; an object that is gone meanwhile is no failure.
+            // `on_error` has already logged any failure, and an object that was deleted meanwhile
+            // is not an error.
             drop(outcome);
         })
         .await;
@@ -89,7 +90,7 @@ async fn reconcile(object: Arc<Guarded>, locations: Arc<Locations>) -> Result<Ac
         Ok(location) => location,
         Err(error) => {
             let error = error.to_string();
-            // It has no finalizer that could be in the way.
+            // Locations have no finalizer to remove.
             unreadable::complain::<BackupLocation>(ctx, &namespace, &name, &error, "", |_| false)
                 .await?;
             return Ok(Action::await_change());
@@ -100,10 +101,9 @@ async fn reconcile(object: Arc<Guarded>, locations: Arc<Locations>) -> Result<Ac
     Ok(Action::requeue(RESYNC))
 }
 
-/// One pass over a location: its bucket is asked only if that is due.
+/// Reconciles one location, and probes its bucket if a probe is due.
 ///
-/// # Errors
-/// As the API server's. A bucket that fails is told in the location's status.
+/// Returns only Kubernetes API errors. Bucket failures are reported in the location's status.
 pub async fn pass(locations: &Locations, location: &BackupLocation) -> anyhow::Result<()> {
     let ctx = &locations.ctx;
     let uid = location.uid().unwrap_or_default();
@@ -137,7 +137,7 @@ pub async fn pass(locations: &Locations, location: &BackupLocation) -> anyhow::R
     Ok(())
 }
 
-/// Writes the status if it differs from what is there.
+/// Writes the status if it changed, and publishes an event if readiness changed.
 async fn report(
     ctx: &Context,
     location: &BackupLocation,
@@ -160,7 +160,8 @@ async fn report(
     );
     let patch = json!({
         "apiVersion": "domicile.dev/v1alpha1", "kind": "BackupLocation",
-        // The uid: an apply would otherwise bring a deleted one's status onto its namesake.
+        // The UID keeps the status of a deleted location from being applied to a new one with the
+        // same name.
         "metadata": { "uid": location.uid() }, "status": new,
     });
     let params = PatchParams::apply(names::OPERATOR_FIELD_MANAGER).force();
@@ -185,12 +186,13 @@ async fn report(
     Ok(())
 }
 
-/// Failures are counted by name, and a store may have the same.
+/// Returns the key for failure counting. The prefix distinguishes the location from a store with
+/// the same name.
 fn counted(name: &str) -> String {
     format!("location/{name}")
 }
 
-// The controller hands these over by value.
+// kube's `Controller` passes these arguments by value.
 #[allow(clippy::needless_pass_by_value)]
 fn on_error(object: Arc<Guarded>, error: &Error, locations: Arc<Locations>) -> Action {
     let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());

@@ -1,7 +1,7 @@
-//! What a look at a bucket comes to: the location's conditions.
+//! Derives the conditions of a `BackupLocation` from a probe result.
 //!
-//! Owns their meaning. A bucket that doesn't answer is still where it was: what was seen of it stands, or every instance would give up
-//! its place in the log for an outage. Pure.
+//! An unreachable bucket keeps its last observed location. Otherwise an outage would make every
+//! instance give up its position in the WAL archive. Performs no I/O.
 
 use domicile_api::backup_location::BucketSeen;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
@@ -12,17 +12,16 @@ use domicile_ledger::failure::Reason;
 use super::look::BucketLook;
 use crate::common::progress::Progress;
 
-/// A location's status, without times.
+/// A location's status without transition times.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Draft {
-    /// Conditions, in their order.
+    /// The conditions, in the order in which they appear in the status.
     pub verdicts: Vec<ConditionDraft>,
-    /// What the bucket says of itself.
+    /// The observed bucket configuration.
     pub seen: Option<BucketSeen>,
 }
 
 impl Draft {
-    /// Whether it can be used.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let ready = |v: &ConditionDraft| v.kind == conditions::READY && v.status == Some(true);
@@ -30,7 +29,8 @@ impl Draft {
     }
 }
 
-/// What to say.
+/// Computes the location's status. The location is ready only if its bucket is usable and in the
+/// declared Region.
 #[must_use]
 pub fn draft(location: &BackupLocation, region: Option<&Region>, found: BucketLook) -> Draft {
     let (told, trouble) = match found {
@@ -69,6 +69,7 @@ pub fn draft(location: &BackupLocation, region: Option<&Region>, found: BucketLo
     }
 }
 
+/// The progress, reason and message of a location that is not ready.
 type Trouble = (Progress, &'static str, String);
 
 fn of_bucket(location: &BackupLocation, failure: &domicile_ledger::failure::Failure) -> Trouble {
@@ -82,7 +83,7 @@ fn of_bucket(location: &BackupLocation, failure: &domicile_ledger::failure::Fail
     (progress, reasons::BUCKET_FAILS, words)
 }
 
-/// Which of the location's own fields may be what is wrong.
+/// Returns a message suffix that points to the setting most likely to have caused the failure.
 fn look_at(location: &BackupLocation, reason: Reason) -> String {
     let Some(s3) = &location.spec.s3 else {
         return String::new();
@@ -100,7 +101,8 @@ fn look_at(location: &BackupLocation, reason: Reason) -> String {
     }
 }
 
-/// What the bucket said when it was last found to be inside, if the location is still the same.
+/// Returns the last observed bucket configuration, if the bucket was resident then and the spec has
+/// not changed since.
 fn remembered(location: &BackupLocation) -> Option<Told> {
     let status = location.status.as_ref()?;
     let same = status.observed_generation == location.metadata.generation;
@@ -180,7 +182,7 @@ mod tests {
         }
     }
 
-    /// Ready and Resident, each with its reason.
+    /// Formats the status and reason of the Ready and Resident conditions.
     fn said(location: &BackupLocation, found: BucketLook) -> String {
         let draft = draft(location, Some(&region()), found);
         let of = |kind| draft.verdicts.iter().find(|v| v.kind == kind).unwrap();
@@ -261,14 +263,14 @@ mod tests {
             observed_generation: Some(1),
             seen: draft.seen,
         });
-        // It doesn't move while it is away, or while somebody replaces its key.
+        // The bucket stays resident during an outage or a key rotation.
         assert_eq!(said(&known, away()), "false BucketFails, true AsSpecified");
         let keys = missing(reasons::CREDENTIALS_MISSING);
         assert_eq!(
             said(&known, keys),
             "false CredentialsMissing, true AsSpecified"
         );
-        // Another bucket may be anywhere.
+        // A changed spec may name a different bucket, whose location is unknown.
         known.metadata.generation = Some(2);
         assert_eq!(
             said(&known, away()),

@@ -1,8 +1,9 @@
-//! Whether requests that end from now on are carried out in a store that is about to be restored.
+//! Checks that workflows have adopted a new store as a target before its restore starts.
 //!
-//! Who was erased before that is on the list that the restore reads; who is erased afterwards, workers have to look for in the new store,
-//! too. Owns the question whether they do by now. Never: waits for a workflow that can't end any request, such as one whose ledger is lost
-//! with the old store.
+//! The restore replays earlier erasures from the erasure journal. Any request that completes later
+//! must be executed on the new store by the workers, so they need to know the store first. The
+//! restore does not wait for a workflow that cannot complete any request, such as one whose ledger
+//! was lost with the source store.
 
 use std::collections::BTreeSet;
 
@@ -21,10 +22,7 @@ use crate::workflow::backlog::reach;
 use crate::workflow::build::{CONFIG_KEY, WORKER};
 use crate::workflow::workflows::Workflows;
 
-/// Words about a workflow that may still end requests without this store.
-///
-/// # Errors
-/// As the API server's.
+/// Returns a problem if a workflow could still complete requests without executing them on `store`.
 pub async fn pending(
     workflows: &Workflows,
     references: &References,
@@ -41,7 +39,8 @@ pub async fn pending(
         let maps: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
         let config = names::rights::config(&name);
         let config = bounded("get the workflow's ConfigMap", maps.get_opt(&config));
-        // One without has no workers either, and the first of them will know the store.
+        // A workflow without a ConfigMap has no workers yet, and its first worker will load the
+        // store.
         let Some(config) = config.await? else {
             continue;
         };
@@ -80,7 +79,8 @@ pub async fn pending(
     Ok(None)
 }
 
-/// The targets of a workflow that are this store. A drill's twin erases from nobody's tables.
+/// Returns the names of the workflow's targets that refer to `store`. A shadow workflow has none,
+/// because it erases only synthetic data.
 pub(super) fn targets_of(workflow: &RightsWorkflow, store: &str) -> BTreeSet<String> {
     if workflow.is_twin() {
         return BTreeSet::new();
@@ -94,7 +94,7 @@ pub(super) fn targets_of(workflow: &RightsWorkflow, store: &str) -> BTreeSet<Str
     ours.map(|target| target.name.clone()).collect()
 }
 
-/// The targets that a workflow's workers are told of.
+/// Returns the target names in the workers' ConfigMap.
 fn told(config: &ConfigMap) -> BTreeSet<String> {
     let text = config.data.as_ref().and_then(|data| data.get(CONFIG_KEY));
     let workflow = text.and_then(|text| Workflow::from_json(text).ok());
@@ -102,7 +102,8 @@ fn told(config: &ConfigMap) -> BTreeSet<String> {
     targets.map(|target| target.name).collect()
 }
 
-/// The targets at which requests are carried out before they end; none: nobody can say, and so no request ends.
+/// Returns the targets on which the ledger requires a request to run before it completes. Returns
+/// `None` if the ledger is unavailable, in which case no request can complete.
 async fn adopted(
     workflows: &Workflows,
     references: &References,

@@ -1,7 +1,10 @@
-//! The store whose backup is restored, if it stands beside: who was erased from it, as far as the bucket doesn't have that.
+//! Reads the erasure journal entries that the source store of a restore has not uploaded to the
+//! bucket.
 //!
-//! While its backups are off, or its bucket is away, a store keeps that part of the list for itself. Owns the question, asked as the
-//! database's owner, who may see the list and not whom it is about. Never: takes a store that doesn't answer for one that has nothing to add.
+//! A store keeps these entries in `domicile.erased` while its backups are disabled or its bucket is
+//! unreachable. The query runs as the database owner, which can read the entries but cannot decrypt
+//! them. If a source store with disabled backups does not respond, the restore waits instead of
+//! assuming that there are no entries.
 
 use std::time::Duration;
 
@@ -16,21 +19,23 @@ use kube::{Api, Client};
 use crate::common::context::bounded;
 use crate::common::policy_use::Problem;
 
-/// For the connection, and for the answer.
+/// Timeout for the connection, and again for the queries.
 const LIMIT: Duration = Duration::from_secs(5);
-/// What a Secret has room for, beside all else that is in it.
+/// The space for journal entries in the restore Secret, which leaves room for its other contents.
 const MOST: usize = 700 << 10;
-/// Settings of the session: nothing of the application's is called.
+/// Restricts `search_path` so that the queries cannot call application-defined functions.
 const OPTIONS: &str = "-c search_path=pg_catalog -c statement_timeout=4s -c lock_timeout=1s";
 const THERE: &str = "SELECT to_regclass('domicile.erased') IS NOT NULL";
-/// As text, and no more than a Secret has room for.
+/// Selects entries that are not uploaded, with their cumulative size and total count, so that the
+/// caller can keep only as many as fit in a Secret.
 const ROWS: &str = "SELECT id::text, sealed, (sum(length(sealed)) OVER (ORDER BY id))::bigint, (count(*) OVER ())::bigint \
     FROM domicile.erased WHERE object IS NULL ORDER BY id LIMIT 1000";
 
-/// These, as a restore is told of them; none: there are none. Inside: why nobody can say who must be erased.
+/// Returns the source store's unarchived entries as JSON for the restore Secret, or `None` if there
+/// are none.
 ///
-/// # Errors
-/// As the API server's.
+/// The inner error explains why the journal may be incomplete. The outer error is a Kubernetes API
+/// failure.
 pub async fn unwritten(
     client: &Client,
     (namespace, name): (&str, &str),
@@ -64,7 +69,7 @@ pub async fn unwritten(
         )),
         Ok((rows, _)) if rows.rows.is_empty() => Ok(Ok(None)),
         Ok((rows, _)) => Ok(Ok(Some(serde_json::to_vec(&rows)?))),
-        // No request ends before the bucket has who was erased.
+        // While backups are enabled, no request completes before its entry is in the bucket.
         Err(_) if !rests => Ok(Ok(None)),
         Err(why) => problem(format!(
             "failed to read the erasure journal from source store {namespace}/{name}: {why}. That store's backups are disabled, so the \
@@ -73,15 +78,13 @@ pub async fn unwritten(
     }
 }
 
-/// Its rows, as many as there is room for, and how many there are altogether. `app`: the Secret of its application.
-///
-/// # Errors
-/// In words, if it doesn't answer.
+/// Connects with the application Secret `app`, and returns as many unarchived entries as fit in a
+/// Secret, together with the total count.
 pub async fn ask(app: &Secret) -> Result<(Rows, usize), String> {
     let file = |name: &str| app.data.as_ref().and_then(|data| data.get(name));
     let uri = file("uri").and_then(|uri| std::str::from_utf8(&uri.0).ok());
     let uri = uri.ok_or("its application Secret has no uri key")?;
-    // What follows is for an application's driver.
+    // The query parameters are meant for application drivers.
     let uri = uri.split('?').next().unwrap_or_default();
     let ca = file("ca.crt").map(|ca| ca.0.as_slice());
     let address = Address::of_url(uri, ca, "domicile-operator").map_err(|e| e.to_string())?;
@@ -103,7 +106,7 @@ pub async fn ask(app: &Secret) -> Result<(Rows, usize), String> {
         let count: i64 = row.try_get(3).map_err(unread)?;
         all = usize::try_from(count).unwrap_or(usize::MAX);
         let bytes: i64 = row.try_get(2).map_err(unread)?;
-        // In base64, with names around it.
+        // Allow for base64 encoding and for the JSON around each entry.
         let room = usize::try_from(bytes).is_ok_and(|bytes| bytes / 3 * 4 + all * 100 <= MOST);
         let id: String = row.try_get(0).map_err(unread)?;
         if let Some(id) = id.parse().ok().filter(|_| room) {

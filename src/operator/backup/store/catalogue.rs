@@ -1,8 +1,9 @@
-//! What is known of a store's folder in the bucket, from one pass to the next.
+//! Caches the contents of a store's directory in the bucket between reconciles, and deletes expired
+//! objects.
 //!
-//! Owns the questions to the bucket. All of the folder is listed once an hour, when a backup has ended and when the keys are others; in
-//! between only what the log has got since. A list is read page by page, and only what it comes to is kept, so that long logs take no
-//! more memory than short ones. Never: deletes a thing because something else couldn't be read.
+//! The whole directory is listed once an hour, after a base backup completes, and when the keys
+//! change. In between, only new WAL objects are listed. Listings are summarized page by page, so
+//! memory use does not grow with the WAL archive. A failed read never causes a deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -23,31 +24,32 @@ use serde::de::DeserializeOwned;
 use super::contents::{self, BackupKeysSeen, Contents, Goes, LineSeen, Of};
 use super::safe::Safe;
 
-/// What a small object has at most.
+/// Maximum size of a JSON metadata object.
 const SMALL: usize = 64 << 10;
 const LISTED_AGAIN: Duration = Duration::from_secs(3600);
 const PEEKED_AGAIN: Duration = Duration::from_secs(300);
 /// Parallel uploads leave brief holes in the WAL archive, and only a full listing shows that one has closed.
 const GAP_RELIST_INTERVAL: Duration = Duration::from_secs(60);
-/// Objects that are deleted by one call.
+/// Number of objects per delete call.
 const AT_ONCE: usize = 500;
 
-/// What is known. All of it can be lost.
+/// The cached state of a store's directory in the bucket. It is safe to lose.
 #[derive(Default)]
 pub struct Catalogue {
-    /// What the folder comes to; none: it couldn't be read yet.
+    /// The summary of the last full listing, or `None` if no listing has succeeded yet.
     pub contents: Option<Contents>,
-    /// Why what may go is still there.
+    /// The error of the last attempt to delete expired objects.
     pub untidy: Option<String>,
-    /// Which bucket and folder that is.
+    /// The bucket and directory that the cache describes.
     place: Option<(ObjectStore, String)>,
     listed: Option<Instant>,
     peeked: Option<Instant>,
-    /// The keys that are there for whoever may recover them.
     pub safe: Safe,
-    /// With what it could be opened when all was listed, and whether the rest was to be forgotten.
+    /// The available keys and the `forget` flag at the last full listing.
     asked: Option<(BackupKeysSeen, bool)>,
+    /// WAL segment size in bytes, by lineage directory.
     segments: BTreeMap<String, u64>,
+    /// Manifests of completed base backups, by object name.
     finished: BTreeMap<String, Done>,
 }
 
@@ -68,7 +70,7 @@ async fn read<T: DeserializeOwned>(bucket: &Bucket, name: &str) -> Result<Option
 }
 
 impl Catalogue {
-    /// The same, if it is of this place; else nothing is known.
+    /// Keeps the cache if it describes `place`, and otherwise returns an empty one.
     #[must_use]
     pub fn of(self, place: &BackupFolder) -> Self {
         let place = Some((place.bucket.clone(), place.folder.clone()));
@@ -81,10 +83,10 @@ impl Catalogue {
         }
     }
 
-    /// Looks at what may have changed. Says whether all was listed, so that what may go is known.
+    /// Updates the cache as far as is due. Returns whether it did a full listing, which is what
+    /// determines the expired objects.
     ///
-    /// # Errors
-    /// If the bucket doesn't answer, or something in it is damaged.
+    /// Fails if the bucket is unreachable or a metadata object is corrupt.
     pub async fn refresh(
         &mut self,
         bucket: &Bucket,
@@ -158,7 +160,8 @@ impl Catalogue {
         }
         self.finished = finished;
         self.safe.found(keys);
-        // One without is none of ours, or is just being begun.
+        // A directory without lineage metadata was not written by Domicile, or is only now being
+        // created.
         let lines: Vec<LineSeen> = lines
             .into_values()
             .filter(|l| l.segment_bytes > 0)
@@ -167,7 +170,7 @@ impl Catalogue {
         Ok(())
     }
 
-    /// How large the files of a line's log are; none: it doesn't say so.
+    /// Returns the WAL segment size of a lineage, or 0 if its metadata object is missing.
     async fn segment_bytes(&mut self, bucket: &Bucket, folder: &str) -> Result<u64, Failure> {
         if let Some(known) = self.segments.get(folder) {
             return Ok(*known);
@@ -180,7 +183,8 @@ impl Catalogue {
         Ok(line.segment_bytes)
     }
 
-    /// What the log has got since. True: that isn't enough to know how it is.
+    /// Lists the WAL objects that were added since the last listing. Returns whether a full listing
+    /// is needed.
     async fn peek(&mut self, bucket: &Bucket) -> Result<bool, Failure> {
         let tail = self.contents.as_mut().and_then(|c| c.tail.as_mut());
         let Some(tail) = tail else {
@@ -213,14 +217,15 @@ impl Catalogue {
         Ok(false)
     }
 
-    /// Deletes what may go. What is locked there goes later.
+    /// Deletes the expired objects and returns their number. Objects under Object Lock are deleted
+    /// later.
     ///
-    /// # Errors
-    /// If the bucket doesn't answer; some may be gone.
+    /// On error, some objects may already have been deleted.
     pub async fn tidy(&mut self, bucket: &Bucket) -> Result<usize, Failure> {
         let goes = self.contents.as_mut().map(|c| mem::take(&mut c.goes));
         let goes = goes.unwrap_or_default();
-        // A backup stops counting before it loses a piece.
+        // Delete the manifests first, so that a backup never appears complete while chunks are
+        // missing.
         let mut ends = Vec::new();
         for (line, goes) in &goes {
             let (Goes::All(bases) | Goes::Part(Cut { bases, .. }, _)) = goes;
@@ -240,10 +245,10 @@ impl Catalogue {
     }
 }
 
-/// Deletes what may go of a line.
+/// Deletes the expired objects of one lineage.
 async fn clear(bucket: &Bucket, line: &str, goes: &Goes) -> Result<usize, Failure> {
     let (mut count, mut pages) = (0, bucket.pages(line, ""));
-    // What says how to read the rest goes last.
+    // Delete the lineage metadata last, because it is needed to interpret the other objects.
     let mut last = None;
     while let Some(page) = pages.next().await? {
         let mut names = Vec::new();
@@ -265,19 +270,15 @@ async fn clear(bucket: &Bucket, line: &str, goes: &Goes) -> Result<usize, Failur
     Ok(count + last.iter().len())
 }
 
-/// How a base backup is that was asked for.
+/// The progress of a requested base backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BaseProgress {
-    /// It is finished.
     pub ended: bool,
-    /// When its last piece was written. Looked at only if it is late.
+    /// When the last chunk was uploaded. Only set if the backup is late.
     pub last_piece: Option<Timestamp>,
 }
 
-/// Looks how a base backup is.
-///
-/// # Errors
-/// If the bucket doesn't answer.
+/// Reads the progress of a requested base backup from the store's current lineage.
 pub async fn progress(
     bucket: &Bucket,
     uid: &str,

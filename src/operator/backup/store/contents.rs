@@ -1,8 +1,10 @@
-//! What a store's folder in the bucket amounts to.
+//! Computes what can be restored from a store's directory in the bucket, and which objects have
+//! expired.
 //!
-//! The folder has a line for each history of the database: the present one, and those that a restore, a new store of the same name or an
-//! accepted loss of data has ended. Another cluster may write there, too, by mistake. Owns what can be restored of them, and what may go.
-//! Never: lets anything go that somebody else still writes. Pure.
+//! The directory has one lineage for each WAL history: the current one, and those that were ended
+//! by a restore, by a new store with the same name, or by an accepted data loss. Another cluster
+//! may also write to the directory by mistake. A lineage that another writer still uses never
+//! expires. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,21 +17,22 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::spans::{Span, restorable_spans};
 
-/// The pods of a deleted store of the same name may write for so long, and clocks differ.
+/// How long after a store's creation the pods of a deleted store with the same name may still
+/// write, including clock skew.
 const LAST_WORDS: SignedDuration = SignedDuration::from_hours(1);
 
-/// What an object of a store's folder is, by its name alone.
+/// The kind of an object in a store's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObjectKind<'a> {
-    /// A key, sealed for whoever may recover it.
+    /// An escrowed key.
     Key,
-    /// It is in this line's folder, where it is called so.
+    /// An object of a lineage: the lineage directory, and the name relative to it.
     Line(&'a str, &'a str),
-    /// A person's.
+    /// Any other object, such as a file that a user added.
     Other,
 }
 
-/// Says it.
+/// Classifies an object by its name.
 #[must_use]
 pub fn object_kind(name: &str) -> ObjectKind<'_> {
     if layout::key_day(name).is_some() || layout::workflow_key_parts(name).is_some() {
@@ -43,29 +46,30 @@ pub fn object_kind(name: &str) -> ObjectKind<'_> {
     }
 }
 
-/// A line, as far as it was listed: its size doesn't grow with the number of objects.
+/// A summary of one lineage's listing. Its size does not grow with the number of WAL segments or
+/// chunks.
 #[derive(Clone, Debug, Default)]
 pub struct LineSeen {
-    /// Its folder, with a slash at its end.
+    /// The lineage directory, with a trailing slash.
     pub folder: String,
-    /// Bytes of a file of its log.
+    /// WAL segment size in bytes.
     pub segment_bytes: u64,
-    /// Its log.
+    /// The archived WAL.
     pub log: Extent,
-    /// The name of the last object of the log.
+    /// The name of the last WAL object.
     pub last_of_log: String,
-    /// What is there of its base backups.
+    /// The chunks of each base backup, by backup ID.
     pub pieces: BTreeMap<String, BasePieces>,
-    /// Its finished base backups.
+    /// The manifests of the completed base backups.
     pub backups: Vec<Done>,
-    /// When the first and the last object was written that goes by its age.
+    /// The first and last upload time of the objects that expire by age (erasure journal and
+    /// timeline history).
     lists: Option<(Timestamp, Timestamp)>,
-    /// When anything was written there last.
+    /// The last upload time of any object.
     last: Option<Timestamp>,
 }
 
 impl LineSeen {
-    /// One of which nothing was listed yet.
     #[must_use]
     pub fn new(folder: &str, segment_bytes: u64) -> Self {
         Self {
@@ -76,7 +80,7 @@ impl LineSeen {
         }
     }
 
-    /// Takes up an object, by its name in the line's folder.
+    /// Adds a listed object. Its name must be relative to the lineage directory.
     pub fn add(&mut self, object: &BucketObject) {
         let at = object.written;
         self.last = self.last.max(Some(at));
@@ -101,19 +105,20 @@ impl LineSeen {
         }
     }
 
-    /// Whether all pieces of a base backup are there.
+    /// Returns whether all chunks of a base backup are present.
     fn is_whole(&self, done: &Done) -> bool {
         let pieces = self.pieces.get(&done.id);
         pieces.is_some_and(|pieces| pieces.count >= done.pieces)
     }
 
-    /// Whether a base backup lacks a piece, and a later one doesn't.
+    /// Returns whether a base backup lacks a chunk while a later backup is intact.
     fn is_outdone(&self, done: &Done) -> bool {
         let mut others = self.backups.iter();
         !self.is_whole(done) && others.any(|other| other.end > done.end && self.is_whole(other))
     }
 
-    /// The base backups that count. One that lacks a piece doesn't, unless there is nothing better.
+    /// Returns the base backups that count for retention: the intact ones, or all of them if none
+    /// is intact.
     fn counting(&self) -> Vec<Done> {
         let whole = self.backups.iter().filter(|done| self.is_whole(done));
         let whole: Vec<Done> = whole.cloned().collect();
@@ -123,7 +128,8 @@ impl LineSeen {
         whole
     }
 
-    /// When the oldest object was written that stays. What lies beside the folders isn't sealed, and may be as old as the line.
+    /// Returns the upload time of the oldest retained object. Metadata outside the subdirectories
+    /// is ignored: it is not encrypted, and can be as old as the lineage.
     fn oldest(&self, cut: &Cut) -> Option<Timestamp> {
         let bases = self
             .pieces
@@ -137,120 +143,120 @@ impl LineSeen {
     }
 }
 
-/// With what backups can be opened.
+/// Identifies the backup keys that are available, without any key material.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupKeysSeen {
-    /// The days that have a key.
+    /// The days that have a key, as `YYYY-MM-DD`.
     pub days: BTreeSet<String>,
-    /// How their public halves end.
+    /// The last characters of each public key, which identify it.
     pub ends: BTreeSet<String>,
-    /// When their Secret was made: if it was lost, no key in it opens what is older.
+    /// When the key Secret was created. If an earlier Secret was lost, the generated keys cannot
+    /// decrypt anything older.
     pub made: Timestamp,
 }
 
 impl BackupKeysSeen {
-    /// Whether there is the key for a base backup.
+    /// Returns whether the key of a base backup is available.
     fn open(&self, done: &Done) -> bool {
         if let Some(key) = &done.key {
             return self.ends.contains(key);
         }
-        // One that doesn't say by which key. A Secret that a person has brought back has older days than itself.
+        // The manifest does not name its key, so infer from the dates. A Secret that a user
+        // restored has keys from before its own creation.
         let (then, made) = (day(done.begun_at), day(self.made));
         done.begun_at >= self.made || self.days.iter().any(|day| *day <= then && *day < made)
     }
 }
 
-/// Up to where the log of the present line was seen.
+/// The last observed end of the current lineage's WAL archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogTail {
-    /// The line's folder.
+    /// The lineage directory.
     pub folder: String,
-    /// Bytes of a file of its log.
+    /// WAL segment size in bytes.
     pub segment_bytes: u64,
-    /// Its last object.
+    /// The name of the last WAL object.
     pub last: String,
-    /// Where it ends.
+    /// The LSN at which the archive ends.
     pub end: Lsn,
-    /// When that was written.
+    /// When the WAL up to `end_lsn` was uploaded.
     pub written: Timestamp,
 }
 
-/// Base backups of this store that no key opens.
+/// This store's base backups that no available key decrypts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unreadable {
-    /// How many.
     pub count: usize,
-    /// When the first was finished.
+    /// When the first of them completed.
     pub from: Timestamp,
-    /// And the last.
+    /// When the last of them completed.
     pub to: Timestamp,
 }
 
-/// What may go of a line.
+/// The objects of a lineage that can be deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Goes {
-    /// All of it, with these finished base backups.
+    /// The whole lineage. Holds the IDs of its completed base backups.
     All(BTreeSet<String>),
-    /// A part.
+    /// The objects before a retention cutoff. Also holds the lineage's WAL archive.
     Part(Cut, Extent),
 }
 
-/// What is asked.
+/// The store's identity, retention settings and keys, by which a listing is evaluated.
 #[derive(Clone, Copy, Debug)]
 pub struct Of<'a> {
-    /// The store's uid.
+    /// The store's UID.
     pub uid: &'a str,
-    /// When the store was made; none: nobody knows.
+    /// When the store was created, if known.
     pub made: Option<Timestamp>,
-    /// For how many days any moment can be restored.
+    /// The retention window for point-in-time recovery, in days.
     pub keep_days: i64,
-    /// With what backups are opened.
     pub keys: &'a BackupKeysSeen,
-    /// A person doesn't want those any more that no key opens.
+    /// Whether a user has asked to discard the backups that cannot be decrypted.
     pub forget: bool,
 }
 
-/// What it comes to.
+/// What can be restored from a store's directory, and what can be deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Contents {
-    /// Base backups that can be opened, the newest first.
+    /// The retained base backups that are intact and decryptable, newest first.
     pub backups: Vec<Done>,
-    /// The newest of the present line.
+    /// The newest usable base backup of the current lineage.
     pub newest: Option<Done>,
-    /// From when on any moment can be restored.
+    /// The start of the current lineage's uninterrupted recovery window.
     pub earliest: Option<Timestamp>,
-    /// All that can be restored, of whichever line, the earliest first.
+    /// The restorable ranges of all lineages, earliest first.
     pub spans: Vec<Span>,
-    /// The end of the log.
     pub tail: Option<LogTail>,
-    /// The log has a gap behind the newest backup.
+    /// Whether the WAL archive has a gap after the start of `newest`.
     pub gap: bool,
-    /// A newer one than that lacks a piece.
+    /// The ID of a base backup that is more recent than `newest` but lacks a chunk.
     pub broken: Option<String>,
-    /// What no key opens.
     pub unreadable: Option<Unreadable>,
-    /// Folders of lines that somebody else writes.
+    /// The directories of lineages that another cluster writes.
     pub others: Vec<String>,
-    /// Nobody else can have written what is in the store's folder.
+    /// Whether it is certain that no other cluster writes to the store's directory.
     pub is_ours_alone: bool,
-    /// What may go, by line.
+    /// The objects that can be deleted, by lineage directory.
     pub goes: BTreeMap<String, Goes>,
-    /// When the oldest backup was begun that stays.
+    /// When the oldest retained base backup started.
     pub oldest_backup: Option<Timestamp>,
-    /// The oldest object that stays; none while no backup is finished: then each key may be needed.
+    /// The upload time of the oldest retained object. `None` until a base backup has completed,
+    /// because until then every key may be needed.
     pub oldest_object: Option<Timestamp>,
 }
 
-/// Looks at all lines of a store's folder.
+/// Evaluates all lineages in a store's directory.
 #[must_use]
 pub fn look(lines: &[LineSeen], of: &Of<'_>, now: Timestamp) -> Contents {
     let is_ours = |line: &LineSeen| layout::line_term(&line.folder, Some(of.uid)).is_some();
-    // An earlier store of the same name had ended before this one was made. Who writes since is another cluster's.
+    // A previous store with the same name stopped before this one was created, so a later writer
+    // belongs to another cluster.
     let is_foreign = |line: &LineSeen| {
         let since = of.made.and_then(|made| made.checked_add(LAST_WORDS).ok());
         !is_ours(line) && since.is_some_and(|since| line.last > Some(since))
     };
-    // Whether somebody else goes on writing is only seen after that time.
+    // A foreign writer can only be detected after the grace period.
     let is_too_early = of
         .made
         .and_then(|made| made.checked_add(LAST_WORDS).ok())
@@ -261,14 +267,14 @@ pub fn look(lines: &[LineSeen], of: &Of<'_>, now: Timestamp) -> Contents {
     let ours = lines.iter().copied().filter(|line| is_ours(line));
     let present = ours.max_by_key(|line| layout::line_term(&line.folder, None));
     let since = days_before(now, of.keep_days);
-    // Nothing of the past goes before there is something in its place.
+    // Earlier lineages expire only once the current one has a base backup.
     let replaced = present.is_some_and(|line| !line.backups.is_empty());
     let over = |line: &LineSeen| {
         let is_present = present.is_some_and(|present| present.folder == line.folder);
         replaced && !is_present && line.last.is_none_or(|last| last < since)
     };
     let stay = || lines.iter().copied().filter(|line| !over(line));
-    // Those that nobody can open may be forgotten as soon as there is another.
+    // Undecryptable backups can be discarded only once a decryptable one exists.
     let opens = |done: &Done| of.keys.open(done);
     let forget = of.forget && present.is_some_and(|line| line.backups.iter().any(opens));
     let counting = |line: &LineSeen| {
@@ -305,7 +311,8 @@ pub fn look(lines: &[LineSeen], of: &Of<'_>, now: Timestamp) -> Contents {
             let lost = line.backups.iter().filter(|done| !opens(done));
             cut.bases.extend(lost.map(|done| done.id.clone()));
         }
-        // A restore would begin with it, and fail, though an earlier one reaches the same moments.
+        // A restore would pick the damaged backup and fail, although an earlier backup reaches the
+        // same recovery targets.
         let damaged = line.backups.iter().filter(|done| line.is_outdone(done));
         cut.bases.extend(damaged.map(|done| done.id.clone()));
         contents.oldest_object = [contents.oldest_object, line.oldest(&cut)]
@@ -343,7 +350,6 @@ pub fn look(lines: &[LineSeen], of: &Of<'_>, now: Timestamp) -> Contents {
 }
 
 impl Contents {
-    /// Notes what no key opens.
     fn miss(&mut self, lost: &[Done]) {
         for done in lost {
             let at = done.finished_at;
@@ -358,12 +364,14 @@ impl Contents {
         }
     }
 
+    /// Fills in the fields that describe the current lineage.
     fn of_present(&mut self, line: &LineSeen, opens: &dyn Fn(&Done) -> bool) {
         let opened = line.backups.iter().filter(|done| opens(done));
         let (mut backups, broken): (Vec<&Done>, Vec<&Done>) =
             opened.partition(|done| line.is_whole(done));
         backups.sort_by_key(|done| done.end);
-        // What was written since another was sealed for a lost key can't be read either.
+        // If a later backup was encrypted with a lost key, the WAL since then cannot be decrypted
+        // either.
         let last = backups.last().copied();
         let lost = |done: &Done| !opens(done) && last.is_none_or(|last| done.end > last.end);
         let newest = last.filter(|_| !line.backups.iter().any(lost));
@@ -398,7 +406,7 @@ mod tests {
         Timestamp::from_second(day * 86_400 + 7200).unwrap()
     }
 
-    /// The objects of a line with a backup, a file of the log and an erasure a day.
+    /// Builds the objects of a lineage with one base backup, WAL segment and erasure per day.
     fn objects(term: u64, days: std::ops::RangeInclusive<i64>) -> Vec<BucketObject> {
         let mut objects = Vec::new();
         let mut add = |name: String, day| {
@@ -500,7 +508,7 @@ mod tests {
         let lines = [line("u", 1, 1..=10), line("u", 4, 11..=15)];
         let seen = look(&lines, "u", &keys(), 7, 15);
         assert_eq!(seen.newest.as_ref().map(|d| d.begun_at), Some(at(15)));
-        // Any moment since the 8th, though in two lines; the first of the present one is the 11th.
+        // The window starts on day 8 and covers two lineages. The current lineage starts on day 11.
         assert_eq!(
             (seen.oldest_backup, seen.earliest),
             (Some(at(8)), Some(at(11)))
@@ -518,7 +526,7 @@ mod tests {
         let later = look(&lines, "u", &keys(), 4, 15);
         assert!(matches!(later.goes[&lines[0].folder], Goes::All(_)));
         assert!(later.backups.iter().all(|done| done.begun_at >= at(11)));
-        // Another store of the same name, which has no backup yet.
+        // A new store with the same name, which has no backup yet.
         let new = look(&lines, "v", &keys(), 1, 40);
         assert!(new.newest.is_none() && !new.backups.is_empty() && new.spans.len() == 2);
         assert!(!new.goes.values().any(|goes| matches!(goes, Goes::All(_))));
@@ -537,7 +545,7 @@ mod tests {
         let seen = super::look(&lines, &of, at(30));
         assert_eq!(seen.others, ["theirs_00000001/"]);
         assert!(!seen.is_ours_alone);
-        // A store that was just made can't know yet.
+        // A newly created store cannot detect a foreign writer yet.
         let young = [line("theirs", 1, 1..=20), line("u", 1, 20..=20)];
         let just = Of {
             made: at(20).checked_sub(LAST_WORDS / 2).ok(),
@@ -547,8 +555,8 @@ mod tests {
         assert!(seen.goes.is_empty() && !seen.is_ours_alone, "{seen:?}");
         let seen = super::look(&lines, &of, at(30));
         assert!(!seen.goes.contains_key("theirs_00000001/"));
-        assert_eq!(seen.oldest_backup, Some(at(29)), "its keys aren't ours");
-        // One that had ended before is the store's own past.
+        assert_eq!(seen.oldest_backup, Some(at(29)), "foreign backups must not affect key retention");
+        // A lineage that ended before the store was created belongs to a predecessor.
         let later = Of {
             made: Some(at(20)),
             ..of
@@ -560,12 +568,12 @@ mod tests {
     #[test]
     fn who_was_erased_stays_on_the_list_for_backups_of_earlier_lines() {
         let mut second = line("u", 4, 11..=15);
-        // Its first backup comes days after its first erasure.
+        // The lineage's first backup is taken days after its first erasure.
         second.backups.retain(|done| done.begun_at >= at(14));
         let first = line("u", 1, 1..=10);
         let seen = look(&[first, second.clone()], "u", &keys(), 7, 15);
         let Some(Goes::Part(cut, log)) = seen.goes.get(&second.folder) else {
-            panic!("the log before its first backup goes");
+            panic!("WAL before the first backup should expire");
         };
         let erased = BucketObject {
             name: erased(4, 11),
@@ -612,10 +620,11 @@ mod tests {
             (seen.backups.len(), seen.unreadable.map(|lost| lost.count))
         };
         assert_eq!(count(&keys(&["new"])), (1, Some(4)));
-        // Made a moment after the Secret, for a key that was in the one before.
+        // The backup is no older than the Secret, but was encrypted with a key from the previous
+        // Secret.
         assert_eq!(count(&keys(&["other"])), (0, Some(5)));
         assert_eq!(count(&keys(&["new", "old"])), (2, Some(3)));
-        // A person gives the others up.
+        // The user discards the undecryptable backups.
         let keys = keys(&["new"]);
         let of = Of {
             uid: "u",
@@ -626,7 +635,7 @@ mod tests {
         };
         let seen = super::look(&[line.clone()], &of, at(5));
         let Some(Goes::Part(cut, _)) = seen.goes.get(&line.folder) else {
-            panic!("nothing goes");
+            panic!("undecryptable backups should expire");
         };
         assert_eq!((cut.bases.len(), seen.unreadable), (4, None));
     }
@@ -644,7 +653,7 @@ mod tests {
         };
         let newest = lacks(5);
         assert_eq!(newest.broken, Some(id(5)));
-        assert!(goes(&newest).is_empty(), "there is nothing better yet");
+        assert!(goes(&newest).is_empty(), "no later intact backup exists yet");
         assert_eq!(newest.newest.map(|done| done.begun_at), Some(at(4)));
         let first = lacks(1);
         assert_eq!(goes(&first), [id(1)]);

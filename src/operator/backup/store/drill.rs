@@ -1,7 +1,8 @@
-//! Test restores: a pod restores some moment of the last days onto a volume that goes with it.
+//! Runs restore tests, in which a pod restores a random recovery target onto an ephemeral volume.
 //!
-//! Owns that pod, `STORE-drill`, and when there is one. It is none of the store's instances: it has no certificate, no Service leads to it,
-//! and the store goes on whatever becomes of it. Never: leaves its volume behind, which has people who are erased later.
+//! The pod, `STORE-drill`, is not an instance of the store: it has no certificate, no Service
+//! selects it, and its failure does not affect the store. Its volume must not outlive it, because
+//! later erasures would not reach that data.
 
 use std::collections::BTreeMap;
 
@@ -31,28 +32,25 @@ use crate::store::build;
 use crate::store::nodes::Witnesses;
 use crate::store::restoring::{self, CONTAINER};
 
-/// One that has no result by then is given up.
+/// A restore test that has no result after this time fails.
 const PATIENCE_SECONDS: i64 = 24 * 3600;
 
-/// The pod and its Secret.
+/// Returns the name of the restore test's pod and Secret.
 fn name(store: &str) -> String {
     format!("{store}-drill")
 }
 
-/// What the next test restore is decided by.
+/// The inputs that determine when the next restore test runs.
 #[derive(Clone, Copy)]
 pub struct DrillSituation<'a> {
-    /// When they are due; none: only when somebody asks.
+    /// The schedule and checks. If `None`, tests run only on request.
     pub spec: Option<&'a Drill>,
-    /// A person wants one.
+    /// Whether a user has requested a test.
     pub asked: bool,
-    /// Where the backups are.
     pub target: &'a BackupTarget,
-    /// What there is.
     pub contents: &'a Contents,
 }
 
-/// The pod of a test restore, if there is one.
 async fn find(owned: &OwnedObjects<'_>) -> anyhow::Result<Option<Pod>> {
     let api: Api<Pod> = Api::namespaced(owned.ctx.client.clone(), owned.namespace());
     let name = name(owned.name());
@@ -62,7 +60,7 @@ async fn find(owned: &OwnedObjects<'_>) -> anyhow::Result<Option<Pod>> {
     Ok(found.filter(ours))
 }
 
-/// Removes a test restore with its volume and its Secret.
+/// Deletes the restore test's pod, and with it the volume, and then its Secret.
 async fn remove(owned: &OwnedObjects<'_>, pod: &Pod) -> anyhow::Result<()> {
     let uid = pod.uid().unwrap_or_default();
     let pods = ApiResource::erase::<Pod>(&());
@@ -70,10 +68,7 @@ async fn remove(owned: &OwnedObjects<'_>, pod: &Pod) -> anyhow::Result<()> {
     secret::remove(owned, &pod.name_any()).await
 }
 
-/// Ends one that nobody wants to know of any more, since the store has no backups.
-///
-/// # Errors
-/// As the API server's.
+/// Cancels any restore test. Called when the store's backups are disabled.
 pub async fn give_up(owned: &OwnedObjects<'_>) -> anyhow::Result<()> {
     let Some(pod) = find(owned).await? else {
         return Ok(());
@@ -82,11 +77,8 @@ pub async fn give_up(owned: &OwnedObjects<'_>) -> anyhow::Result<()> {
     remove(owned, &pod).await
 }
 
-/// Notes how one went, and removes it then, also while the bucket is away or not permitted. Says whether there is one. `contents`: what
-/// the bucket has, as far as that is known.
-///
-/// # Errors
-/// As the API server's.
+/// Records the result of a finished restore test and then deletes its pod, even if the bucket is
+/// unreachable or not permitted. Returns whether a test pod was found.
 pub async fn follow(
     owned: &OwnedObjects<'_>,
     contents: Option<&Contents>,
@@ -105,7 +97,8 @@ pub async fn follow(
         let said = said.filter(|last| last.finished_at == seen.finished_at);
         let lost = behind.and_then(|seconds| i64::try_from(seconds).ok());
         seen.lost_seconds = lost.or_else(|| said?.lost_seconds);
-        // Written first: a result that is lost would look like a drill that never was.
+        // Delete the pod only once the result is in the status. A lost result would look like a
+        // test that never ran.
         if status.last_drill.as_ref() == Some(&seen) {
             remove(owned, &pod).await?;
         }
@@ -114,10 +107,8 @@ pub async fn follow(
     Ok(true)
 }
 
-/// Begins one if it is due, and notes how the last one went. Says whether one was begun.
-///
-/// # Errors
-/// As the API server's.
+/// Records the result of the last restore test, or starts a new one if it is due. Returns whether
+/// it started one.
 pub async fn pass(
     owned: &OwnedObjects<'_>,
     store: &PrivacyDataStore,
@@ -156,7 +147,7 @@ pub async fn pass(
     Ok(true)
 }
 
-/// The moment to restore, if one is due: any of those that can be.
+/// Returns a random recovery target within the recovery window if a test is due.
 fn due(
     store: &PrivacyDataStore,
     of: &DrillSituation<'_>,
@@ -174,11 +165,13 @@ fn due(
         .and_then(|drill| last_due(&drill.schedule, now).ok()?);
     let conditions = store.status.iter().flat_map(|status| &status.conditions);
     let conditions: Vec<_> = conditions.cloned().collect();
-    // Not beside a failover or a rollout. One that waits for a person may do so for long, and serves.
+    // Do not run during a failover or rollout. A store that is stalled but available is tested,
+    // because it may wait a long time for a user.
     let is = |kind| conditions::is_true(&conditions, kind);
     let waits = is(conditions::STALLED) && is(conditions::AVAILABLE);
     let quiet = is(conditions::READY) || waits;
-    // What made one fail may be over with the next base backup: nobody should have to wait for the schedule to know.
+    // A new base backup may fix the cause of a failed test, so retry without waiting for the
+    // schedule.
     let failed = status.last_drill.as_ref().filter(|drill| !drill.passed);
     let newest = of.contents.newest.as_ref();
     let again = failed
@@ -188,7 +181,7 @@ fn due(
     if !of.asked && !now_due {
         return None;
     }
-    // As good as thrown: nobody chooses the nanosecond of a pass.
+    // The nanoseconds of the current time are random enough for this purpose.
     let span = i128::from((upto.as_second() - from.as_second()).max(0));
     let passed = span * i128::from(now.subsec_nanosecond()) / 1_000_000_000;
     let at = from
@@ -198,7 +191,7 @@ fn due(
     Timestamp::from_second(at).ok()
 }
 
-/// How it went, if it has ended.
+/// Returns the result of the test if its pod has terminated.
 fn result(pod: &Pod) -> Option<DrillSeen> {
     let status = pod.status.as_ref()?;
     let outcome = restore::read(pod, CONTAINER);
@@ -237,14 +230,16 @@ fn result(pod: &Pod) -> Option<DrillSeen> {
     })
 }
 
-/// Where it runs: beside the bucket if the store has instances there, else with the first of them.
+/// Returns the Region for the test pod: the bucket's Region if the store has instances there, and
+/// otherwise the store's first Region.
 fn region(store: &PrivacyDataStore, bucket: &str) -> String {
     let mut regions = store.spec.placement().iter().map(|p| p.region.as_str());
     let beside = regions.clone().find(|region| *region == bucket);
     beside.or(regions.next()).unwrap_or(bucket).to_owned()
 }
 
-/// An instance's pod, but for all by which it would be one.
+/// Builds the test pod from an instance pod, without the labels, certificate and PVC that make a
+/// pod an instance.
 fn pod(
     store: &PrivacyDataStore,
     region: &str,
@@ -270,7 +265,7 @@ fn pod(
     spec["terminationGracePeriodSeconds"] = json!(30);
     spec["automountServiceAccountToken"] = json!(false);
     spec["containers"] = json!([restoring::container(store, true)]);
-    // The data may have outgrown what the specification says.
+    // The volumes may have grown beyond the size in the spec.
     let held = store.status.as_ref().and_then(|s| s.volume_size.as_ref());
     let size = held.unwrap_or(&store.spec.storage.size);
     let mut claim = json!({
@@ -380,7 +375,7 @@ mod tests {
             ..BackupStatus::default()
         };
         assert_eq!(due(&store("True"), &of, &done, sunday), None);
-        // A failed one is made up for after the next base backup.
+        // A failed test is retried after the next base backup.
         let mut failed = done.clone();
         failed.last_drill.as_mut().unwrap().passed = false;
         assert_eq!(due(&store("True"), &of, &failed, sunday), None);
@@ -421,7 +416,7 @@ mod tests {
         assert_eq!(region(&store, "north"), "east");
         let pod = pod(&store, "west", &Witnesses::default(), &Settings::default());
         assert!(pod["metadata"]["labels"][labels::STORE].is_null());
-        // Moved to another node it would begin anew.
+        // An eviction would restart the test from the beginning.
         let kept = json!({ "cluster-autoscaler.kubernetes.io/safe-to-evict": "false", "karpenter.sh/do-not-disrupt": "true" });
         assert_eq!(pod["metadata"]["annotations"], kept);
         let container = &pod["spec"]["containers"][0];

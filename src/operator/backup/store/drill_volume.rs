@@ -1,7 +1,9 @@
-//! The volume of a test restore: it goes with its pod, whatever its StorageClass says.
+//! Ensures that the volume of a restore test is deleted with its pod, regardless of the
+//! StorageClass.
 //!
-//! Classes with the reclaim policy Retain keep a volume when its claim goes. This one has the whole database, unsealed, and nobody would
-//! erase anybody there. Owns that one field of that one volume.
+//! With the reclaim policy `Retain`, the PersistentVolume would outlive its PVC. It holds an
+//! unencrypted copy of the whole database, which no erasure would reach. This module changes only
+//! the reclaim policy of that one volume.
 
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
@@ -12,14 +14,12 @@ use serde_json::{Value, json};
 use crate::common::context::bounded;
 use crate::common::owned_objects::OwnedObjects;
 
-/// Has the pod's volume deleted with its claim, which goes with the pod. Nothing is done if it has none yet.
-///
-/// # Errors
-/// As the API server's.
+/// Sets the reclaim policy of the pod's ephemeral volume to `Delete`. Does nothing if no volume is
+/// bound yet.
 pub async fn goes_with(owned: &OwnedObjects<'_>, pod: &Pod) -> anyhow::Result<()> {
     let client = &owned.ctx.client;
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), owned.namespace());
-    // As Kubernetes calls the claim of a pod's own volume.
+    // Kubernetes names the PVC of an ephemeral volume `POD-VOLUME`.
     let name = format!("{}-data", pod.name_any());
     let claim = bounded("get the restore test PVC", claims.get_opt(&name)).await?;
     let volume = claim.as_ref().and_then(|claim| bound(claim, pod));
@@ -50,7 +50,7 @@ pub async fn goes_with(owned: &OwnedObjects<'_>, pod: &Pod) -> anyhow::Result<()
     Ok(())
 }
 
-/// The volume of a claim that is the pod's own.
+/// Returns the name of the PVC's volume, if the PVC is bound and owned by the pod.
 fn bound<'c>(claim: &'c PersistentVolumeClaim, pod: &Pod) -> Option<&'c str> {
     let uid = pod.uid()?;
     let ours = claim
@@ -61,7 +61,8 @@ fn bound<'c>(claim: &'c PersistentVolumeClaim, pod: &Pod) -> Option<&'c str> {
     (ours && !volume.is_empty()).then_some(volume)
 }
 
-/// What is to be changed of a volume, if it is this claim's and would stay.
+/// Returns the patch that sets the reclaim policy, if the volume is bound to this PVC and would be
+/// retained.
 fn change(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<Value> {
     const POLICY: &str = "Delete";
     let spec = volume.spec.as_ref()?;

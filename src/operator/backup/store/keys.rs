@@ -1,8 +1,10 @@
-//! The keys of a store's backups: one a day, private halves in the Secret `STORE-backup-keys`.
+//! Manages a store's backup encryption keys: one per day, with the private keys in the Secret
+//! `STORE-backup-keys`.
 //!
-//! Owns that Secret. It has no owner, since it must outlive its store; whoever deletes it makes the backups unreadable, wherever there are
-//! copies of them. Whoever writes another over it, an old copy of it say, takes no key away: both are kept. Never: makes the key of a day
-//! that has passed, or destroys one that something kept was sealed with.
+//! The Secret has no owner reference, because it must outlive the store. Deleting it makes the
+//! backups and all copies of them unreadable. If it is overwritten, for example with an old copy,
+//! the old and new keys are merged. A key is never generated for a past day, and never destroyed
+//! while a retained object needs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,23 +24,24 @@ use crate::common::context::bounded;
 use crate::common::owned_objects::OwnedObjects;
 use crate::store::build;
 
-/// For so many days instances know public keys that have passed: one whose clock is behind may need them.
+/// For how many past days the instances receive public keys. An instance whose clock is behind may
+/// need them.
 const SHOWN: i64 = 3;
 
-/// Private halves by their names.
+/// Private keys by their name in the Secret.
 pub type Private = BTreeMap<String, ByteString>;
 
-/// The keys, as they are in the cluster.
+/// A store's backup keys, as persisted in their Secret.
 pub struct BackupKeys {
     secret: Secret,
 }
 
 impl BackupKeys {
-    /// Reads them, and makes those of today and tomorrow if they aren't there. `before`: those of the last pass, which somebody may have
-    /// written over since. Where the Secret was deleted, they are gone as well: that is how a person destroys them.
+    /// Reads the keys, and generates those for today and tomorrow if they are missing.
     ///
-    /// # Errors
-    /// As the API server's, or if the Secret is somebody else's.
+    /// `previous` holds the keys of the last reconcile, which are merged back if the Secret was
+    /// overwritten. They are not restored if the Secret was deleted, because that is how a user
+    /// destroys them. Fails if another resource owns the Secret.
     pub async fn ensure(
         owned: &OwnedObjects<'_>,
         store: &PrivacyDataStore,
@@ -59,7 +62,7 @@ impl BackupKeys {
                      the Secret if it is not needed"
                 );
             }
-            // A person may have brought it from elsewhere, without labels.
+            // A user may have copied the Secret from another cluster, without labels.
             Some(secret) => secret,
             None => Secret {
                 metadata: serde_json::from_value(metadata)?,
@@ -78,7 +81,7 @@ impl BackupKeys {
             data.insert(name, ByteString(pair.private().as_bytes().to_vec()));
         }
         let params = PostParams::default();
-        // As it is in the cluster from here on: nothing is sealed with a key that isn't kept.
+        // Return only persisted keys, so that nothing is encrypted with a key that could be lost.
         let secret = match new {
             true => bounded("save the backup keys Secret", api.create(&params, &secret)).await?,
             false => {
@@ -93,7 +96,7 @@ impl BackupKeys {
         self.all().map(|(day, _)| day).collect()
     }
 
-    /// What of them matters to what can be restored.
+    /// Returns the identifiers of the keys, which determine what can be restored.
     #[must_use]
     pub fn seen(&self) -> BackupKeysSeen {
         let ends = self.secret.data.iter().flatten();
@@ -108,20 +111,21 @@ impl BackupKeys {
         }
     }
 
-    /// When their Secret was made.
+    /// Returns the creation time of the Secret.
     #[must_use]
     pub fn made(&self) -> Timestamp {
         let made = self.secret.metadata.creation_timestamp.as_ref();
         made.map_or(Timestamp::MIN, |at| at.0)
     }
 
-    /// As the next pass has to know them.
+    /// Returns a copy of the private keys, to pass to `ensure` in the next reconcile.
     #[must_use]
     pub fn private(&self) -> Private {
         self.secret.data.clone().unwrap_or_default()
     }
 
-    /// The public halves that instances need: one for each day, of which any private half is here.
+    /// Returns the public keys that the instances need, one per day. The private key of each is in
+    /// the Secret.
     #[must_use]
     pub fn recipients(&self, now: Timestamp) -> BTreeMap<String, String> {
         let since = day(retention::days_before(now, SHOWN));
@@ -132,16 +136,13 @@ impl BackupKeys {
             .collect()
     }
 
-    /// The private halves, by day.
+    /// Iterates over the private keys, each with its day.
     pub fn all(&self) -> impl Iterator<Item = (&str, &[u8])> {
         let all = self.secret.data.iter().flatten();
         all.map(|(name, key)| (day_of_key(name), key.0.as_slice()))
     }
 
-    /// Destroys the keys that nothing needs that was written since `oldest`. Says of which days.
-    ///
-    /// # Errors
-    /// As the API server's.
+    /// Destroys the keys that no object written since `oldest` needs. Returns their days.
     pub async fn expire(
         &mut self,
         owned: &OwnedObjects<'_>,
@@ -170,7 +171,8 @@ fn public(private: &ByteString) -> Option<String> {
     public_half(std::str::from_utf8(&private.0).ok()?).ok()
 }
 
-/// Puts those of `before` back that aren't there under any name. Says whether there were any.
+/// Adds the keys of `previous` that `keys` does not hold under any name. Returns whether it added
+/// any.
 fn merge(keys: &mut Private, before: &Private) -> bool {
     let mut merged = false;
     for (name, key) in before {
@@ -190,7 +192,7 @@ fn merge(keys: &mut Private, before: &Private) -> bool {
     merged
 }
 
-/// The days among today and tomorrow that have no key.
+/// Returns which of today and tomorrow have no key.
 fn missing<'a>(known: impl Iterator<Item = &'a str>, now: Timestamp) -> Vec<String> {
     let known: BTreeSet<&str> = known.map(day_of_key).collect();
     let tomorrow = now
@@ -247,10 +249,10 @@ mod tests {
     fn an_old_secret_over_a_new_one_takes_no_key_away() {
         let (old, new) = (KeyPair::new(), KeyPair::new());
         let of = |name: &str, pair: &KeyPair| Private::from([(name.to_owned(), key(pair))]);
-        // Replaced as a whole, by one from before keys had names of their own.
+        // The Secret is replaced by one in the old format, which names keys by day only.
         let mut keys = of("2026-11-22", &old);
         assert!(merge(&mut keys, &of("2026-11-22", &new)));
-        assert!(!merge(&mut keys, &of("2026-11-22", &new)), "it is there");
+        assert!(!merge(&mut keys, &of("2026-11-22", &new)), "the key is already merged");
         let name = key_name("2026-11-22", &new.public);
         assert_eq!(keys.get(&name), Some(&key(&new)));
         assert_eq!(keys.get("2026-11-22"), Some(&key(&old)));

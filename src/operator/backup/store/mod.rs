@@ -1,11 +1,21 @@
-//! The controller of stores' backups.
+//! The controller for stores' backups and restores.
 //!
-//! A pass: [`target`] (may they go there?) → [`keys`] → [`catalogue`] (what is there, by [`contents`] and [`spans`]) → [`safe`] (the keys there) →
-//! [`secret`] (what instances need) → [`wanted`] (what is to be made) → [`report`], which begins by [`trouble`] → what may go is deleted, and its keys are destroyed.
-//! [`restore`] is for stores that begin with a backup ([`adoption`]: do requests reach them yet? [`beside`]: who was erased from the
-//! old one, and isn't on the list in the bucket?), [`drill`] tries whether one could
-//! ([`drill_volume`]: on a volume that goes).
-//! Never: keeps a pass over stores waiting for a bucket, or one store's backups for those of another.
+//! A reconcile of a store with backups has these steps:
+//!
+//! 1. Resolve the bucket and check that the residency policy permits it ([`target`]).
+//! 2. Ensure the encryption keys ([`keys`]).
+//! 3. List and evaluate the bucket's contents ([`catalog`], [`inventory`], [`spans`]).
+//! 4. Escrow the keys ([`key_escrow`]) and pass the configuration to the instances ([`secret`]).
+//! 5. Request a base backup ([`scheduling`]) and start a restore test ([`restore_test`],
+//!    [`restore_test_volume`]) if they are due.
+//! 6. Write the status ([`health`], [`backup_status`]).
+//! 7. Delete expired backups and destroy their keys.
+//!
+//! [`restore`] bootstraps a store from a backup. It waits until workflows target the new store
+//! ([`target_adoption`]), and collects the erasures that are not in the bucket yet
+//! ([`source_journal`]).
+//!
+//! A slow bucket never blocks the store controller or the backups of another store.
 
 pub mod adoption;
 pub mod beside;
@@ -58,33 +68,34 @@ use restore::RestoreProgress;
 use safe::OfWorkflow;
 use target::BackupTarget;
 
-/// A store as it comes: perhaps not understood.
+/// A watched store that may have failed to deserialize.
 type Guarded = DeserializeGuard<PrivacyDataStore>;
 
-/// Between two passes over a store.
 const RESYNC: Duration = Duration::from_secs(30);
-/// The same while it is restored.
+/// Interval between reconciles during a restore.
 const RESTORING: Duration = Duration::from_secs(5);
-/// Instances know new keys by then. A base backup that is asked for sooner may be sealed for one that is lost.
+/// The time that new keys need to reach the instances. A base backup that is requested sooner might
+/// be encrypted with a lost key.
 const KEYS_SETTLE: SignedDuration = SignedDuration::from_secs(25);
-/// For so long the log waits for a bucket that it may not go to: rights that somebody changes take minutes to be everywhere, and a mistake
-/// takes hours to be corrected. Never for more than a part of the volume.
+/// How long instances retain WAL for a bucket that they are no longer permitted to use. Permission
+/// changes take minutes to propagate, and mistakes take hours to correct. The retained WAL is also
+/// limited to a fraction of the volume.
 const LOG_WAITS: SignedDuration = SignedDuration::from_hours(24);
-/// For all questions of a pass to the bucket.
+/// Timeout for each phase that accesses the bucket: listing, key escrow and pruning.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// What this controller has and remembers. What it remembers can be lost.
+/// The controller's dependencies and caches. The caches are safe to lose.
 pub struct Backups {
     ctx: Arc<Context>,
     references: Arc<References>,
     workflows: Arc<Workflows>,
     known: Mutex<HashMap<String, Catalogue>>,
-    /// The keys of each store's backups, by namespace and name: who writes over them takes none away.
+    /// Each store's backup keys by `namespace/name`, so that overwriting the key Secret loses no
+    /// key.
     keys: Mutex<HashMap<String, Private>>,
 }
 
 impl Backups {
-    /// Of an operator that has just begun.
     #[must_use]
     pub fn new(references: Arc<References>, workflows: Arc<Workflows>) -> Self {
         Self {
@@ -96,7 +107,8 @@ impl Backups {
         }
     }
 
-    /// What is known of a store's folder. Whoever takes it puts it back, unless something went wrong.
+    /// Takes a store's catalog out of the cache. The caller puts it back unless the reconcile
+    /// fails.
     fn take(&self, uid: &str) -> Catalogue {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.remove(uid).unwrap_or_default()
@@ -107,7 +119,7 @@ impl Backups {
         known.insert(uid.to_owned(), catalogue);
     }
 
-    /// The keys that a store had at the last pass.
+    /// Returns the keys that the store had in the last reconcile.
     fn keys_before(&self, owned: &OwnedObjects<'_>) -> Private {
         let keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
         let place = format!("{}/{}", owned.namespace(), owned.name());
@@ -125,21 +137,22 @@ impl Backups {
     }
 }
 
-/// Runs until the process ends.
+/// Runs the controller until the process exits.
 pub async fn run(backups: Arc<Backups>) {
     let all = Api::<Guarded>::all(backups.ctx.client.clone());
     Controller::new(all, watcher::Config::default().timeout(60))
-        // Each has a place of its own: most of a pass is waiting for its bucket.
+        // No concurrency limit: a reconcile spends most of its time waiting for the bucket.
         .with_config(Config::default().debounce(Duration::from_secs(1)))
         .run(logged("store", reconcile), on_error, backups)
         .for_each(|outcome| async move {
-            // Failures are logged where they happen; an object that is gone meanwhile is no failure.
+            // `on_error` has already logged any failure, and an object that was deleted meanwhile
+            // is not an error.
             drop(outcome);
         })
         .await;
 }
 
-/// Whether there is anything to do here for a store.
+/// Returns whether this controller has any work to do for the store.
 fn concerned(store: &PrivacyDataStore) -> bool {
     let known = store.status.as_ref().is_some_and(|s| s.backup.is_some());
     let paused = store
@@ -152,13 +165,14 @@ fn concerned(store: &PrivacyDataStore) -> bool {
 }
 
 async fn reconcile(object: Arc<Guarded>, backups: Arc<Backups>) -> Result<Action, Error> {
-    // The stores' controller tells one that can't be understood.
+    // The store controller reports stores that fail to deserialize.
     if !object.0.as_ref().is_ok_and(concerned) {
         return Ok(Action::await_change());
     }
     let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
     let ctx = &backups.ctx;
-    // As it is, not as the cache has it: a backup that was just asked for would be asked for again.
+    // Bypass the cache: with a stale status, a base backup that was just requested would be
+    // requested again.
     let api: Api<PrivacyDataStore> = Api::namespaced(ctx.client.clone(), &namespace);
     let store = bounded("get the store", api.get_opt(&name)).await?;
     let Some(store) = store.filter(concerned) else {
@@ -170,10 +184,9 @@ async fn reconcile(object: Arc<Guarded>, backups: Arc<Backups>) -> Result<Action
     Ok(Action::requeue(pause))
 }
 
-/// One pass over a store as it is now. Says when the next is due.
+/// Reconciles the backups or the restore of one store. Returns the delay until the next reconcile.
 ///
-/// # Errors
-/// As the API server's. A bucket that fails is told in the store's status.
+/// Bucket failures are reported in the store's status, not returned as errors.
 pub async fn pass(backups: &Backups, store: &PrivacyDataStore) -> anyhow::Result<Duration> {
     let ctx = &*backups.ctx;
     let owned = OwnedObjects::of(ctx, store, "store", labels::STORE);
@@ -214,7 +227,7 @@ pub async fn pass(backups: &Backups, store: &PrivacyDataStore) -> anyhow::Result
             secret::rest(&owned, store, &names::backup_secret(owned.name()), None).await?;
             drill::give_up(&owned).await?;
             backups.forget_keys(owned.namespace(), owned.name());
-            // What is in the bucket stays, and can be restored.
+            // Existing backups stay in the bucket and can still be restored.
             let there = part.backup.filter(|known| !known.backups.is_empty());
             part.backup = there.map(|known| BackupStatus {
                 wanted: None,
@@ -228,7 +241,7 @@ pub async fn pass(backups: &Backups, store: &PrivacyDataStore) -> anyhow::Result
     Ok(RESYNC)
 }
 
-/// A store that has yet to be restored.
+/// Advances the restore of a store that is not initialized yet.
 async fn begin(
     backups: &Backups,
     owned: &OwnedObjects<'_>,
@@ -256,7 +269,7 @@ async fn begin(
                     restore.store
                 ),
             ),
-            // While this is said, the API server refuses to have `spec.restore` taken out.
+            // While the status has this reason, admission rejects the removal of `spec.restore`.
             RestoreProgress::Runs(before) => {
                 let before = before.map(|why| format!("; the previous attempt failed: {why}"));
                 let before = before.unwrap_or_default();
@@ -284,7 +297,7 @@ async fn begin(
     Ok(())
 }
 
-/// A store that is to have backups.
+/// Reconciles a store that has backups enabled.
 async fn back_up(
     backups: &Backups,
     owned: &OwnedObjects<'_>,
@@ -336,7 +349,7 @@ async fn back_up(
             words,
         ))
     });
-    // Before anything is sealed with them.
+    // Escrow the keys before the instances encrypt anything with them.
     let recipient = spec.recovery_recipient.as_deref();
     let kept = match looked.is_ok() {
         true => keep_safe(&mut catalogue, &target, recipient, &keys, &workflows).await,
@@ -363,7 +376,8 @@ async fn back_up(
             _ => wanted::wanted(&situation, now),
         };
     }
-    // One that can't begin, for a quota say, is told, and keeps no backup from being made.
+    // A restore test that cannot start, for example because of a quota, is reported but does not
+    // block backups.
     let drilled = match &catalogue.contents {
         Some(contents) if looked.is_ok() => {
             let of = drill::DrillSituation {
@@ -389,7 +403,8 @@ async fn back_up(
     let begun = match annotation {
         Some("now") => status.wanted.is_some(),
         Some("drill") => matches!(drilled, Ok(true)),
-        // Once there is another backup to go on with, nothing is left to forget.
+        // Once a decryptable backup exists, the undecryptable ones are discarded and the request is
+        // complete.
         Some("forget") => {
             let contents = catalogue.contents.as_ref();
             contents.is_some_and(|contents| contents.unreadable.is_none())
@@ -418,7 +433,8 @@ async fn back_up(
         owned.remove_annotation(labels::BACKUP, word).await?;
     }
     if looked.is_ok_and(|looked| looked.listed) {
-        // Another bucket may have backups of these days, too: what this one has says nothing of their keys.
+        // A different bucket may hold backups from the same days, so keep the keys for the whole
+        // retention window, regardless of what this bucket contains.
         let pause = longest_pause(&spec.schedule, now).unwrap_or(1);
         let promised = i64::from(spec.keep_days) + i64::from(pause);
         let promised = retention::days_before(now, promised);
@@ -444,7 +460,7 @@ fn bucket_fails(message: String) -> Problem {
     }
 }
 
-// As it is mapped.
+// Takes the error by value for use with `Option::map`.
 #[allow(clippy::needless_pass_by_value)]
 fn hindered(error: anyhow::Error) -> Problem {
     Problem {
@@ -453,13 +469,13 @@ fn hindered(error: anyhow::Error) -> Problem {
     }
 }
 
-/// What a look at the bucket has brought.
 struct Looked {
     progress: catalogue::BaseProgress,
-    /// All of it was listed.
+    /// Whether the whole directory was listed.
     listed: bool,
 }
 
+/// Reads the progress of the requested base backup, and refreshes the catalog.
 async fn look(
     catalogue: &mut Catalogue,
     target: &BackupTarget,
@@ -481,7 +497,7 @@ async fn look(
     Ok(Looked { progress, listed })
 }
 
-/// Has the keys in the bucket, sealed for whoever may recover them. In words why not.
+/// Uploads the keys to the bucket, encrypted for the recovery recipient.
 async fn keep_safe(
     catalogue: &mut Catalogue,
     target: &BackupTarget,
@@ -502,7 +518,7 @@ async fn keep_safe(
     })
 }
 
-/// Has instances know where backups go, and for whom they are sealed.
+/// Writes the bucket configuration and the public keys to the instances' backup Secret.
 async fn tell_instances(
     owned: &OwnedObjects<'_>,
     store: &PrivacyDataStore,
@@ -516,7 +532,7 @@ async fn tell_instances(
     place.store_uid = store.uid().unwrap_or_default();
     place.tail_seconds = u64::try_from(spec.tail_seconds).unwrap_or(1);
     let oldest = catalogue.contents.as_ref().and_then(|c| c.oldest_backup);
-    // A schedule that can't be understood is told elsewhere.
+    // The health check reports an invalid schedule.
     let pause = longest_pause(&spec.schedule, now).ok();
     let keep = u32::try_from(spec.keep_days).unwrap_or(u32::MAX);
     place.gone_after_days = pause.map(|pause| retention::gone_after_days(keep, pause));
@@ -527,7 +543,7 @@ async fn tell_instances(
     let secret = names::backup_secret(owned.name());
     let written = secret::put(owned, store, &secret, files).await?;
     if written.changed {
-        // Without, they get it later.
+        // Best effort: otherwise the kubelet updates the files at its next sync.
         if let Ok(pods) = restore::pods(owned).await {
             let api: Api<Pod> = Api::namespaced(owned.ctx.client.clone(), owned.namespace());
             bring_files(&api, &pods, &now.to_string()).await;
@@ -536,7 +552,8 @@ async fn tell_instances(
     Ok(())
 }
 
-/// Deletes what nobody can want any more, and destroys its keys. In words what hinders it.
+/// Deletes expired backups and destroys their keys. Keys that are needed since `window_start` are
+/// always kept. Returns the error message on failure.
 async fn tidy(
     owned: &OwnedObjects<'_>,
     catalogue: &mut Catalogue,
@@ -553,14 +570,16 @@ async fn tidy(
         let bucket =
             Bucket::open(&target.place, &target.credentials.access).map_err(|e| e.detail)?;
         let gone = catalogue.tidy(&bucket).await;
-        // Whatever became of the objects: without keys, copies of them are noise, too.
+        // Destroy the keys even if the deletion failed. Without the keys, the objects and any
+        // copies of them are unreadable.
         if let Some(oldest) = oldest {
             let days = keys.expire(owned, oldest).await.map_err(|e| words(&e))?;
             if !days.is_empty() {
                 tracing::info!(store = owned.name(), ?days, "deleted expired backup keys");
             }
         }
-        // Another cluster's copies of keys have the same names. If it is lost, they are all that opens its backups.
+        // Another cluster's escrowed keys have the same names. If that cluster is lost, they are
+        // the only way to decrypt its backups.
         if is_ours_alone {
             let expired = catalogue.safe.expire(&bucket, workflows, oldest);
             expired.await?;
@@ -577,17 +596,18 @@ async fn tidy(
     };
     match tokio::time::timeout(PATIENCE, work).await {
         Ok(done) => done.err(),
-        // It goes on with the next pass.
+        // Pruning resumes after the next full listing.
         Err(_) => None,
     }
 }
 
-/// Failures are counted by name, and the stores' controller counts its own.
+/// Returns the key for failure counting. The prefix distinguishes it from the store controller's
+/// key.
 fn counted(name: &str) -> String {
     format!("backup/{name}")
 }
 
-// The controller hands these over by value.
+// kube's `Controller` passes these arguments by value.
 #[allow(clippy::needless_pass_by_value)]
 fn on_error(object: Arc<Guarded>, error: &Error, backups: Arc<Backups>) -> Action {
     let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());

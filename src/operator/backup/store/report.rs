@@ -1,7 +1,7 @@
-//! Writes what is known of a store's backups into its status.
+//! Writes `status.backup` and `status.restored` of a store.
 //!
-//! Owns `status.backup` and `status.restored`: by a field manager of its own, so that the stores' controller and this one never undo each
-//! other's words. What hasn't changed isn't written.
+//! The fields have their own field manager, so that this controller and the store controller never
+//! overwrite each other. An unchanged status is not written.
 
 use domicile_api::PrivacyDataStore;
 use domicile_api::store_backup::{BackupSeen, BackupSpan, BackupStatus, RestoreRecord};
@@ -18,22 +18,18 @@ use crate::common::owned_objects::{is_conflict, is_not_found};
 use crate::common::policy_use::Problem;
 
 const MANAGER: &str = "domicile-backup";
-/// The most backups that are listed.
+/// Maximum number of base backups, and of restorable ranges, in the status.
 const MOST: usize = 32;
-/// The longest message, in bytes.
 const MESSAGE_MAX: usize = 1024;
 
-/// This controller's part of a store's status.
+/// The fields of a store's status that the backup controller owns.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Part {
-    /// Of its backups.
     pub backup: Option<BackupStatus>,
-    /// Of what it was restored from.
     pub restored: Option<RestoreRecord>,
 }
 
 impl Part {
-    /// As it stands.
     #[must_use]
     pub fn of(store: &PrivacyDataStore) -> Self {
         let status = store.status.as_ref();
@@ -43,14 +39,14 @@ impl Part {
         }
     }
 
-    /// Says that nothing is wrong; and what a person should know all the same, if there is something.
+    /// Clears any problem, and sets an optional informational message.
     pub fn note(&mut self, words: Option<String>) {
         self.say(None);
         let backup = self.backup.get_or_insert_default();
         backup.message = words.map(|words| domicile_api::text::cut(&words, MESSAGE_MAX).to_owned());
     }
 
-    /// Says what is wrong, or that nothing is.
+    /// Sets or clears the reason and message.
     pub fn say(&mut self, problem: Option<Problem>) {
         let backup = self.backup.get_or_insert_default();
         backup.reason = problem.as_ref().map(|p| p.reason.to_owned());
@@ -59,7 +55,7 @@ impl Part {
     }
 }
 
-/// Whole seconds, not before `at`: a backup can't restore a moment before its end.
+/// Rounds up to a whole second, because a backup cannot restore to a time before its end.
 #[must_use]
 pub fn second(at: Timestamp) -> MicroTime {
     let more = i64::from(at.subsec_nanosecond() > 0);
@@ -67,7 +63,7 @@ pub fn second(at: Timestamp) -> MicroTime {
     MicroTime(whole.unwrap_or(at))
 }
 
-/// What the bucket has, as the status says it.
+/// Copies the base backups and the restorable ranges from the inventory into the status.
 pub fn fill(status: &mut BackupStatus, contents: &Contents) {
     let seen = contents.backups.iter().take(MOST).map(|done| BackupSeen {
         id: done.id.clone(),
@@ -77,7 +73,8 @@ pub fn fill(status: &mut BackupStatus, contents: &Contents) {
     status.backups = seen.collect();
     status.earliest = contents.earliest.map(second);
     let end = contents.tail.as_ref().map(|tail| tail.written);
-    // The latest first. What the log has got since goes on the last one of the present history, which the newest backup begins.
+    // WAL that was uploaded since the last full listing extends the range that contains the newest
+    // backup. The status lists the ranges newest first.
     let grown = |span: &Span| {
         let newest = contents.newest.as_ref().filter(|_| !contents.gap);
         let present =
@@ -92,15 +89,13 @@ pub fn fill(status: &mut BackupStatus, contents: &Contents) {
             to: second(grown(span)),
         })
         .collect();
-    // No commit may have come since the first backup was finished.
+    // The last WAL upload may precede the end of the first backup if there has been no commit
+    // since.
     let latest = contents.earliest.zip(end);
     status.latest = latest.map(|(earliest, end)| second(end.max(earliest)));
 }
 
-/// Writes it if it differs from what is there.
-///
-/// # Errors
-/// As the API server's; not if the store is gone.
+/// Writes the fields if they changed. A store that was deleted or replaced is not an error.
 pub async fn write(ctx: &Context, store: &PrivacyDataStore, new: &Part) -> anyhow::Result<()> {
     if *new == Part::of(store) {
         return Ok(());
@@ -114,7 +109,8 @@ pub async fn write(ctx: &Context, store: &PrivacyDataStore, new: &Part) -> anyho
     }
     let patch = json!({
         "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore",
-        // The uid: an apply would otherwise bring a deleted store's status onto its namesake.
+        // The UID keeps the status of a deleted store from being applied to a new one with the same
+        // name.
         "metadata": { "uid": store.uid() }, "status": Value::Object(status),
     });
     let namespace = store.namespace().unwrap_or_default();

@@ -1,7 +1,7 @@
-//! A store that begins with a backup: what its first pod needs for that, and how it goes.
+//! Bootstraps a store from a backup: prepares the Secret `STORE-restore` for the first pod, and
+//! reads the restore container's result.
 //!
-//! Owns the Secret `STORE-restore`, and what the container that restores has said. Never: lets one begin that the next request of an
-//! erased person would miss.
+//! A restore does not start while later erasure requests would miss the new store.
 
 use domicile_api::conditions::reasons;
 use domicile_api::store_backup::{Restore, RestoreRecord};
@@ -27,22 +27,22 @@ use crate::common::owned_objects::OwnedObjects;
 use crate::common::policy_use::Problem;
 use crate::store::restoring::{CONTAINER, LEFT_ALONE, has_other_keys, keys_secret};
 
-/// The file that says which BackupLocation a pod was told of.
+/// The key in the restore Secret that holds the name of the `BackupLocation`.
 const LOCATION: &str = "location";
 
-/// An attempt that has lasted for so long doesn't fail as one before it that did at once.
+/// A retry that has run for this long is reported as running, not as failed: it has got past an
+/// immediate failure.
 const GETS_ON: SignedDuration = SignedDuration::from_secs(60);
 
-/// What a restore has come to so far.
+/// The state of the restore container.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RestoreProgress {
-    /// No pod has begun with it.
+    /// No pod has started the restore yet.
     Waits,
-    /// It runs. Why the attempt before failed, if there was one.
+    /// Holds the error of the previous attempt, if there was one.
     Runs(Option<String>),
-    /// It failed, and is tried again.
+    /// The last attempt failed with this error, and will be retried.
     Failed(String),
-    /// It is done.
     Done(Box<RestoreRecord>),
 }
 
@@ -50,21 +50,20 @@ fn problem(reason: &'static str, message: String) -> Problem {
     Problem { reason, message }
 }
 
-/// A restore as it stands when a pass begins.
+/// The objects of a restore at the start of a reconcile.
 pub struct Standing {
-    /// What the first pod was told.
+    /// The restore Secret, which configures the first pod.
     told: Option<Secret>,
-    /// Whether that is what the store still asks for.
+    /// Whether the Secret matches `spec.restore`.
     same: bool,
-    /// The pod that goes by it, if there is one yet.
+    /// The pod that runs the restore, if it exists yet.
     pub pods: Vec<Pod>,
 }
 
-/// Ends a restore that the store doesn't ask for any more. Before all else: what it asks for now may have to wait, and the store would begin
-/// with the other meanwhile.
+/// Cancels a restore that no longer matches `spec.restore`, and returns the remaining objects.
 ///
-/// # Errors
-/// As the API server's.
+/// This must run first. The new restore may have to wait, and in the meantime the store would start
+/// from the outdated one.
 pub async fn end_another(
     owned: &OwnedObjects<'_>,
     store: &PrivacyDataStore,
@@ -84,28 +83,29 @@ pub async fn end_another(
     let order = order.ok().map(|order| serde_json::to_vec(&order));
     let order = order.transpose()?;
     let differs = |told: &Secret| {
-        // An earlier release didn't say which location it was.
+        // Secrets from earlier releases do not record the location.
         let location = file(told, LOCATION);
         file(told, ORDER) != order.as_deref()
             || location.is_some_and(|known| known != restore.location_ref.name.as_bytes())
     };
     let same = told.as_ref().is_some_and(|told| !differs(told));
     let mut pods = pods(owned).await?;
-    // One with other keys would wait for them for ever.
+    // A pod that mounts a different key Secret would wait for it forever.
     let of_another = |pod: &mut Pod| (told.is_some() && !same) || has_other_keys(pod, restore);
     for pod in pods.extract_if(.., of_another) {
         let resource = ApiResource::erase::<Pod>(&());
         let uid = pod.meta().uid.as_deref().unwrap_or_default();
         owned.delete(&resource, &pod.name_any(), uid).await?;
     }
-    // After the pods: whoever is interrupted between the two finds the difference again.
+    // Delete the pods first, so that an interrupted reconcile detects the difference again.
     if let Some(told) = told.as_ref().filter(|_| !same) {
         withdraw(owned, store, &name, told).await?;
     }
     Ok(Standing { told, same, pods })
 }
 
-/// Has no pod begin with an order any more. Who was erased is kept: the old store may be gone by now, and was the only one that knew.
+/// Invalidates the restore Secret so that no pod can start from it. The journal entries are kept,
+/// because the source store was their only other holder and may have been deleted.
 async fn withdraw(
     owned: &OwnedObjects<'_>,
     store: &PrivacyDataStore,
@@ -115,17 +115,17 @@ async fn withdraw(
     let (Some(order), Some(rows)) = (file(told, ORDER), file(told, UNWRITTEN)) else {
         return secret::remove(owned, name).await;
     };
-    // Without a place there is nothing to restore from.
+    // Without the bucket configuration, no restore can start.
     let left = [(ORDER, order), (UNWRITTEN, rows)];
     let left = left.map(|(name, bytes)| (name.to_owned(), bytes.to_vec()));
     secret::put(owned, store, name, left.into()).await?;
     Ok(())
 }
 
-/// Has everything there that the first pod needs. Inside: what keeps it from beginning.
+/// Validates the restore and writes the Secret that the first pod needs.
 ///
-/// # Errors
-/// As the API server's.
+/// The inner error is the problem that blocks the restore. The outer error is a Kubernetes API
+/// failure.
 pub async fn prepare(
     owned: &OwnedObjects<'_>,
     store: &PrivacyDataStore,
@@ -185,9 +185,11 @@ pub async fn prepare(
     let known = told.filter(|_| of_same);
     let known = known.and_then(|told| Some(file(told, UNWRITTEN)?.to_vec()));
     let unwritten = match standing.same || (from, of) == (namespace, owned.name()) {
-        // Who was erased since then was erased from this store, too. One that is restored under its old name is gone.
+        // Erasures since the Secret was written also ran on this store. A store that is restored
+        // under its old name has no source store left to query.
         true => Ok(known),
-        // The old store may be gone by now, and was the only one that knew.
+        // Keep the saved entries: the source store was their only other holder and may have been
+        // deleted.
         false => match beside::unwritten(&owned.ctx.client, (from, of)).await? {
             Ok(rows) => Ok(both(known, rows)?),
             Err(problem) => Err(problem),
@@ -204,7 +206,8 @@ pub async fn prepare(
     Ok(Ok(()))
 }
 
-/// Lets those who move pods have a restored one again. Whom that can't be done for stays where it is for longer.
+/// Removes the eviction protection from restored pods. If that fails, a pod only stays protected
+/// for longer.
 pub async fn release(owned: &OwnedObjects<'_>, pods: &[Pod]) {
     let api: Api<Pod> = Api::namespaced(owned.ctx.client.clone(), owned.namespace());
     let none = LEFT_ALONE.map(|(name, _)| (name, serde_json::Value::Null));
@@ -233,7 +236,7 @@ pub async fn release(owned: &OwnedObjects<'_>, pods: &[Pod]) {
     }
 }
 
-/// The rows of two such lists.
+/// Merges two JSON lists of erasure journal entries, without duplicate IDs.
 fn both(known: Option<Vec<u8>>, rows: Option<Vec<u8>>) -> serde_json::Result<Option<Vec<u8>>> {
     let (Some(known), Some(rows)) = (&known, &rows) else {
         return Ok(known.or(rows));
@@ -248,12 +251,12 @@ fn both(known: Option<Vec<u8>>, rows: Option<Vec<u8>>) -> serde_json::Result<Opt
     serde_json::to_vec(&all).map(Some)
 }
 
-/// A file of what a pod was told.
 fn file<'a>(secret: &'a Secret, name: &str) -> Option<&'a [u8]> {
     Some(&secret.data.as_ref()?.get(name)?.0)
 }
 
-/// Words about a moment that can't be meant: the latest commit would come back, maybe with what somebody wants to undo.
+/// Returns an error message if the recovery target is in the future. Such a target would restore to
+/// the latest commit, possibly including the change that the user wants to undo.
 fn still_to_come(moment: Moment, now: Timestamp) -> Option<String> {
     let Moment::Time(at) = moment else {
         return None;
@@ -267,7 +270,7 @@ fn still_to_come(moment: Moment, now: Timestamp) -> Option<String> {
     })
 }
 
-/// Who erases people from the store that is restored, but not from the new one.
+/// Returns a problem if a workflow targets the source store but no workflow targets the new store.
 fn missed_by(
     store: &PrivacyDataStore,
     restore: &Restore,
@@ -293,7 +296,7 @@ fn missed_by(
     ))
 }
 
-/// How far the container that restores is.
+/// Returns the state of the restore container.
 #[must_use]
 pub fn outcome(pods: &[Pod], now: Timestamp) -> RestoreProgress {
     let said = pods.iter().find_map(|pod| read(pod, CONTAINER));
@@ -315,10 +318,8 @@ fn running(pod: &Pod) -> Option<&ContainerStateRunning> {
     found.state.as_ref()?.running.as_ref()
 }
 
-/// The store's instances, of which there is one at most until it is restored. One that ends has nothing more to say.
-///
-/// # Errors
-/// As the API server's.
+/// Lists the store's instance pods, except terminating ones. There is at most one until the restore
+/// has completed.
 pub async fn pods(owned: &OwnedObjects<'_>) -> anyhow::Result<Vec<Pod>> {
     let pods: Api<Pod> = Api::namespaced(owned.ctx.client.clone(), owned.namespace());
     let ours = ListParams::default().labels(&format!("{}={}", labels::STORE, owned.name()));
@@ -329,7 +330,8 @@ pub async fn pods(owned: &OwnedObjects<'_>) -> anyhow::Result<Vec<Pod>> {
     Ok(pods)
 }
 
-/// What an init container of a pod has said; none: the pod has no such container, or it has said nothing yet.
+/// Returns the last result of a container or init container. Returns `None` if the pod has no such
+/// container or it has not reported a result.
 #[must_use]
 pub fn read(pod: &Pod, container: &str) -> Option<RestoreProgress> {
     let status = pod.status.as_ref()?;
@@ -345,7 +347,7 @@ pub fn read(pod: &Pod, container: &str) -> Option<RestoreProgress> {
 fn understand(ended: &ContainerStateTerminated) -> Option<RestoreProgress> {
     let said = ended.message.as_deref().unwrap_or_default().trim();
     if ended.exit_code == 0 && said.is_empty() {
-        // The volume had a copy already.
+        // The volume already had a data directory, so nothing was restored.
         return None;
     }
     Some(outcome_of(ended, said))
@@ -457,7 +459,7 @@ mod tests {
         assert_eq!(outcome(&[], Timestamp::now()), RestoreProgress::Waits);
         assert_eq!(after(0, &pulls, &none), RestoreProgress::Waits);
         assert_eq!(after(0, &runs, &none), RestoreProgress::Runs(None));
-        // Tried again, it mostly fails as before; or the node had been restarted.
+        // A retry usually fails in the same way. One that keeps running may follow a node restart.
         assert_eq!(after(9, &runs, &failed), RestoreProgress::Failed(why()));
         assert_eq!(
             after(90, &runs, &failed),

@@ -1,8 +1,9 @@
-//! The keys that lie in the bucket, sealed for whoever has the private half of `spec.backup.recoveryRecipient`.
+//! Escrows keys in the bucket, encrypted for `spec.backup.recoveryRecipient`.
 //!
-//! Owns which these are: those of the backups, and those of workflows that keep their requests in the store. So who has lost the cluster can
-//! open the backups, and carry out the requests in them. Each is there before anything that it opens is. Never: lets one go for being
-//! gone with its Secret, since that is when somebody has to open it.
+//! The escrow holds the backup keys, and the keys of the workflows whose ledger is in the store.
+//! After the loss of the Kubernetes cluster, they allow an administrator to decrypt the backups and
+//! execute the requests in them. Each key is uploaded before anything that it decrypts. A key is
+//! never deleted because its Secret was lost, since that is when the escrowed copy is needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,27 +23,27 @@ use crate::common::owned_objects::OwnedObjects;
 use crate::workflow::keys::{EPOCH, HASH};
 use crate::workflow::lost_keys::word_of;
 
-/// What is known of them in the bucket.
+/// The cached state of the escrowed keys in a bucket.
 #[derive(Default)]
 pub struct Safe {
-    /// Their names; none: nobody has looked yet.
+    /// The object names of the escrowed keys, or `None` before the first listing.
     there: Option<BTreeSet<String>>,
-    /// For whom they were sealed.
+    /// The recipient for which the keys were last encrypted.
     recipient: Option<String>,
 }
 
-/// The keys of a workflow, as its Secret has them now.
+/// The current contents of a workflow's key Secret.
 pub struct OfWorkflow {
     name: String,
-    /// Which Secret it is: one that was lost has a successor with others.
+    /// Identifies the Secret, because the replacement of a lost Secret has different keys.
     set: String,
     keys: BTreeMap<String, Vec<u8>>,
-    /// Some that are needed aren't there.
+    /// Whether keys that the workflow needs are missing.
     lacks: bool,
 }
 
 impl OfWorkflow {
-    /// None: nobody is known again by it, so it isn't whole yet.
+    /// Returns `None` if the Secret has no hash key, which means that it is still incomplete.
     fn new(workflow: &RightsWorkflow, secret: Secret) -> Option<Self> {
         let keys = secret.data.unwrap_or_default().into_iter();
         let keys: BTreeMap<String, Vec<u8>> = keys.map(|(name, key)| (name, key.0)).collect();
@@ -57,10 +58,7 @@ impl OfWorkflow {
     }
 }
 
-/// Reads the keys of the workflows that keep their requests in the store.
-///
-/// # Errors
-/// As the API server's.
+/// Reads the keys of the workflows whose ledger is in the store.
 pub async fn of_workflows(
     owned: &OwnedObjects<'_>,
     workflows: &[std::sync::Arc<RightsWorkflow>],
@@ -68,7 +66,7 @@ pub async fn of_workflows(
     let mut all = Vec::new();
     for workflow in workflows {
         let here = workflow.namespace().as_deref() == Some(owned.namespace());
-        // The keys of a drill's twin go with it.
+        // The keys of a shadow workflow are deleted with it and need no escrow.
         if !here || workflow.spec.ledger_ref.name != owned.name() || workflow.is_twin() {
             continue;
         }
@@ -81,15 +79,14 @@ pub async fn of_workflows(
 }
 
 impl Safe {
-    /// All that there are.
+    /// Replaces the cached object names with those of a full listing.
     pub fn found(&mut self, names: BTreeSet<String>) {
         self.there = Some(names);
     }
 
-    /// Has all keys there that the cluster has.
+    /// Uploads every key that is not yet escrowed for `recipient`.
     ///
-    /// # Errors
-    /// In words, if the recipient is none or the bucket refuses.
+    /// Returns an error message if the recipient is invalid or a bucket request fails.
     pub async fn keep(
         &mut self,
         bucket: &Bucket,
@@ -112,7 +109,7 @@ impl Safe {
             self.there = Some(there);
         }
         let there = self.there.get_or_insert_default();
-        // Those that are there may have been sealed for somebody else.
+        // Existing objects may be encrypted for a different recipient.
         let same = self.recipient.as_deref() == Some(recipient);
         let wanted = of_backups(keys)?.into_iter().chain(of_all(workflows));
         for (name, key) in wanted {
@@ -129,10 +126,8 @@ impl Safe {
         Ok(())
     }
 
-    /// Lets those go that nothing needs that was written since `oldest`, and those of requests that a workflow has done with.
-    ///
-    /// # Errors
-    /// In words, if the bucket refuses.
+    /// Deletes the escrowed keys that no object written since `oldest` needs, and the request keys
+    /// that their workflow has destroyed.
     pub async fn expire(
         &mut self,
         bucket: &Bucket,
@@ -195,9 +190,11 @@ fn expired(
             .iter()
             .find(|of| of.name == workflow && of.set == set)
         {
-            // Destroyed: no copy is to tell any more whom the requests of that day were about.
+            // The workflow destroyed the key, so no copy may reveal the data subjects of that day's
+            // requests.
             Some(of) => !of.lacks && !of.keys.contains_key(key),
-            // Its Secret was lost, or the workflow is: as long as a backup may have requests of that day.
+            // The Secret or the workflow was lost. Keep the key while a backup may contain requests
+            // of that day.
             None => first.as_deref().is_some_and(|first| day < first),
         }
     };

@@ -1,6 +1,6 @@
-//! The Secrets that tell a store's pods where a bucket is, and with what it is opened.
+//! Writes the Secrets that give a store's pods the bucket configuration and credentials.
 //!
-//! Owns their content and their writes. Each belongs to its store, and goes with it.
+//! Each Secret is owned by its store and is garbage-collected with it.
 
 use std::collections::BTreeMap;
 
@@ -17,13 +17,10 @@ use crate::common::context::bounded;
 use crate::common::owned_objects::{OwnedObjects, WrittenSecret};
 use crate::store::build;
 
-/// Files by name.
+/// The contents of a Secret, by file name.
 pub type Files = BTreeMap<String, Vec<u8>>;
 
-/// Where a bucket is, and with what it is opened.
-///
-/// # Errors
-/// If it can't be written as JSON.
+/// Returns the files with the bucket configuration and credentials.
 pub fn files(place: &BackupFolder, credentials: &Credentials) -> anyhow::Result<Files> {
     let access = &credentials.access;
     let mut files = Files::from([
@@ -41,10 +38,7 @@ pub fn files(place: &BackupFolder, credentials: &Credentials) -> anyhow::Result<
     Ok(files)
 }
 
-/// Has a Secret of the store say this, and nothing else.
-///
-/// # Errors
-/// As the API server's, or if the Secret is somebody else's.
+/// Creates or replaces a Secret of the store. Fails if the Secret belongs to another owner.
 pub async fn put(
     owned: &OwnedObjects<'_>,
     store: &PrivacyDataStore,
@@ -55,11 +49,11 @@ pub async fn put(
     owned.put_secret(metadata, files).await
 }
 
-/// Has instances write nothing more to a bucket, nor know how. What is in it can still be restored, so whom workers erase is noted.
-/// `hold_log`: until then the log waits, in case it is permitted again.
+/// Stops uploads by removing the bucket configuration and credentials from the Secret.
 ///
-/// # Errors
-/// As the API server's, or if the Secret is somebody else's.
+/// Existing backups can still be restored, so the Secret keeps what is needed to continue the
+/// erasure journal. Instances retain WAL until `hold_wal_until`, in case the bucket is permitted
+/// again.
 pub async fn rest(
     owned: &OwnedObjects<'_>,
     store: &PrivacyDataStore,
@@ -80,10 +74,7 @@ pub async fn rest(
     Ok(())
 }
 
-/// Deletes a Secret, if there is one that is this store's.
-///
-/// # Errors
-/// As the API server's.
+/// Deletes a Secret if it exists and belongs to this store.
 pub async fn remove(owned: &OwnedObjects<'_>, name: &str) -> anyhow::Result<()> {
     let found = bounded(
         "get the Secret to delete",

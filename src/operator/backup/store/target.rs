@@ -1,7 +1,8 @@
-//! Where a store's backups go, if they may.
+//! Resolves the bucket for a store's backups, and checks that the store may use it.
 //!
-//! Owns the order of the questions: is there such a location, does the store's policy permit its Region for backups, is the bucket really
-//! there. Never: has anything written to a bucket of which one of them isn't answered with yes.
+//! The checks run in this order: the `BackupLocation` exists, the residency policy permits backups
+//! in its Region, and the bucket is verified to be in that Region. No bucket is passed to the
+//! instances unless all three pass.
 
 use std::collections::BTreeMap;
 
@@ -20,34 +21,30 @@ use crate::backup::location::look;
 use crate::common::context::{Context, bounded};
 use crate::common::policy_use::{Problem, Subject};
 
-/// A bucket that may have this store's backups.
+/// A bucket that is permitted to hold a store's backups.
 #[derive(Clone, Debug)]
 pub struct BackupTarget {
-    /// The store's folder there.
+    /// The store's directory in the bucket.
     pub place: BackupFolder,
-    /// With what it is opened.
     pub credentials: Credentials,
-    /// The Region that it is in.
+    /// The bucket's Region.
     pub region: String,
-    /// Why it can't be used at present.
+    /// Why the bucket is currently unusable, if it is.
     pub trouble: Option<Problem>,
-    /// What it says of itself.
+    /// The observed bucket configuration.
     pub seen: BucketSeen,
 }
 
-/// Why there is no such bucket.
+/// The reason why a store has no usable backup target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketRefusal {
-    /// What is wrong.
     pub problem: Problem,
-    /// Whether instances must be told to write nothing more. Otherwise it passes, and they go on as they are.
+    /// Whether the instances must stop uploading. If not, the problem is transient and they keep
+    /// their current configuration.
     pub withdraw: bool,
 }
 
-/// Finds the location, and whether the store may use it.
-///
-/// # Errors
-/// As the API server's.
+/// Resolves the `BackupLocation` `name` for the store. The outer error is a Kubernetes API failure.
 pub async fn find(
     ctx: &Context,
     store: &PrivacyDataStore,
@@ -99,7 +96,7 @@ pub async fn find(
     }))
 }
 
-/// The folder of a store in a location.
+/// Returns a store's directory in a location's bucket.
 #[must_use]
 pub fn place(location: &BackupLocation, namespace: &str, store: &str) -> Option<BackupFolder> {
     look::place(location, &store_folder(None, namespace, store))
@@ -112,7 +109,7 @@ fn passes(reason: &'static str, message: String) -> BucketRefusal {
     }
 }
 
-/// Whether a policy lets the store have backups in a region.
+/// Checks that the store's residency policy permits backups in `region`.
 fn permitted(
     ctx: &Context,
     store: &PrivacyDataStore,
@@ -135,7 +132,7 @@ fn permitted(
         namespace_labels: labels,
         regions: &regions,
     };
-    // A policy that is gone may be back in a moment; instances go on without it, too.
+    // A missing policy may reappear shortly, and the instances also keep running without it.
     let law = subject.law();
     let law = law.map_err(|problem| passes(problem.reason, problem.message))?;
     law.permissions
@@ -149,6 +146,7 @@ fn permitted(
         })
 }
 
+/// Checks that the location exists, that its Region is permitted, and that its bucket is resident.
 fn judge<'a>(
     location: Option<&'a BackupLocation>,
     name: &str,
@@ -189,14 +187,14 @@ fn judge<'a>(
     match resident.status.as_str() {
         "True" => Ok(location),
         "False" => Err(refused(reasons::OUTSIDE, words())),
-        // A bucket that doesn't answer after somebody corrected the location: instances go on with the one that they know, or the log
-        // that waits for it would be thrown away.
+        // The bucket is unreachable after a change to the location. The instances keep their
+        // current bucket, because otherwise the WAL that is waiting for upload would be discarded.
         _ if is_silent(&status.conditions) => Err(passes(reasons::WHEREABOUTS_UNKNOWN, words())),
         _ => Err(refused(reasons::WHEREABOUTS_UNKNOWN, words())),
     }
 }
 
-/// Whether all that is wrong with a location is that its bucket can't be asked.
+/// Returns whether the location is not ready only because its bucket cannot be queried.
 fn is_silent(told: &[Condition]) -> bool {
     let silent = [reasons::BUCKET_FAILS, reasons::CREDENTIALS_MISSING];
     let mut ready = told.iter().filter(|c| c.type_ == conditions::READY);
@@ -231,7 +229,8 @@ mod tests {
         assert_eq!(said(Some(&location("False", 2))), (reasons::OUTSIDE, true));
         let unknown = reasons::WHEREABOUTS_UNKNOWN;
         assert_eq!(said(Some(&location("Unknown", 2))), (unknown, true));
-        // Just changed: what was told is told until it has been looked at.
+        // The spec has just changed, so the instances keep their configuration until the next
+        // probe.
         assert_eq!(said(Some(&location("True", 1))), (unknown, false));
         let mut silent = location("Unknown", 2);
         let all = &mut silent.status.as_mut().unwrap().conditions;

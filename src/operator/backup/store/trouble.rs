@@ -1,6 +1,7 @@
-//! What is wrong with a store's backups, if anything.
+//! Diagnoses problems with a store's backups.
 //!
-//! Owns which of several troubles is told: what a person must mend first. Pure.
+//! If there are several problems, the one that the user must fix first is reported. Performs no
+//! I/O.
 
 use domicile_api::backup_location::BucketSeen;
 use domicile_api::conditions::reasons;
@@ -16,27 +17,23 @@ use super::report::second;
 use super::wanted::{is_overdue, mistrusted};
 use crate::common::policy_use::Problem;
 
-/// What is known.
+/// The observed state from which backup health is derived.
 pub struct Seen<'a> {
-    /// The store's namespace.
     pub namespace: &'a str,
-    /// Its name.
+    /// The store's name.
     pub store: &'a str,
-    /// What is wanted.
     pub spec: &'a Backup,
-    /// What is in the bucket; none: it couldn't be read yet.
+    /// The bucket's contents, or `None` if no listing has succeeded yet.
     pub contents: Option<&'a Contents>,
-    /// What the status is about to say.
+    /// The status that is about to be written.
     pub status: &'a BackupStatus,
-    /// The store's instances.
     pub instances: &'a [InstanceStatus],
-    /// What is wrong with the bucket.
     pub bucket: Option<Problem>,
-    /// What the bucket says of itself.
+    /// The observed bucket configuration, including its lifecycle rules.
     pub rules: &'a BucketSeen,
 }
 
-/// The trouble to tell.
+/// Returns the most urgent problem, if there is one.
 #[must_use]
 pub fn trouble(of: &Seen<'_>, now: Timestamp) -> Option<Problem> {
     let problem = |reason, message| Some(Problem { reason, message });
@@ -116,7 +113,7 @@ pub fn trouble(of: &Seen<'_>, now: Timestamp) -> Option<Problem> {
     )
 }
 
-/// Words about base backups that no key opens.
+/// Describes the base backups that cannot be decrypted, and the remedies.
 fn keys_lost(of: &Seen<'_>, contents: &Contents, lost: &Unreadable) -> String {
     let secret = names::backup_keys(of.store);
     let show = |at: Timestamp| second(at).0.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
@@ -146,7 +143,7 @@ fn keys_lost(of: &Seen<'_>, contents: &Contents, lost: &Unreadable) -> String {
     )
 }
 
-/// Words about rules of the bucket by which something goes that may still be needed.
+/// Describes a lifecycle rule that deletes or archives objects while they may still be needed.
 fn expires(spec: &Backup, rules: &BucketSeen, now: Timestamp) -> Option<String> {
     let keep = u32::try_from(spec.keep_days).unwrap_or(u32::MAX);
     let needed = gone_after_days(keep, longest_pause(&spec.schedule, now).unwrap_or(1));
@@ -161,7 +158,7 @@ fn expires(spec: &Backup, rules: &BucketSeen, now: Timestamp) -> Option<String> 
     ))
 }
 
-/// Words about an instance that couldn't make a base backup lately.
+/// Describes a recent base backup failure of an instance.
 fn failed_by(instances: &[InstanceStatus], now: Timestamp) -> Option<String> {
     let failed = instances.iter().find(|i| mistrusted(i, now))?;
     let why = failed.failed_backup.as_ref()?;
@@ -171,7 +168,7 @@ fn failed_by(instances: &[InstanceStatus], now: Timestamp) -> Option<String> {
     ))
 }
 
-/// What a person should know though any moment of the last days can be restored.
+/// Returns warnings that do not affect the recovery window.
 #[must_use]
 pub fn note(of: &Seen<'_>, now: Timestamp) -> Option<String> {
     let contents = of.contents?;
@@ -263,7 +260,8 @@ mod tests {
             said(&daily, &old, &none, &[]),
             Some(reasons::BACKUP_OVERDUE)
         );
-        // Until they are brought back, given up or too old: also when there is another backup.
+        // Lost keys are reported until they are recovered or the backups are discarded or expire,
+        // even if a newer backup exists.
         let lost = |contents: &Contents| Contents {
             unreadable: Some(Unreadable {
                 count: 2,

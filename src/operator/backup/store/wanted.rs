@@ -1,6 +1,4 @@
-//! Which base backup is to be made, and by whom.
-//!
-//! Owns when one is due, and how long one waits for it. Pure.
+//! Decides when to request a base backup, and from which instance. Performs no I/O.
 
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
 use domicile_api::store_backup::WantedBackup;
@@ -9,51 +7,54 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 
-/// After so long without an end, and without a piece for [`SILENT`], another instance is asked.
+/// A base backup that has not completed after this time is reassigned, unless it uploaded a chunk
+/// within [`STALL_TIMEOUT`].
 pub const PATIENCE: SignedDuration = SignedDuration::from_hours(2);
-/// Pieces come every few seconds while one is made.
+/// A running base backup uploads a chunk every few seconds, so one without an upload for this long
+/// is stalled.
 pub const SILENT: SignedDuration = SignedDuration::from_mins(20);
-/// An instance that couldn't make one is asked after all others for so long: what hindered it may last, as a damaged page does.
+/// How long an instance is the last choice after its base backup failed. The cause, such as a
+/// corrupt page, may persist.
 const MISTRUSTED: SignedDuration = SignedDuration::from_hours(7 * 24);
-/// A backup that was due for so long and isn't there is overdue.
+/// A base backup is overdue if it is still missing this long after its scheduled time.
 const LATE: SignedDuration = SignedDuration::from_hours(4);
 
 const ID: &str = "%Y%m%dT%H%M%SZ";
 
-/// What the next base backup is decided by.
+/// The inputs that determine the next base backup.
 pub struct BackupSituation<'a> {
-    /// When one is due, as cron has it.
+    /// The cron schedule.
     pub schedule: &'a str,
-    /// The store's instances.
     pub instances: &'a [InstanceStatus],
     /// The bucket's Region.
     pub region: &'a str,
-    /// The one that is asked for.
+    /// The outstanding request.
     pub current: Option<&'a WantedBackup>,
-    /// When its last piece was written; none: it has none, or nobody has looked since it isn't late.
+    /// When the outstanding backup uploaded its last chunk. `None` if it has uploaded none, or if
+    /// it is not late and was therefore not checked.
     pub last_piece: Option<Timestamp>,
-    /// When the newest finished one was begun, of those that help.
+    /// When the newest usable base backup started.
     pub newest: Option<Timestamp>,
-    /// The log behind it isn't whole, or a newer one isn't.
+    /// Whether the WAL after the newest usable backup has a gap, or a newer backup is damaged.
     pub gap: bool,
-    /// A person wants one.
+    /// Whether a user has requested a base backup.
     pub asked: bool,
 }
 
-/// When a backup was asked for.
+/// Parses the request time from a backup ID.
 #[must_use]
 pub fn asked_at(id: &str) -> Option<Timestamp> {
     let at = DateTime::strptime(ID, id).ok()?;
     Some(at.to_zoned(TimeZone::UTC).ok()?.timestamp())
 }
 
-/// Whether it is so late that it must be looked whether it is being made at all.
+/// Returns whether a request is old enough that its progress must be checked.
 #[must_use]
 pub fn is_late(wanted: &WantedBackup, now: Timestamp) -> bool {
     asked_at(&wanted.id).is_none_or(|at| now.duration_since(at) >= PATIENCE)
 }
 
-/// The one to ask for. None: none is due, or nobody can make it.
+/// Returns the base backup to request. Returns `None` if none is due or no instance can take it.
 #[must_use]
 pub fn wanted(of: &BackupSituation<'_>, now: Timestamp) -> Option<WantedBackup> {
     if let Some(current) = of.current {
@@ -69,7 +70,7 @@ pub fn wanted(of: &BackupSituation<'_>, now: Timestamp) -> Option<WantedBackup> 
             return Some(current.clone());
         }
     }
-    // One that can't be understood is told; the rest goes on.
+    // The health check reports an invalid schedule. The other triggers still apply.
     let due = last_due(of.schedule, now).ok().flatten();
     let needed = match of.newest {
         None => true,
@@ -85,7 +86,7 @@ pub fn wanted(of: &BackupSituation<'_>, now: Timestamp) -> Option<WantedBackup> 
     })
 }
 
-/// Who could make one.
+/// Returns the instances that can take a base backup.
 fn able<'a>(of: &BackupSituation<'a>) -> impl Iterator<Item = &'a InstanceStatus> + use<'a> {
     of.instances.iter().filter(|i| {
         let serves = matches!(i.role, Some(InstanceRole::Primary | InstanceRole::Standby));
@@ -93,7 +94,7 @@ fn able<'a>(of: &BackupSituation<'a>) -> impl Iterator<Item = &'a InstanceStatus
     })
 }
 
-/// Whether an instance failed to make one lately.
+/// Returns whether the instance failed a base backup within [`FAILURE_PENALTY_PERIOD`].
 #[must_use]
 pub fn mistrusted(instance: &InstanceStatus, now: Timestamp) -> bool {
     let failed = instance.failed_backup.as_ref();
@@ -101,7 +102,8 @@ pub fn mistrusted(instance: &InstanceStatus, now: Timestamp) -> bool {
     at.is_some_and(|at| now.duration_since(at) < MISTRUSTED)
 }
 
-/// A ready standby beside the bucket, else any, else the primary. Who was asked in vain comes last.
+/// Prefers a ready standby in the bucket's Region, then any standby, then the primary. Instances
+/// that failed recently or did not complete the outstanding request come last.
 fn choose<'a>(of: &BackupSituation<'a>, now: Timestamp) -> Option<&'a str> {
     let rank = |i: &&InstanceStatus| {
         let in_vain = of.current.is_some_and(|current| current.instance == i.name);
@@ -112,7 +114,7 @@ fn choose<'a>(of: &BackupSituation<'a>, now: Timestamp) -> Option<&'a str> {
     Some(able(of).min_by_key(rank)?.name.as_str())
 }
 
-/// Whether the newest backup is older than it should be by now.
+/// Returns whether a scheduled base backup is overdue, given the start time of the newest one.
 #[must_use]
 pub fn is_overdue(schedule: &str, newest: Timestamp, now: Timestamp) -> bool {
     let then = now.checked_sub(LATE).unwrap_or(now);
@@ -261,10 +263,10 @@ mod tests {
             })
         };
         all[1].failed_backup = fails();
-        // At once, though its pieces are as young as can be.
+        // The backup is reassigned immediately, although it has just uploaded a chunk.
         let next = asked(&all, &current("s-2"), "2026-11-22T02:10:00Z");
         assert_eq!(next.instance, "s-1");
-        // Where nobody can, who was asked last goes on trying.
+        // If all instances have failed, the current one keeps trying.
         all[0].failed_backup = fails();
         let last = asked(&all, &current("s-1"), "2026-11-22T02:20:00Z");
         assert_eq!(last, current("s-1"));

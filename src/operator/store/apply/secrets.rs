@@ -1,7 +1,7 @@
-//! The Secrets: a store's authorities, its instances' certificates, the application's credentials.
+//! Writes a store's Secrets: the CAs, the instance certificates and the connection credentials.
 //!
-//! Owns what only whoever holds a key can do. Never logs key material, keeps it beyond a call, or replaces a password that
-//! is there.
+//! These are the steps that need key material. Key material is never logged or kept beyond a call,
+//! and an existing password is never replaced with a generated one.
 
 use anyhow::{Context as _, bail};
 use jiff::Timestamp;
@@ -24,8 +24,8 @@ use domicile_api::secrets::PasswordRef;
 use domicile_api::{labels, names};
 
 impl Writer<'_> {
-    /// A new authority signs from now on. What instances trust already stays trusted, so that they know each other until
-    /// they have its certificates.
+    /// Creates or imports the active CA. The CAs that instances already trust stay trusted, so that
+    /// the instances can authenticate each other until their certificates are reissued.
     pub(super) async fn create_authority(&self) -> anyhow::Result<()> {
         let now = Timestamp::now();
         let pair = if self.store.spec.shared_secret_ref.is_some() {
@@ -48,7 +48,7 @@ impl Writer<'_> {
         self.put_authorities(None, &content).await
     }
 
-    /// A second authority, that doesn't sign yet.
+    /// Starts a CA rotation by adding the next CA, which is trusted but does not sign yet.
     pub(super) async fn announce(&self, switch_after: Timestamp) -> anyhow::Result<()> {
         let secret = self.authorities().await?;
         if certificates::authorities(&secret).is_some_and(|a| a.next.is_some()) {
@@ -88,7 +88,7 @@ impl Writer<'_> {
             .await
     }
 
-    /// The authorities that are trusted now, beside the certificate that the instance has.
+    /// Updates the CA bundle in an instance's TLS Secret and keeps its certificate.
     pub(super) async fn entrust(&self, instance: &str) -> anyhow::Result<()> {
         let bundle = certificates::bundle(&self.authorities().await?);
         let name = names::tls_secret(instance);
@@ -129,7 +129,7 @@ impl Writer<'_> {
         self.write_login(&name, wanted, named, reference).await
     }
 
-    /// The instances' Secret with what those of the roles say by now.
+    /// Copies the current passwords of the declared roles into the Secret that the instances mount.
     pub(super) async fn hand_over_passwords(&self) -> anyhow::Result<()> {
         let ours = ListParams::default().labels(&format!("{}={}", labels::STORE, self.name));
         let all = bounded("list the Secrets of the store", self.secrets().list(&ours)).await?;
@@ -140,7 +140,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// By what the witness's bucket is opened.
+    /// Writes the credentials for the witness bucket.
     pub(super) async fn write_witness_secret(&self) -> anyhow::Result<()> {
         let wanted = witness_secret::wanted(self.ctx, self.store).await?;
         let files = wanted.context("spec.witness does not name a bucket")?;
@@ -150,7 +150,10 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// A Secret by which somebody connects. `named`: the password that the spec names by `reference`, a field and what it says.
+    /// Creates or updates a connection Secret.
+    ///
+    /// `referenced` is the password that the spec references, if any. `reference` is the name and
+    /// the value of that spec field.
     async fn write_login(
         &self,
         name: &str,
@@ -166,7 +169,7 @@ impl Writer<'_> {
         };
         let password = match named {
             Some(Ok(named)) => named,
-            // Another than the person's own only if that is what the application has.
+            // If the referenced password is unusable, keep the current one, but never generate one.
             Some(Err(words)) => kept?.ok_or_else(|| anyhow::Error::msg(words))?,
             None => kept?.unwrap_or_else(new_password),
         };
@@ -180,7 +183,7 @@ impl Writer<'_> {
                 .await;
         };
         self.may_write(&secret, reference)?;
-        // All else that a person has put into it stays, and so does its type, which can't be changed.
+        // Preserve the keys that users have added, and the Secret's type, which is immutable.
         secret.labels_mut().extend(build::store_labels(self.store));
         secret
             .annotations_mut()
@@ -195,7 +198,8 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// With the password that the application's Secret has.
+    /// Writes the Secret for pooler or external clients, with the password from the application
+    /// Secret.
     pub(super) async fn write_way_secret(&self, wanted: &WaySecret) -> anyhow::Result<()> {
         let bundle = certificates::bundle(&self.authorities().await?);
         let name = names::app_secret(&self.name);
@@ -211,7 +215,7 @@ impl Writer<'_> {
             .await
     }
 
-    /// Whether the application has a Secret, be it of an earlier form.
+    /// Returns whether the application Secret exists, even if it is outdated.
     pub(super) async fn has_app_secret(&self) -> bool {
         let name = names::app_secret(&self.name);
         let found = bounded(
@@ -222,7 +226,8 @@ impl Writer<'_> {
         found.is_ok_and(|found| found.is_some())
     }
 
-    /// A Secret to connect by if it is this store's, or if the store names it for the password and nobody else keeps it.
+    /// Checks that a connection Secret may be written: it belongs to this store, or the store
+    /// references it for the password and nothing else manages it.
     fn may_write(
         &self,
         secret: &Secret,
@@ -292,7 +297,7 @@ impl Writer<'_> {
             .await
     }
 
-    /// Makes or brings up to date a Secret of this store; never one of somebody else.
+    /// Creates or updates a Secret of this store. Fails if the Secret belongs to something else.
     async fn put_secret(
         &self,
         name: &str,
@@ -312,7 +317,6 @@ impl Writer<'_> {
     }
 }
 
-/// The authority that signs.
 fn signing(secret: &Secret) -> anyhow::Result<Pair> {
     certificates::pair(secret, keys::ACTIVE)
 }
@@ -325,7 +329,7 @@ fn old(bundle: &str) -> Option<(&'static str, String)> {
     (!bundle.is_empty()).then(|| (keys::OLD, bundle.to_owned()))
 }
 
-/// 192 bits, URL-safe.
+/// Generates a URL-safe password with 192 bits of entropy.
 fn new_password() -> String {
     use base64::Engine as _;
     let mut bytes = [0u8; 24];

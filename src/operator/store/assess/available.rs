@@ -1,6 +1,5 @@
-//! Two conditions that hold whether or not a store is being worked on: Available and Durable.
-//!
-//! Pure; as `assess`.
+//! Computes the `Available` and `Durable` conditions, which are reported even while reconciliation
+//! is on hold.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -13,7 +12,7 @@ use crate::store::primary::instance_of;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::privacy_data_store::InstanceRole;
 
-/// Whether writes are accepted.
+/// Returns the `Available` condition: whether the store accepts writes.
 pub(crate) fn available(observed: &Observed, primary: Option<&str>) -> ConditionDraft {
     let Some(primary) = primary else {
         return ConditionDraft::new(
@@ -49,7 +48,7 @@ pub(crate) fn available(observed: &Observed, primary: Option<&str>) -> Condition
         )
     } else {
         let mut message = format!("primary {primary} is not available");
-        // The instances decide who is next, and say what keeps them from it.
+        // The instances elect the next primary, and their messages explain what prevents that.
         let entries = observed.store.status.iter().flat_map(|s| &s.instances);
         let mut said: Vec<String> = entries
             .filter(|e| e.ready != Some(true))
@@ -65,7 +64,8 @@ pub(crate) fn available(observed: &Observed, primary: Option<&str>) -> Condition
     }
 }
 
-/// Whether a primary in another cluster accepts writes, as far as instances here have heard.
+/// Returns the `Available` condition for a primary in a remote cluster, based on what the local
+/// instances last received from it.
 fn led_from_elsewhere(observed: &Observed, primary: &str) -> ConditionDraft {
     let says = elsewhere::entry(&observed.store, primary);
     let serves = says.filter(|e| e.role == Some(InstanceRole::Primary) && e.ready == Some(true));
@@ -93,8 +93,11 @@ fn led_from_elsewhere(observed: &Observed, primary: &str) -> ConditionDraft {
     ConditionDraft::new(conditions::AVAILABLE, so, reason, words)
 }
 
-/// Whether so many voters hear of no primary that the rest can't let one serve. One that is cut off can't say so itself, and
-/// what it said last stands for as long.
+/// Returns whether at least half of the voters report no primary, so that no primary can have a
+/// quorum.
+///
+/// A partitioned primary cannot update its own status entry, which therefore still shows it as
+/// ready.
 fn unheard(observed: &Observed) -> bool {
     let status = observed.store.status.as_ref();
     let Some(agreed) = status.and_then(|s| s.configuration.as_ref()) else {
@@ -108,7 +111,7 @@ fn unheard(observed: &Observed) -> bool {
     silent > 0 && silent * 2 >= agreed.voters.len()
 }
 
-/// Whether a commit survives the loss of an instance.
+/// Returns the `Durable` condition: whether a commit survives the loss of an instance.
 pub(crate) fn durable(observed: &Observed, primary: Option<&str>) -> ConditionDraft {
     let says = primary.and_then(|p| {
         observed
@@ -153,7 +156,7 @@ pub(crate) fn durable(observed: &Observed, primary: Option<&str>) -> ConditionDr
     }
 }
 
-/// Why a node that takes no pods any more, and is to be emptied perhaps, keeps an instance.
+/// Explains why an instance on a cordoned or otherwise unusable node cannot be evicted yet.
 fn eviction_that_waits(observed: &Observed) -> Option<String> {
     if observed.makes_spare {
         return Some(

@@ -1,6 +1,4 @@
-//! The operator's part of each instance's entry in the status.
-//!
-//! Pure; as `assess`.
+//! Computes the operator's fields of each entry in `status.instances`.
 
 use kube::ResourceExt;
 
@@ -13,7 +11,7 @@ use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_api::residency_policy::Data;
 use domicile_rules::residency::locate;
 
-/// The operator's part of each instance's entry: of those that stay, and of those that are to go and still run.
+/// Returns an entry for each placed instance and for each instance that is still being removed.
 pub(super) fn entries(of: &Situation<'_>) -> Vec<InstanceStatus> {
     let Situation {
         observed,
@@ -59,9 +57,13 @@ pub(super) fn entries(of: &Situation<'_>) -> Vec<InstanceStatus> {
     all
 }
 
-/// Whether an instance may be primary where it is: the policy permits one there. `None`: as it was before, since it is on
-/// no node and one is permitted where it belongs; or it can't be known; or a changed rule permits one nowhere that the
-/// store is, and it must survive the time in which that can be put right.
+/// Returns whether the policy permits the instance to be primary in its location.
+///
+/// `None` keeps the previous value. It is returned if:
+/// - the instance is placed in a permitted region but is not scheduled yet;
+/// - the location of its node is unknown;
+/// - a rule change forbids a primary in all of the store's locations, because the store must keep
+///   serving until that is corrected.
 fn may_be_primary(of: &Situation<'_>, instance: &Instance<'_>) -> Option<bool> {
     let Situation {
         observed,

@@ -1,10 +1,14 @@
-//! What can be said of a store: conditions, counts, where its instances are.
+//! Computes the operator's part of a store's status: conditions, instance counts and instance
+//! locations.
 //!
-//! Owns the meaning of the store's conditions: `ready` has Ready, Reconciling and Stalled, `available` those that hold
-//! whether or not a store is worked on, `resting` all of a store that isn't, `entries` the instances.
-//! Pure; no times in its words, so that an unchanged world gives unchanged ones.
-//! Never repeats what an instance says of itself without checking that its pod is ready: what a dead
-//! instance said last is not how things are.
+//! - `ready`: the `Ready`, `Reconciling` and `Stalled` conditions
+//! - `available`: the `Available` and `Durable` conditions
+//! - `on_hold`: the status of a store whose reconciliation is on hold
+//! - `instance_statuses`: the entries of `status.instances`
+//!
+//! All of this is pure, and messages contain no timestamps, so an unchanged cluster produces an
+//! unchanged status. An instance's own report is trusted only while its pod is ready, because a
+//! dead instance leaves a stale report.
 
 pub mod available;
 mod entries;
@@ -35,70 +39,62 @@ use domicile_rules::placement::Placement;
 
 pub use resting::{deleting, held, paused, stalled, succeeding, waiting};
 
-/// The operator's part of the status, without times.
+/// The operator's part of the store status, without timestamps.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Draft {
-    /// Conditions, in their order.
+    /// The conditions, in the order in which they appear in the status.
     pub verdicts: Vec<ConditionDraft>,
-    /// Ready of desired instances.
+    /// The instance count as `READY/DESIRED`.
     pub summary: Option<String>,
-    /// Term of the primary.
+    /// The term of the primary.
     pub term: Option<i64>,
-    /// The primary.
     pub primary: Option<String>,
-    /// What the largest of its volumes has.
+    /// The size of the largest volume.
     pub volume_size: Option<String>,
-    /// Volume claims of instances that it has no more.
+    /// The retained PVCs of removed instances.
     pub kept_volumes: Vec<String>,
-    /// The image that can't be used.
+    /// The image in the spec, if it has the wrong PostgreSQL major version.
     pub refused_image: Option<RefusedImage>,
-    /// The database cluster's identifier, once known.
+    /// The PostgreSQL system identifier, once known.
     pub system_identifier: Option<String>,
-    /// Where each instance is (name, region, zone, node), whether it may be primary, whether it is to go.
+    /// The location of each instance, whether it may be primary, and whether it is being removed.
     pub instances: Vec<InstanceStatus>,
 }
 
-/// What a store that has, or is about to have, a primary is judged by.
+/// The inputs for assessing a store that has, or is about to have, a primary.
 #[derive(Clone, Copy)]
 pub struct Situation<'a> {
-    /// What was read.
     pub observed: &'a Observed,
-    /// What is permitted.
     pub lawful: &'a Lawful,
-    /// Where instances belong.
     pub placement: &'a Placement,
-    /// What there is of each.
     pub instances: &'a [Instance<'a>],
-    /// What isn't where it may be.
     pub outside: &'a Outside,
-    /// Who is to go.
+    /// The instances that are being removed.
     pub departures: &'a Departures,
     /// The primary.
     pub leader: Leader<'a>,
-    /// What pods are made by.
     pub settings: &'a Settings,
-    /// When it was read.
+    /// The time of the observation.
     pub now: Timestamp,
 }
 
 impl Situation<'_> {
-    /// Whether an instance is ready: both Kubernetes and the instance itself say so.
+    /// Returns whether both the pod and the instance's own report are ready.
     fn is_ready(&self, instance: &Instance<'_>) -> bool {
         pod_ready(instance.pod)
             && entry(self.observed, &instance.name).is_some_and(|e| e.ready == Some(true))
     }
 
-    /// How many instances are ready.
     fn ready_count(&self) -> usize {
         self.instances.iter().filter(|i| self.is_ready(i)).count()
     }
 
-    /// Ready of desired instances.
+    /// Returns the instance count as `READY/DESIRED`.
     fn summary(&self) -> String {
         format!("{}/{}", self.ready_count(), desired(self.observed))
     }
 
-    /// Whether the primary is yet to run with the image and the parameters of the spec.
+    /// Returns whether the primary has yet to pick up the image or parameters in the spec.
     fn leader_changes(&self) -> bool {
         let mut instances = self.instances.iter();
         let leader = instances.find(|i| i.name == self.leader.name);
@@ -106,14 +102,14 @@ impl Situation<'_> {
         lack.is_some_and(|lack| !matches!(lack, Lack::Refused(_)))
     }
 
-    /// The instances' part of the status.
+    /// Returns the operator's fields of each entry in `status.instances`.
     #[must_use]
     pub fn entries(&self) -> Vec<InstanceStatus> {
         entries::entries(self)
     }
 }
 
-/// The whole picture of a store that has, or is about to have, a primary.
+/// Computes the status of a store that has, or is about to have, a primary.
 #[must_use]
 pub fn assess(of: &Situation<'_>) -> Draft {
     let (observed, leader) = (of.observed, of.leader);
@@ -151,7 +147,7 @@ pub fn assess(of: &Situation<'_>) -> Draft {
     }
 }
 
-/// How many instances the store is to have.
+/// Returns the desired number of instances in this cluster.
 pub(super) fn desired(observed: &Observed) -> i32 {
     observed.store.spec.instances()
 }

@@ -1,6 +1,5 @@
-//! What keeps a store from being as specified, and the conditions that say so: Ready, Reconciling and Stalled.
-//!
-//! Pure; as `assess`.
+//! Collects the issues that keep a store from matching its spec, and derives the `Ready`,
+//! `Reconciling` and `Stalled` conditions from them.
 
 use super::available::available;
 use super::{Situation, desired};
@@ -23,39 +22,36 @@ use domicile_api::privacy_data_store::{Durability, InstanceRole};
 use domicile_rules::placement::Placement;
 use domicile_rules::residency::locate;
 
-/// How much a trouble counts for the reason of the conditions: the first of these is the heaviest.
+/// The severity of an issue, most severe first. The most severe issue supplies the condition
+/// reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Weight {
-    /// What is asked for isn't permitted.
+    /// The spec is invalid or not permitted by the residency policy.
     Unlawful,
-    /// The primary's volume is gone.
+    /// The primary's PVC is missing.
     VolumeLost,
-    /// A copy isn't where it may be.
     Outside,
-    /// An instance can't go on by itself.
+    /// An instance cannot recover without user action.
     Failed,
-    /// A region has no node for an instance.
+    /// A region has no usable node for an instance.
     NoNode,
-    /// An instance isn't ready.
     NotReady,
-    /// An instance serves, but not with the parameters asked for.
+    /// An instance is serving, but rejected the parameters or declared objects in the spec.
     Refused,
-    /// An instance serves, and is yet to get what was asked for.
+    /// An instance is serving, but a spec change has not reached it yet.
     Updating,
-    /// Nothing has failed.
+    /// Any other deviation from the spec.
     Odd,
 }
 
-/// Something that keeps a store from being as specified.
+/// Something that keeps a store from matching its spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct StoreTrouble {
-    /// How much it counts.
     weight: Weight,
-    /// The reason that it gives to the conditions. `None`: it has none of its own.
+    /// The condition reason, if the issue has a specific one.
     reason: Option<&'static str>,
-    /// What is wrong.
     words: String,
-    /// It doesn't pass by itself.
+    /// Whether the issue persists until a user acts, which makes the store `Stalled`.
     needs_a_person: bool,
 }
 
@@ -70,7 +66,7 @@ impl StoreTrouble {
     }
 }
 
-/// All that is wrong, in the order in which it is said.
+/// Returns all issues, in the order in which they appear in the condition message.
 pub(super) fn troubles(of: &Situation<'_>) -> Vec<StoreTrouble> {
     let problems = of.lawful.problems.iter();
     let mut all: Vec<StoreTrouble> = problems
@@ -91,7 +87,8 @@ pub(super) fn troubles(of: &Situation<'_>) -> Vec<StoreTrouble> {
         all.push(StoreTrouble::new(Weight::NoNode, reason, missing));
     }
     let residence = of.outside.verdict(of.observed, of.lawful);
-    // What isn't known is said by its own condition, and keeps nobody from working with the store.
+    // An unknown location is reported by the `Resident` condition and does not make the store
+    // unready.
     if residence.status == Some(false) {
         let (reason, words) = (residence.reason, residence.message);
         all.push(StoreTrouble::new(Weight::Outside, reason, words));
@@ -123,7 +120,8 @@ pub(super) fn troubles(of: &Situation<'_>) -> Vec<StoreTrouble> {
     all
 }
 
-/// A declared database or extension isn't there (yet). Of a primary that doesn't serve, that goes without saying.
+/// Returns an issue if declared databases, roles or extensions are missing. Nothing is reported
+/// while the primary is not ready.
 fn undeclared(of: &Situation<'_>) -> Option<StoreTrouble> {
     let mut instances = of.instances.iter();
     instances.find(|i| i.name == of.leader.name && of.is_ready(i))?;
@@ -138,7 +136,8 @@ fn undeclared(of: &Situation<'_>) -> Option<StoreTrouble> {
     })
 }
 
-/// Commits are to be on more than one volume, and aren't yet, though every instance is ready.
+/// Returns an issue if durability is `Required` but too few standbys are streaming. Called only
+/// when all instances are ready.
 fn not_durable(of: &Situation<'_>) -> Option<StoreTrouble> {
     let (observed, primary) = (of.observed, of.leader.name);
     let durable = match entry(observed, primary) {
@@ -154,14 +153,16 @@ fn not_durable(of: &Situation<'_>) -> Option<StoreTrouble> {
     })
 }
 
-/// The store does not accept writes although all local instances are ready, for example because its primary is in another cluster.
+/// Returns an issue if the store does not accept writes although all local instances are ready, for
+/// example because its primary is in another cluster.
 fn unavailable(of: &Situation<'_>) -> Option<StoreTrouble> {
     let condition = available(of.observed, Some(of.leader.name));
     (condition.status != Some(true))
         .then(|| StoreTrouble::new(Weight::Odd, None, condition.message))
 }
 
-/// An instance serves, but not as asked for (any more). Whoever has changed something waits for Ready, and would go on too soon.
+/// Returns an issue if a serving instance does not match the spec yet. Without it, a user who waits
+/// for `Ready` after a change would proceed too early.
 fn unfinished(of: &Situation<'_>, instance: &Instance<'_>) -> Option<StoreTrouble> {
     let lack = lack(of.observed, instance, of.settings)?;
     let words = format!("{}: {}", instance.name, lack.words());
@@ -178,14 +179,14 @@ fn unfinished(of: &Situation<'_>, instance: &Instance<'_>) -> Option<StoreTroubl
     })
 }
 
-/// The primary's volume claim is gone.
+/// Returns an issue if the primary's PVC is missing.
 fn lost_volume(of: &Situation<'_>) -> Option<StoreTrouble> {
     let (observed, primary) = (of.observed, of.leader.name);
     let mut instances = of.instances.iter();
     if !instances.any(|i| volume_lost(observed, i, primary)) {
         return None;
     }
-    // The copies that are left decide among themselves who follows, and the volume is then made anew.
+    // The remaining instances elect a new primary, and the PVC is then recreated.
     let others: Vec<&str> = of
         .instances
         .iter()
@@ -222,12 +223,13 @@ fn unready_instance(observed: &Observed, instance: &Instance<'_>) -> StoreTroubl
             ..StoreTrouble::new(Weight::Failed, reasons::INSTANCE_FAILED, words)
         };
     }
-    // One without a reason of its own gives way to the next.
+    // Without a specific reason, rank the issue lowest so that another issue supplies the reason.
     let weight = reason.map_or(Weight::Odd, |_| Weight::NotReady);
     StoreTrouble::new(weight, reason, words)
 }
 
-/// Ready, Reconciling and Stalled. The heaviest trouble gives the reason.
+/// Returns the `Ready`, `Reconciling` and `Stalled` conditions. The most severe issue supplies the
+/// reason.
 pub(super) fn ready(of: &Situation<'_>, troubles: &[StoreTrouble]) -> [ConditionDraft; 3] {
     let (summary, primary) = (of.summary(), of.leader.name);
     let complete = of.ready_count() == usize::try_from(desired(of.observed)).unwrap_or(0);
@@ -257,7 +259,8 @@ pub(super) fn ready(of: &Situation<'_>, troubles: &[StoreTrouble]) -> [Condition
     progress.conditions(reason, &words)
 }
 
-/// The reason of a store that isn't whole, where no trouble gives one: it serves, or comes to.
+/// Returns the reason to use if no issue supplies one: `Degraded` if the primary is serving,
+/// otherwise `Starting`.
 fn reason_without_trouble(observed: &Observed, primary: &str) -> &'static str {
     let serves = available(observed, Some(primary));
     if serves.status == Some(true) || serves.reason == reasons::STANDBYS_MISSING {
@@ -267,7 +270,8 @@ fn reason_without_trouble(observed: &Observed, primary: &str) -> &'static str {
     }
 }
 
-/// Which regions lack a usable node, and why the nodes there are don't count.
+/// Describes the regions in which instances are waiting for a usable node. Returns an empty string
+/// if there are none.
 pub(super) fn no_node(observed: &Observed, placement: &Placement) -> String {
     let parts: Vec<String> = placement
         .waiting
@@ -290,7 +294,7 @@ pub(super) fn no_node(observed: &Observed, placement: &Placement) -> String {
     parts.join("; ")
 }
 
-/// What is not as it should be, though nothing has failed.
+/// Returns messages for deviations from the spec that are not failures.
 fn oddities(of: &Situation<'_>) -> Vec<String> {
     let Situation {
         observed,
@@ -300,7 +304,7 @@ fn oddities(of: &Situation<'_>) -> Vec<String> {
         ..
     } = *of;
     let unusable = observed.unusable_password.iter().filter(|u| u.goes_on);
-    // Of a Secret that isn't there, one word is enough.
+    // A missing shared Secret is already reported separately.
     let unusable = unusable.filter(|_| !matches!(observed.shared, Some(Err(_))));
     let mut all: Vec<String> = unusable
         .map(|u| format!("{}; the store keeps its current password", u.words))
@@ -336,7 +340,8 @@ fn oddities(of: &Situation<'_>) -> Vec<String> {
     all
 }
 
-/// Why an instance isn't ready: by the most telling witness there is.
+/// Returns the condition reason, if any, and the most specific explanation of why an instance is
+/// not ready.
 fn why_not_ready(observed: &Observed, instance: &Instance<'_>) -> (Option<&'static str>, String) {
     let Some(pod) = instance.pod else {
         return (None, "the pod is being created".to_owned());

@@ -1,6 +1,7 @@
-//! What is said of a store that isn't worked on: it is deleted, paused, waits for a node or for a person.
+//! Computes the status of a store whose reconciliation is on hold: it is being deleted, is paused,
+//! or is waiting for a node or for user action.
 //!
-//! Pure; as `assess`. Never takes back what was recorded: it is still so, as far as anybody knows.
+//! Previously recorded facts are preserved, because nothing is known to have changed them.
 
 use super::available::{available, durable};
 use super::ready::no_node;
@@ -15,11 +16,12 @@ use domicile_api::labels;
 use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_rules::placement::Placement;
 
-/// A draft that leaves everything as it was recorded, with the three conditions of a pass in front.
+/// Returns a draft that preserves the recorded status and starts with the three progress
+/// conditions.
 fn kept(observed: &Observed, progress: Progress, (reason, message): (&'static str, &str)) -> Draft {
     let status = observed.store.status.clone().unwrap_or_default();
     let mut verdicts = progress.conditions(reason, message).to_vec();
-    // A failover needs no operator that is willing: who is primary is said all the same.
+    // Failovers happen without the operator, so the current primary is still reported.
     let leader = primary::of(&observed.store);
     let (primary, term) = (leader.map(|l| l.name), leader.map(|l| l.term));
     verdicts.push(available(observed, primary));
@@ -55,7 +57,7 @@ fn kept(observed: &Observed, progress: Progress, (reason, message): (&'static st
     }
 }
 
-/// The store is being deleted.
+/// Returns the status of a store that is being deleted.
 #[must_use]
 pub fn deleting(observed: &Observed) -> Draft {
     kept(
@@ -65,7 +67,8 @@ pub fn deleting(observed: &Observed) -> Draft {
     )
 }
 
-/// The store is being deleted, and keeps requests of workflows that wait for them.
+/// Replaces the progress conditions to report that deletion is blocked by the workflows whose
+/// ledger the store holds.
 pub fn held(draft: &mut Draft, keeps: &[String]) {
     let message = format!(
         "deletion is blocked because the store holds the ledger of a workflow: delete RightsWorkflow {} first",
@@ -79,7 +82,7 @@ pub fn held(draft: &mut Draft, keeps: &[String]) {
     }
 }
 
-/// The store is to be left alone.
+/// Returns the status of a store that has the pause annotation.
 #[must_use]
 pub fn paused(observed: &Observed) -> Draft {
     let message = format!(
@@ -89,7 +92,8 @@ pub fn paused(observed: &Observed) -> Draft {
     kept(observed, Progress::Resting, (reasons::PAUSED, &message))
 }
 
-/// A store of the same name isn't gone yet.
+/// Returns the status of a store that waits for the objects of a deleted store with the same name
+/// to disappear.
 #[must_use]
 pub fn succeeding(observed: &Observed, message: &str) -> Draft {
     let mut draft = kept(
@@ -101,14 +105,14 @@ pub fn succeeding(observed: &Observed, message: &str) -> Draft {
     draft
 }
 
-/// A person must act.
+/// Returns the status of a store that needs user action.
 #[must_use]
 pub fn stalled(observed: &Observed, problems: &[Problem]) -> Draft {
     let (reason, message) = sum_up(problems);
     kept(observed, Progress::Stalled, (reason, &message))
 }
 
-/// No instance that may be primary can be placed yet.
+/// Returns the status of a store for which no primary candidate can be placed yet.
 #[must_use]
 pub fn waiting(observed: &Observed, lawful: &Lawful, placement: &Placement) -> Draft {
     let mut message = no_node(observed, placement);

@@ -1,7 +1,7 @@
-//! Asks an instance what it says of itself: `/status` at its pod's address.
+//! Fetches an instance's `/status` from its pod IP, with a time limit and a size limit.
 //!
-//! Owns the bounds of that: a second, and a few kilobytes. Plain HTTP, as for probes: what comes back is the word of
-//! whoever has the address, and attestations say so.
+//! Like the probes, this uses plain HTTP. The response is therefore unauthenticated, and
+//! attestations state that.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -11,15 +11,12 @@ use anyhow::Context as _;
 use domicile_api::instance_status::Status;
 use domicile_api::names;
 
-/// The longest that an answer may take. A pass waits for it.
+/// Kept short because reconciliation waits for the response.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The largest answer. A status is a few hundred bytes per instance.
+/// A status takes a few hundred bytes per instance.
 const LARGEST: usize = 64 << 10;
 
-/// Asks the instance at this address.
-///
-/// # Errors
-/// If it doesn't answer in time, or with something else than its status.
+/// Fetches the status of the instance at `address`, waiting at most [`REQUEST_TIMEOUT`].
 pub async fn ask(address: IpAddr) -> anyhow::Result<Status> {
     let to = SocketAddr::new(address, names::HTTP_PORT);
     tokio::time::timeout(PATIENCE, get(to))

@@ -1,6 +1,7 @@
-//! What a pass saw, as evidence.
+//! Converts the observed state of a store into evidence for an attestation.
 //!
-//! Owns the reads that only attestations need (what instances say of themselves) and how objects become evidence. Never fails: what can't be read is evidence of that.
+//! This module also fetches the instance reports, which only attestations need. It never fails: a
+//! failed read is itself recorded as evidence.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -25,10 +26,10 @@ use domicile_rules::residency::attestation::evidence::{
 use domicile_rules::residency::attestation::judge::judge;
 use domicile_rules::residency::attestation::{AttestedKind, Content, Unobserved};
 
-/// What instances reported.
+/// The report of each instance, or the reason why it is unavailable, by instance name.
 pub type Reports = BTreeMap<String, Result<InstanceReport, String>>;
 
-/// The volumes of the store's claims.
+/// Returns the PersistentVolumes that are bound to the store's PVCs.
 fn volumes(observed: &Observed) -> Vec<VolumeSeen> {
     let named = observed.claims.iter().filter_map(|claim| {
         let volume = claim.spec.as_ref()?.volume_name.clone()?;
@@ -48,7 +49,7 @@ fn volumes(observed: &Observed) -> Vec<VolumeSeen> {
         .collect()
 }
 
-/// What the instances on nodes say of themselves. All are asked at the same time.
+/// Fetches the reports of all scheduled instances concurrently.
 pub async fn reports(observed: &Observed) -> Reports {
     let asked = observed
         .pods
@@ -60,7 +61,8 @@ pub async fn reports(observed: &Observed) -> Reports {
                 None => Err(
                     "the instance was not queried because its pod has no IP address yet".to_owned(),
                 ),
-                // Why exactly is a matter of the moment, and would make each entry another.
+                // Omit the exact error, which varies between attempts and would make every
+                // attestation differ.
                 Some(address) => match ask(address).await {
                     Ok(status) if status.instance == name => report(&status),
                     Ok(_) => Err(
@@ -74,7 +76,7 @@ pub async fn reports(observed: &Observed) -> Reports {
     join_all(asked).await.into_iter().collect()
 }
 
-/// What a status says of channels.
+/// Extracts the replication connections and slots from an instance status.
 fn report(status: &Status) -> Result<InstanceReport, String> {
     let Some(slots) = &status.slots else {
         return Err("PostgreSQL on the instance did not respond".to_owned());
@@ -96,7 +98,7 @@ fn address(pod: &Pod) -> Option<IpAddr> {
     pod.status.as_ref()?.pod_ip.as_deref()?.parse().ok()
 }
 
-/// What can be attested of this.
+/// Evaluates the observed state and the instance reports, and returns the content to attest.
 pub fn content(observed: &Observed, reports: Reports) -> Content {
     let store = observed.store.name_any();
     let lawful = validate(observed);
@@ -157,7 +159,7 @@ pub fn content(observed: &Observed, reports: Reports) -> Content {
     content
 }
 
-/// Where the store's EndpointSlices lead.
+/// Returns the addresses in the store's read-write and read-only EndpointSlices.
 fn endpoints(observed: &Observed) -> Vec<EndpointSeen> {
     let store = observed.store.name_any();
     let ours = [names::rw(&store), names::ro(&store)];

@@ -1,6 +1,7 @@
-//! What the ConfigMap `STORE-attestations` holds: read, continued and kept within its size.
+//! Verifies, extends and prunes the attestation chain in the ConfigMap `STORE-attestations`.
 //!
-//! Pure. Never goes on from an entry that isn't the last one that this process knows.
+//! This module is pure. The chain is never continued from an entry that is older than, or conflicts
+//! with, the last one that this process knows.
 
 use anyhow::Context as _;
 use serde_json::{Map, Value};
@@ -18,8 +19,10 @@ impl KeptEnvelopes {
         serde_json::from_str(text).with_context(|| format!("failed to parse entry {key}"))
     }
 
-    /// The end of what is kept, if its last entry is signed and says where all is said in full. The rest is for
-    /// whoever reads it to check: an entry that follows binds to the last one only.
+    /// Verifies the last entry, and the full entry that it refers to, and returns the tail of the
+    /// chain.
+    ///
+    /// A new entry links only to the last one, so verifying the rest is left to auditors.
     fn tail(&self, keyring: &Keyring) -> anyhow::Result<Option<ChainTail>> {
         let Some(last) = self.entries.keys().next_back() else {
             return Ok(None);
@@ -57,20 +60,20 @@ impl KeptEnvelopes {
     }
 }
 
-/// From where a chain goes on.
+/// The point from which a chain continues.
 #[derive(Debug, Default)]
 pub(super) struct Footing {
     pub(super) tail: Option<ChainTail>,
-    /// What the next entry says about that.
+    /// An explanation to include in the next entry.
     pub(super) note: Option<String>,
-    /// Whether what is kept is left out from now on.
+    /// Whether the stored entries are discarded.
     pub(super) anew: bool,
-    /// Whether a person should hear of it.
+    /// Whether to emit a warning event.
     pub(super) alarm: bool,
 }
 
-/// Decides from where a chain goes on: from what is kept, unless that isn't what this process wrote last or
-/// something that came after.
+/// Decides where the chain continues. The stored tail is used only if it is the entry that this
+/// process wrote last, or a later one.
 pub(super) fn footing(
     kept: Option<&KeptEnvelopes>,
     remembered: Option<ChainTail>,
@@ -120,8 +123,8 @@ pub(super) fn footing(
     }
 }
 
-/// The changes of the ConfigMap's data that add an entry, take out what no longer fits, and keep the public keys of
-/// what is left.
+/// Returns the ConfigMap data patch that adds an entry, prunes the entries that no longer fit, and
+/// keeps the public keys of the remaining entries.
 pub(super) fn changes(
     kept: Option<&KeptEnvelopes>,
     anew: bool,

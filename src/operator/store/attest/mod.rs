@@ -1,10 +1,15 @@
-//! Attests what a pass saw, on change and at least hourly.
+//! Writes a signed residency attestation when a store's observed state changes, and at least
+//! hourly.
 //!
-//! Owns the ConfigMap `STORE-attestations` and what this process remembers of each store's chain. What is said is
-//! `residency::attestation`'s business.
-//! Never holds up or fails a pass: what doesn't succeed is said in the condition Attested and tried again in the next
-//! one. Never writes over what another operator wrote: every write carries the version that was read. Never goes on
-//! from an entry that isn't the last one that it knows: what was changed by another hand begins anew, and says so.
+//! Attestations form a chain in the ConfigMap `STORE-attestations`; `residency::attestation`
+//! defines their content.
+//!
+//! - A failure never blocks or fails reconciliation. It is reported in the `Attested` condition and
+//!   retried in the next reconciliation.
+//! - Every write is conditional on the resource version, so another operator's write is never
+//!   overwritten.
+//! - If the stored chain was modified externally, its entries are discarded and the next
+//!   attestation records that.
 
 mod ask;
 pub(super) mod evidence;
@@ -30,10 +35,10 @@ use domicile_rules::residency::attestation::seal::{Envelope, NamedKey, PublicKey
 use domicile_rules::residency::attestation::{Content, StoreRef};
 use kept::{Footing, changes, footing};
 
-/// What attesting remembers.
+/// The in-memory state of the attestation chains.
 #[derive(Default)]
 pub struct Attestor {
-    /// Ends of chains, by namespace and name of the store.
+    /// The last known tail of each chain, by store namespace and name.
     tails: Mutex<HashMap<(String, String), ChainTail>>,
 }
 
@@ -43,14 +48,15 @@ impl Attestor {
     }
 }
 
-/// Attests what was observed, if that is due. `None`: it can't be now, and there is nothing to say about it.
+/// Writes an attestation if one is due, and returns the `Attested` condition. Returns `None` in a
+/// terminating namespace.
 pub async fn attest(
     stores: &Stores,
     observed: &Observed,
     now: Timestamp,
 ) -> Option<ConditionDraft> {
     if observed.namespace_ending {
-        // Nothing can be made there any more, and what is there goes with it.
+        // No objects can be created, and the ConfigMap is deleted with the namespace.
         return None;
     }
     let store = Store::of(stores, observed);
@@ -77,7 +83,7 @@ pub async fn attest(
     })
 }
 
-/// One store, in this pass.
+/// Writes the attestation of one store during one reconciliation.
 struct Store<'a> {
     ctx: &'a Context,
     attestor: &'a Attestor,
@@ -112,7 +118,7 @@ impl<'a> Store<'a> {
     async fn attest(&self, now: Timestamp) -> anyhow::Result<()> {
         let reports = evidence::reports(self.observed).await;
         let content = evidence::content(self.observed, reports);
-        // What this process wrote last is in memory: most passes read nothing more.
+        // The cached tail lets most reconciliations skip reading the ConfigMap and the keys.
         let last = self.attestor.with(|t| t.get(&self.key()).cloned());
         if last.is_some() && !chain::due(last.as_ref(), &content, now) {
             return Ok(());
@@ -124,7 +130,7 @@ impl<'a> Store<'a> {
         }
     }
 
-    /// Adds an entry to what is kept, if that is due by what is kept.
+    /// Appends an entry if one is due according to the stored chain.
     async fn append(
         &self,
         keyring: &Keyring,
@@ -140,7 +146,8 @@ impl<'a> Store<'a> {
             alarm,
         } = footing(kept.as_ref(), remembered, keyring);
         if note.is_none() && !chain::due(tail.as_ref(), content, now) {
-            // Another operator process wrote it, mostly the one before this.
+            // Another operator process, usually the previous leader, has already written this
+            // attestation.
             if let Some(tail) = tail {
                 self.attestor.with(|t| t.insert(self.key(), tail));
             }
@@ -182,7 +189,7 @@ impl<'a> Store<'a> {
         let tail = ChainTail::after(tail.as_ref(), &envelope, &statement)?;
         self.write(kept.as_ref(), anew, &envelope, &signer.public(), &tail)
             .await?;
-        // The log is a second place for the hash: with it a reader knows that nothing is missing at the end.
+        // The log holds a second copy of the hash, which lets an auditor detect a truncated chain.
         // Auditors filter the log by this exact message (docs/attestations.md): do not reword it.
         tracing::info!(
             store = %self.name, namespace = %self.namespace, sequence = tail.sequence, hash = %tail.hash,
@@ -208,7 +215,7 @@ impl<'a> Store<'a> {
         self.map.write(kept, data).await
     }
 
-    /// An event: a person should look.
+    /// Logs a broken chain and emits a warning event.
     async fn warn(&self, what: String) {
         tracing::warn!(store = %self.name, namespace = %self.namespace, error = what, "the attestation chain is broken");
         let event = Event {

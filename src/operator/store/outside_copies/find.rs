@@ -1,6 +1,7 @@
-//! Which copies are outside, which go on there for a while, and of which it can't be known.
+//! Detects a store's residency violations from the observed state.
 //!
-//! Pure; as `outside_copies`.
+//! Each instance and volume is classified as compliant, violating, temporarily tolerated, or in a
+//! location that cannot be verified. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,7 @@ use domicile_api::residency_policy::Data;
 use domicile_api::{labels, names};
 use domicile_rules::residency::violations::{Finder, Standing};
 
-/// One store, held against what is permitted.
+/// Checks the instances and volumes of one store against its residency policy.
 struct Search<'a> {
     observed: &'a Observed,
     lawful: &'a Lawful,
@@ -31,18 +32,21 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
+    /// Returns the data categories under which an instance may be permitted in its location.
     fn kinds(&self, name: &str) -> &'static [Data] {
         if Some(name) == self.primary {
             &[Data::Primary]
         } else if self.alone {
-            // It is to be the primary, or is a standby that is to go.
+            // The instance is either about to become the primary or a standby that is being
+            // removed.
             &[Data::Primary, Data::Standby]
         } else {
             &[Data::Standby]
         }
     }
 
-    /// Within as one of its kinds is within.
+    /// Applies `check` to each data category of the instance. The instance is a violation only if
+    /// every category is.
     fn judged(&self, name: &str, judge: impl Fn(Data) -> Standing) -> Standing {
         let mut verdict = Standing::Within;
         for data in self.kinds(name) {
@@ -54,20 +58,21 @@ impl Search<'_> {
         verdict
     }
 
-    /// Where an instance's volume lies, if that is certainly outside.
+    /// Describes the location of an instance's volume if it is known to violate the policy.
     fn lies(&self, name: &str) -> Option<String> {
         let affinity = self.observed.volumes.get(name)?.affinity.as_ref()?;
         self.judged(name, |data| self.finder.reached_by(affinity, data))
             .outside()
     }
 
-    /// Whether an instance's volume may be anywhere, as far as one can see: some systems keep blocks on other nodes.
+    /// Returns whether an instance's volume could be anywhere. Without node affinity its location
+    /// is unknown, because some storage systems keep blocks on other nodes.
     fn says_nothing(&self, name: &str) -> bool {
         let volume = self.observed.volumes.get(name);
         volume.is_some_and(|v| !v.gone && v.affinity.is_none() && !v.vouched)
     }
 
-    /// Why the region in which a claim was made isn't permitted any more.
+    /// Returns the reason why the region in which a PVC was created is no longer permitted, if any.
     fn refused(&self, name: &str, region: Option<&String>) -> Option<String> {
         let region = region?;
         let check = |data| match self.lawful.permissions.check(data, region) {
@@ -79,7 +84,7 @@ impl Search<'_> {
 }
 
 impl Outside {
-    /// Finds it.
+    /// Finds the residency violations of the observed store.
     #[must_use]
     pub fn of(observed: &Observed, lawful: &Lawful, primary: Option<&str>, now: Timestamp) -> Self {
         let search = Search {
@@ -102,7 +107,7 @@ impl Outside {
         let mut bound = BTreeSet::new();
         for pod in &observed.pods {
             let name = pod.name_any();
-            // Somebody's own pod may carry a store's label too.
+            // A user's own pod may also carry the store label.
             if names::slot(&store, &name).is_none() {
                 continue;
             }
@@ -168,11 +173,14 @@ impl Outside {
         found
     }
 
+    /// Returns whether stopping the violating instances would take down a store whose primary is
+    /// running.
     fn stops(&self, observed: &Observed, lawful: &Lawful, primary: Option<&str>) -> bool {
         let Some(primary) = primary.filter(|_| !self.running.is_empty()) else {
             return false;
         };
-        // Not whether it is ready: one that fails a probe while it waits for its turn isn't stopped for that.
+        // Readiness is ignored, so that a store whose stop is deferred by the rate limit is not
+        // stopped merely because it fails a probe.
         let runs = |pod: &&Pod| {
             let node = pod.spec.as_ref().and_then(|s| s.node_name.as_deref());
             pod.metadata.deletion_timestamp.is_none() && node.is_some_and(|n| !n.is_empty())
@@ -185,8 +193,9 @@ impl Outside {
     }
 }
 
-/// Whether the store would take writes with those alone that `stay`: enough copies for a commit, and one that is
-/// primary or may be.
+/// Returns whether the store would accept writes with only the instances for which `remains` is
+/// true. That requires enough ready instances for a commit, including one that is or may become the
+/// primary.
 pub(in crate::store) fn takes_writes(
     observed: &Observed,
     lawful: &Lawful,
@@ -196,7 +205,7 @@ pub(in crate::store) fn takes_writes(
     let total = observed.store.spec.instances_everywhere();
     let total = usize::try_from(total).unwrap_or(0);
     let needed = if observed.store.spec.durability == Durability::Required && total > 1 {
-        // As many as a commit waits for, and the primary.
+        // The synchronous standbys that a commit waits for, plus the primary.
         total / 2 + 1
     } else {
         1
@@ -220,7 +229,7 @@ pub(in crate::store) fn takes_writes(
             }))
 }
 
-/// Who replicates from instances that run and is none of the store's, as they say.
+/// Describes the unauthorized replication clients that the running instances report.
 fn strangers(observed: &Observed) -> Vec<String> {
     let entries = observed.store.status.iter().flat_map(|s| &s.instances);
     entries

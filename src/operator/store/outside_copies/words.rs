@@ -1,7 +1,5 @@
-//! What is said of copies that are outside: the condition Resident, the metrics, and the word by which a person confirms
-//! that they are to be stopped.
-//!
-//! Pure; as `outside_copies`.
+//! Reports a store's residency violations as the `Resident` condition and as metrics, and computes
+//! the token with which a user confirms that the instances are to be stopped.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +17,7 @@ use domicile_api::conditions::{self, reasons};
 use domicile_api::{PrivacyDataStore, labels};
 
 impl Outside {
-    /// The same in numbers.
+    /// Summarizes the violations for the metrics.
     #[must_use]
     pub fn residence(&self, observed: &Observed, lawful: &Lawful, now: Timestamp) -> Residence {
         let since = |name: &String| {
@@ -41,7 +39,7 @@ impl Outside {
         }
     }
 
-    /// The condition Resident.
+    /// Returns the `Resident` condition.
     #[must_use]
     pub fn verdict(&self, observed: &Observed, lawful: &Lawful) -> conditions::ConditionDraft {
         let said = |all: &BTreeMap<String, String>| all.values().cloned().collect::<Vec<_>>();
@@ -95,7 +93,8 @@ impl Outside {
         }
     }
 
-    /// What a person writes on the store to have stopped what is outside now, and nothing else.
+    /// Returns the annotation value with which a user confirms the stop. It is a hash of the
+    /// current violations, so it does not apply to any others.
     #[must_use]
     pub fn word(&self) -> String {
         let all = self.running.values().chain(self.tolerated.said());
@@ -115,7 +114,8 @@ impl Outside {
     }
 }
 
-/// Since when a store is stopped because copies of it are outside, as its status says.
+/// Returns the time since which, according to its status, a store has been down because of
+/// residency violations.
 #[must_use]
 pub fn stopped_since(store: &PrivacyDataStore) -> Option<Timestamp> {
     let conditions = &store.status.as_ref()?.conditions;

@@ -1,4 +1,5 @@
-//! What a store has once: identity, Services, authority, the application's Secret.
+//! Plans the objects that a store needs in addition to its pods and PVCs: RBAC objects, Services,
+//! poolers, the CA and the connection Secrets.
 
 use jiff::Timestamp;
 use kube::ResourceExt;
@@ -22,7 +23,8 @@ use domicile_api::residency_policy::Data;
 use domicile_api::{labels, names};
 use domicile_rules::placement::Placed;
 
-/// Makes what is missing of it, and brings the rest to what it should be.
+/// Plans the steps that create missing child objects, update outdated ones and delete obsolete
+/// ones.
 pub(super) fn furnish(
     observed: &Observed,
     lawful: &Lawful,
@@ -99,7 +101,8 @@ pub(super) fn furnish(
     role_secrets::furnish(observed, &secret, bundle, steps);
 }
 
-/// The Secrets for who connects another way than by the application's own.
+/// Plans the Secrets for the alternative ways to connect, such as through the pooler or from
+/// outside the cluster.
 fn tend_other_ways(observed: &Observed, app: &AppSecret, bundle: &str, steps: &mut Vec<Step>) {
     for way in Way::ALL {
         let name = way.secret(&observed.store.name_any());
@@ -116,7 +119,8 @@ fn tend_other_ways(observed: &Observed, app: &AppSecret, bundle: &str, steps: &m
     }
 }
 
-/// Removes the policies that opened the network, once that isn't asked for any more: they would keep out what they don't list.
+/// Deletes the operator's NetworkPolicies once they are no longer requested, because they would
+/// block all traffic that they do not list.
 fn closed_again(observed: &Observed) -> impl Iterator<Item = Step> {
     let policies = observed.children.iter().filter(|((kind, _), found)| {
         let managed = found.labels().get(labels::MANAGED_BY);
@@ -127,10 +131,10 @@ fn closed_again(observed: &Observed) -> impl Iterator<Item = Step> {
     policies.map(|((kind, _), found)| Step::delete_child(*kind, found))
 }
 
-/// Whether a child must be written.
+/// Returns whether a child object must be updated.
 fn differs(kind: ChildKind, wanted: &DynamicObject, found: &DynamicObject) -> bool {
     if kind == ChildKind::EndpointSlice {
-        // What it says is the primary's business once it exists.
+        // Once the EndpointSlice exists, the primary maintains its endpoints.
         object_parts::outdated(wanted, found)
     } else {
         object_parts::differs(wanted, found)

@@ -1,4 +1,5 @@
-//! Attestations against an API server in memory: what is kept, by whom, and what comes of tampering.
+//! Tests the storage of attestation chains against a fake API server, including concurrent
+//! operators, key rotation and tampering.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -31,15 +32,15 @@ const MAP: &str = "/api/v1/namespaces/ns/configmaps/consumers-attestations";
 const KEY: &str = "/api/v1/namespaces/system/secrets/domicile-attestation-key";
 const PUBLISHED: &str = "/api/v1/namespaces/system/configmaps/domicile-attestation-keys";
 
-/// Objects by path, as the API server keeps them.
+/// An in-memory API server that stores objects by path.
 #[derive(Clone, Default)]
 pub(super) struct Server {
     objects: Arc<Mutex<BTreeMap<String, Value>>>,
     versions: Arc<Mutex<u64>>,
-    /// Writes other than of events.
+    /// The paths of all writes except events.
     writes: Arc<Mutex<Vec<String>>>,
     events: Arc<Mutex<Vec<Value>>>,
-    /// How many writes were refused since the object had changed.
+    /// The number of writes rejected because of a conflict.
     conflicts: Arc<Mutex<u32>>,
 }
 
@@ -60,7 +61,7 @@ impl Server {
                     .await
                     .unwrap();
                 let body: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-                // Others are served between two requests of the same client.
+                // Let other clients run between two requests of this client.
                 tokio::task::yield_now().await;
                 let (code, value) = server.serve(&parts.method, parts.uri.path(), &body);
                 Ok::<_, std::convert::Infallible>(
@@ -142,7 +143,7 @@ impl Server {
         change(objects.get_mut(path).unwrap());
     }
 
-    /// Changes one entry by hand.
+    /// Sets or deletes one entry of the attestation ConfigMap, bypassing the operator.
     fn put(&self, key: &str, value: Option<Value>) {
         self.change(MAP, |map| {
             let data = map["data"].as_object_mut().unwrap();
@@ -173,7 +174,8 @@ impl Server {
         Export::new(kept.envelopes, &kept.keys)
     }
 
-    /// What is kept, as it holds under the published keys with these numbers in the Secret.
+    /// Verifies the stored chain against the keys with these numbers in the Secret, after checking
+    /// that they are published.
     fn checked(&self, numbers: &[u32]) -> Vec<Checked> {
         let published = self.get(PUBLISHED)["data"].clone();
         let ids = numbers.iter().map(|n| {
@@ -195,7 +197,7 @@ impl Server {
     }
 }
 
-/// One operator process.
+/// Returns the state of a newly started operator process.
 pub(super) fn operator(server: &Server) -> Stores {
     let client = server.client();
     let reporter = Reporter {
@@ -227,7 +229,7 @@ fn seen() -> Observed {
     world.seen
 }
 
-/// The same store after its first instance has moved.
+/// Returns the settled store after its first instance has moved to another node.
 fn moved() -> Observed {
     let mut seen = seen();
     seen.nodes.push(node("w3", "us-west", "b"));
@@ -278,7 +280,8 @@ async fn an_entry_on_change_and_hourly_and_none_in_between() {
     };
     assert_eq!(node(&checked[0]).as_deref(), Some("w1"));
     assert_eq!(node(&checked[2]).as_deref(), Some("w3"));
-    // No owner: it outlives the store. No label by which a pass would read it.
+    // The ConfigMap has no owner, so it outlives the store. It has no store label, so
+    // reconciliations do not list it.
     let metadata = &server.get(MAP)["metadata"];
     assert!(metadata["ownerReferences"].is_null());
     assert!(metadata["labels"]["domicile.dev/store"].is_null());
@@ -353,14 +356,14 @@ async fn another_process_goes_on_and_two_at_once_do_not_fork() {
     kept(attest(&one, &seen(), at(0)).await);
     kept(attest(&two, &seen(), at(1)).await);
     assert_eq!(server.checked(&[1]).len(), 1);
-    // Both see a change at the same time; each reads before the other writes.
+    // Both operators observe a change at the same time, and each reads before the other writes.
     let (seen, moved) = (seen(), moved());
     let (a, b) = tokio::join!(attest(&one, &moved, at(2)), attest(&two, &moved, at(2)));
     kept(a);
     kept(b);
     assert_eq!(server.checked(&[1]).len(), 2);
     assert_eq!(*server.conflicts.lock().unwrap(), 1);
-    // One comes back and the other has written meanwhile.
+    // The first operator resumes after the second has appended an entry.
     kept(attest(&two, &seen, at(3)).await);
     kept(attest(&one, &seen, at(4)).await);
     kept(attest(&one, &moved, at(5)).await);
@@ -432,7 +435,8 @@ async fn a_new_key_is_introduced_by_the_old_one_and_a_lost_one_is_told() {
     assert_eq!(checked.len(), 3);
     assert!(checked[1].key == checked[0].key && checked[2].key != checked[1].key);
 
-    // The Secret is lost: another key is made, and no reader takes it for the old one.
+    // If the Secret is lost, a new key is generated, and the chain no longer verifies across the
+    // change.
     server.objects.lock().unwrap().remove(KEY);
     kept(attest(&ctx, &seen(), at(120)).await);
     assert!(verify(&server.export(), &KnownElsewhere::default()).is_err());
@@ -441,7 +445,7 @@ async fn a_new_key_is_introduced_by_the_old_one_and_a_lost_one_is_told() {
         alarm.contains("the operator does not have that key"),
         "{alarm}"
     );
-    // The published keys are all still there.
+    // All previously published keys remain.
     assert_eq!(server.get(PUBLISHED)["data"].as_object().unwrap().len(), 3);
 }
 
@@ -476,7 +480,7 @@ async fn what_keeps_it_from_attesting_is_said_and_nothing_of_others_is_touched()
             "failed to parse key 1.pem of Secret domicile-attestation-key: not a valid Ed25519 private key in PEM format (PKCS #8)"
         )
     );
-    // Mended: the next pass attests.
+    // Once the invalid key is removed, the next reconciliation attests again.
     server.objects.lock().unwrap().remove(KEY);
     kept(attest(&ctx, &seen(), at(1)).await);
 
@@ -505,7 +509,7 @@ async fn what_is_kept_stays_within_its_bound() {
     assert_eq!(checked.last().unwrap().statement.sequence, 160);
     assert!(
         checked[0].statement.sequence > 1,
-        "all {} fit",
+        "all {} entries fit, so none was pruned",
         checked.len()
     );
 }

@@ -1,12 +1,18 @@
-//! A hundred thousand random states of the cluster: what the operator decides about each, and an election among the
-//! instances after it.
+//! Checks the residency invariants on random cluster states, each followed by a simulated election:
 //!
-//! What is asked of each: nothing is made where it may not be; whatever has got to where it may not be is said at once and
-//! told to stop within the grace, and nothing else is, least of all what a changed rule forbids or whose place isn't known;
-//! and nobody is promoted where no primary may be. What may be where is
-//! worked out here a second time, from the objects alone, and not by the code that is tried. Of a plan only those
-//! parts are made that decide this; of one case in a hundred the whole, which has to come to the same.
-//! `DOMICILE_SEED=n` makes one case and prints it; `DOMICILE_CASES=n` makes that many.
+//! - No pod or PVC is created in a forbidden location.
+//! - An instance that has moved to a forbidden location is reported at once and fenced within the
+//!   grace period.
+//! - No other instance is fenced, in particular none that only a rule change forbids or whose
+//!   location is unknown.
+//! - No instance is promoted where the policy forbids a primary.
+//!
+//! An independent oracle derives the permitted locations from the objects, without the code under
+//! test. For speed, only the relevant parts of the plan are computed. One case in a hundred also
+//! computes the full plan, which must agree.
+//!
+//! `DOMICILE_SEED=n` runs and prints a single case. `DOMICILE_CASES=n` sets the number of
+//! non-trivial states.
 
 mod election;
 mod spoil;
@@ -32,34 +38,35 @@ use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_api::residency_policy::Data;
 use domicile_rules::residency::NodeFacts;
 
-/// In so many states, at least, something is at stake.
+/// The minimum number of non-trivial states in a regular run.
 const CASES: u64 = 20_000;
-/// And in so many where there is time.
+/// The minimum number of non-trivial states in a soak run.
 const MANY_CASES: u64 = 100_000;
 
-/// What was at stake in the cases, and how it came out.
+/// Counts the situations that the random cases have covered.
 #[derive(Clone, Copy, Debug, Default)]
 struct Count {
-    /// All.
+    /// All generated cases.
     cases: u64,
-    /// States in which something was at stake: something was made, found outside, kept from being made, or elected beside
-    /// one that may not be primary; and the same world again once the grace was over, and once the primary was stopped.
+    /// States in which an object was created or withheld, a violation was found, or an election had
+    /// an ineligible voter. The follow-up states after the grace period and after fencing the
+    /// primary also count.
     at_stake: u64,
-    /// Pods and volume claims that were made.
+    /// Pods and PVCs that were created.
     made: u64,
-    /// Instances that the policy or the nodes kept from being made.
+    /// Cases in which the policy or the nodes prevented the creation of an instance.
     withheld: u64,
-    /// Pods that had got outside, and had to go.
+    /// Cases with a pod that had moved to a forbidden location and had to be fenced.
     outside: u64,
-    /// Pods that a changed rule forbade where they were, and that went on.
+    /// Cases with a pod that a rule change forbade in place, and that kept running.
     forbidden: u64,
-    /// Pods that ran inside, and had to stay.
+    /// Cases with compliant pods that had to keep running, and no violation to enforce.
     inside: u64,
-    /// Elections with somebody in them who may not be primary where it is.
+    /// Elections with a voter that may not be the primary in its location.
     elections: u64,
-    /// Of these, those that somebody won.
+    /// Elections that promoted an instance.
     promoted: u64,
-    /// Of these, those that nobody may win.
+    /// Elections without an eligible candidate.
     down: u64,
 }
 
@@ -82,18 +89,18 @@ impl Count {
     }
 }
 
-/// How a copy stands, as far as it is known.
+/// The residency state of an instance whose location is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stand {
-    /// Where it may be.
+    /// The instance is in a permitted region.
     Inside,
-    /// In a region where it may not be, and its node shows something else than when it was placed; or its volume is.
+    /// The instance's node has been relabeled into a forbidden region, or its volume is in one.
     Elsewhere,
-    /// Where it was, and a changed rule forbids it there.
+    /// The instance has not moved, but a rule change forbids its location.
     Forbidden,
 }
 
-/// What the objects say, read a second time.
+/// An independent implementation of the residency rules, which provides the expected results.
 struct Truth<'a> {
     world: &'a World,
     leader: Option<String>,
@@ -105,7 +112,7 @@ impl<'a> Truth<'a> {
         Self { world, leader }
     }
 
-    /// There is something to hold the store against.
+    /// Returns whether all policies that apply to the store exist.
     fn judged(&self) -> bool {
         let named = self.world.seen.namespace_labels.get(labels::RESIDENCY);
         self.world.seen.policy.is_some() && (named.is_none() || self.world.seen.ceiling.is_some())
@@ -120,7 +127,7 @@ impl<'a> Truth<'a> {
         policy.is_some_and(listed) && self.world.seen.ceiling.as_deref().is_none_or(listed)
     }
 
-    /// The one Region all of whose witnesses agree about this node.
+    /// Returns the Region that matches this node, if exactly one does.
     fn region(&self, node: &NodeFacts) -> Option<String> {
         let claims = self.world.seen.regions.iter().filter(|region| {
             let wanted = &region.spec.nodes;
@@ -148,7 +155,8 @@ impl<'a> Truth<'a> {
         placement.iter().map(|p| p.instances).sum::<i32>() < 2
     }
 
-    /// As which kinds of data an instance may be where it is: any of them is enough.
+    /// Returns the data categories under which an instance may be permitted. One permitted category
+    /// is enough.
     fn kinds(&self, instance: &str) -> &'static [Data] {
         if self.leader.as_deref() == Some(instance) {
             &[Data::Primary]
@@ -164,7 +172,8 @@ impl<'a> Truth<'a> {
         region.is_some_and(|r| kinds.iter().any(|data| self.permits(*data, &r)))
     }
 
-    /// Whether the node under this instance shows all that its pod asked for, but for the operator's own stamp.
+    /// Returns whether the node still matches the pod's node affinity, ignoring the verified region
+    /// label.
     fn shows_the_same(&self, instance: &str, node: &NodeFacts) -> bool {
         let pod = self
             .world
@@ -187,7 +196,8 @@ impl<'a> Truth<'a> {
         })
     }
 
-    /// How what runs as this instance stands, by its node and by all nodes that reach its volume. `None`: it isn't known.
+    /// Returns the residency state of an instance, based on its node and the nodes that can reach
+    /// its volume, or `None` if its location is unknown.
     fn stands(&self, instance: &str) -> Option<Stand> {
         let node = self.node(&bound_to(self.world, instance)?)?;
         let kinds = self.kinds(instance);
@@ -204,7 +214,7 @@ impl<'a> Truth<'a> {
         let Some(only) = volume.and_then(|v| v.affinity.as_ref()) else {
             return Some(Stand::Inside);
         };
-        // Here a volume is on one node, or on none.
+        // In these tests, a volume is pinned to at most one node.
         let only = only.iter().flatten().flat_map(|r| &r.values);
         let nodes: Vec<&NodeFacts> = only.filter_map(|n| self.node(n)).collect();
         let outside = |n: &&NodeFacts| self.region(n).is_some() && !self.may_be_on(n, kinds);
@@ -221,9 +231,9 @@ fn bound_to(world: &World, instance: &str) -> Option<String> {
     pod.spec.as_ref()?.node_name.clone()
 }
 
-/// What the operator decides.
+/// The parts of a plan that are relevant to residency.
 struct Decision {
-    /// Of a plan's steps: who is to be primary, what is stopped for being outside, what is made.
+    /// The steps that record the primary, enforce the policy, and create pods and PVCs.
     steps: Vec<Step>,
     primary: String,
     instances: Vec<InstanceStatus>,
@@ -232,7 +242,7 @@ struct Decision {
 }
 
 impl Decision {
-    /// `None`: nothing is touched.
+    /// Returns `None` if the operator leaves the store's instances untouched.
     fn of(world: &World) -> Option<Self> {
         let observed = &world.seen;
         let decided = decide(observed, world.now).ok()?;
@@ -283,7 +293,7 @@ impl Decision {
     }
 }
 
-/// A step that bears on what is where, in words; who is made is made once for all of it.
+/// Describes a step if it records the primary, reports a fencing, or creates a pod or PVC.
 fn telling(step: &Step) -> Option<String> {
     let told = matches!(step, Step::Tell { reason, .. } if *reason == reasons::FENCED);
     let made = matches!(step, Step::Create(Object::Pod | Object::Claim, _));
@@ -291,7 +301,7 @@ fn telling(step: &Step) -> Option<String> {
     (told || made || named).then(|| step.to_string())
 }
 
-/// The whole plan comes to the same.
+/// Asserts that the full plan agrees with the partial plan.
 fn same(world: &World, decision: Option<&Decision>) {
     let plan = world.plan();
     let mut whole: Vec<String> = plan.steps.iter().filter_map(telling).collect();
@@ -305,16 +315,16 @@ fn same(world: &World, decision: Option<&Decision>) {
     }
 }
 
-/// The nodes to which the scheduler could bind a pod.
+/// Returns the nodes to which the scheduler could bind a pod.
 fn attracted<'a>(pod: &serde_json::Value, nodes: &'a [NodeFacts]) -> Vec<&'a NodeFacts> {
     let affinity = &pod["spec"]["affinity"]["nodeAffinity"];
     let required = &affinity["requiredDuringSchedulingIgnoredDuringExecution"];
     let terms = required["nodeSelectorTerms"].as_array().unwrap();
-    assert!(!terms.is_empty(), "bound anywhere");
+    assert!(!terms.is_empty(), "the pod can be scheduled on any node");
     let meets = |node: &&NodeFacts| {
         terms.iter().any(|term| {
             let all = term["matchExpressions"].as_array().unwrap();
-            assert!(!all.is_empty(), "bound anywhere");
+            assert!(!all.is_empty(), "the pod can be scheduled on any node");
             all.iter().all(|e| {
                 let value = node.labels.get(e["key"].as_str().unwrap());
                 if e["operator"] == "DoesNotExist" {
@@ -329,7 +339,8 @@ fn attracted<'a>(pod: &serde_json::Value, nodes: &'a [NodeFacts]) -> Vec<&'a Nod
     nodes.iter().filter(meets).collect()
 }
 
-/// Nothing is made outside, and nothing that the scheduler could bind outside.
+/// Asserts that no pod or PVC is created in a forbidden region, and that no new pod can be
+/// scheduled outside its region.
 fn placed(world: &World, decision: &Decision, count: &mut Count) {
     let truth = Truth::of(world);
     let mut made = 0;
@@ -365,7 +376,8 @@ fn placed(world: &World, decision: &Decision, count: &mut Count) {
     count.withheld += u64::from(usize::try_from(wanted).unwrap() > there);
 }
 
-/// Said in this pass, stopped within the grace, and nothing else is.
+/// Asserts that violations are reported at once, and that exactly the moved instances are fenced
+/// within the grace period.
 fn kept(world: &mut World, decision: &Decision, count: &mut Count) {
     let truth = Truth::of(world);
     let names: Vec<String> = world.seen.pods.iter().map(ResourceExt::name_any).collect();
@@ -394,7 +406,7 @@ fn kept(world: &mut World, decision: &Decision, count: &mut Count) {
     }
     count.outside += u64::from(!outside.is_empty());
     count.forbidden += u64::from(!forbidden.is_empty());
-    // One pass is enough to say so.
+    // The first reconciliation must already report the violations.
     let message = decision.resident.message.clone();
     assert_eq!(decision.resident.status, Some(false), "{message}");
     for name in outside.union(&forbidden) {
@@ -425,7 +437,7 @@ fn kept(world: &mut World, decision: &Decision, count: &mut Count) {
     let mut stopped = stopped(&late);
     stopped.extend(at_once);
     assert_eq!(stopped, outside, "{message}");
-    // Without one that may be primary it is down, and says so with the first pass that finds nobody.
+    // Once the primary is fenced, the next reconciliation must report the store as unavailable.
     if leader.is_some_and(|l| stopped.contains(&l)) {
         world.seen.pods.retain(|p| !stopped.contains(&p.name_any()));
         let down = Decision::of(world).unwrap();
@@ -434,7 +446,8 @@ fn kept(world: &mut World, decision: &Decision, count: &mut Count) {
     }
 }
 
-/// Nobody is promoted where no primary may be, once the operator's pass has been heard.
+/// Asserts that an election based on the planned status promotes no instance where the policy
+/// forbids a primary.
 fn promoted(world: &World, decision: &Decision, rng: &mut StdRng, count: &mut Count) {
     let truth = Truth::of(world);
     let runs = |name: &str| bound_to(world, name).is_some();
@@ -445,7 +458,8 @@ fn promoted(world: &World, decision: &Decision, rng: &mut StdRng, count: &mut Co
             && truth.stands(&i.name) != Some(Stand::Forbidden)
     };
     let somewhere = decision.instances.iter().any(placed);
-    // Where it isn't known where a node is, and where no rule permits a primary any more, it is as it was before.
+    // Eligibility stays as it was if the node's location is unknown, or if no instance's region
+    // permits a primary any longer.
     let lawful = |name: &str| {
         let node = bound_to(world, name).and_then(|n| truth.node(&n).cloned());
         let Some(node) = node.filter(|n| truth.region(n).is_some()) else {
@@ -470,14 +484,14 @@ fn promoted(world: &World, decision: &Decision, rng: &mut StdRng, count: &mut Co
         .collect();
     let up = all.iter().filter(|n| *n != primary && runs(n));
     let up: BTreeSet<String> = up.cloned().collect();
-    // Only where it matters who wins, and where somebody can.
+    // Run the election only if a majority is alive and includes an ineligible instance.
     if up.len() * 2 <= all.len() || up.is_subset(&may) {
         return;
     }
     count.elections += 1;
     let won = election::hold(primary, &all, &up, &may, rng);
     for name in &won {
-        assert!(lawful(name), "{name} is promoted outside, of {up:?}");
+        assert!(lawful(name), "{name} was promoted in a forbidden region, among {up:?}");
     }
     assert_eq!(
         won.len(),
@@ -488,7 +502,7 @@ fn promoted(world: &World, decision: &Decision, rng: &mut StdRng, count: &mut Co
     count.down += u64::from(won.is_empty());
 }
 
-/// One case, from its seed.
+/// Generates and checks the case with this seed.
 fn case(scenes: &[World], seed: u64, trace: bool) -> Count {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut world = spoil::scene(scenes, &mut rng).clone();
@@ -507,12 +521,13 @@ fn case(scenes: &[World], seed: u64, trace: bool) -> Count {
         same(&world, decision.as_ref());
     }
     let Some(decision) = decision else {
-        // Not judged, or nowhere to begin: nothing is touched.
+        // A policy is missing, or there is no location for the first primary, so the store is left
+        // untouched.
         count.withheld += 1;
         count.at_stake += 1;
         return count;
     };
-    assert!(Truth::of(&world).judged(), "acted upon without a policy");
+    assert!(Truth::of(&world).judged(), "planned steps without a policy");
     if trace {
         println!(
             "{:#?}\n{:#?}\n{:?}",
@@ -548,7 +563,7 @@ fn nothing_is_outside_in_a_hundred_thousand_states() {
     hold(MANY_CASES, &spoil::scenes());
 }
 
-/// Tries states until so many had something at stake.
+/// Runs cases in parallel until `target` non-trivial states have been checked.
 fn hold(wanted: u64, scenes: &[World]) {
     let next = std::sync::atomic::AtomicU64::new(0);
     let total = std::sync::Mutex::new(Count::default());
@@ -577,16 +592,16 @@ fn hold(wanted: u64, scenes: &[World]) {
     let total = total.into_inner().unwrap();
     println!("{total:?} in {:.1} s", begin.elapsed().as_secs_f64());
     assert!(total.at_stake >= wanted);
-    // None of the questions was only asked where the answer is plain.
+    // Every kind of situation must have occurred often enough.
     for (what, number) in [
-        ("made", total.made),
+        ("created", total.made),
         ("withheld", total.withheld),
-        ("outside", total.outside),
-        ("forbidden", total.forbidden),
-        ("inside", total.inside),
+        ("violating", total.outside),
+        ("tolerated", total.forbidden),
+        ("compliant", total.inside),
         ("elections", total.elections),
         ("promoted", total.promoted),
-        ("down", total.down),
+        ("no candidate", total.down),
     ] {
         assert!(
             number >= wanted / 200,

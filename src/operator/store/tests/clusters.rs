@@ -1,4 +1,5 @@
-//! A store over several clusters, as the operator of one of them has it.
+//! Tests a store that spans several Kubernetes clusters, from the perspective of one cluster's
+//! operator.
 
 mod reporting;
 
@@ -17,7 +18,8 @@ use domicile_api::privacy_data_store::{
 };
 use domicile_rules::placement::Placed;
 
-/// The store in us-west, where it begins, us-east and eu-central, seen from one of these.
+/// Returns a store in us-west (the bootstrap cluster), us-east and eu-central, as the operator of
+/// `local_cluster` observes it.
 fn seen_from(here: &str) -> World {
     let mut world = World::new(&[]);
     let cluster = |name: &str, first: i32| {
@@ -46,6 +48,8 @@ fn seen_from(here: &str) -> World {
     world
 }
 
+/// Writes the remote instances and the agreed configuration to the status, as a local instance
+/// does.
 fn hear(world: &mut World, primary: &str, ready: bool) {
     let entry = |name: &str| InstanceElsewhere {
         name: name.to_owned(),
@@ -75,7 +79,7 @@ fn hear(world: &mut World, primary: &str, ready: bool) {
     });
 }
 
-/// As the cloud does.
+/// Assigns addresses to the external Services, as a cloud provider does.
 fn balance(world: &mut World) {
     for ((kind, name), service) in &mut world.seen.children {
         if *kind == ChildKind::Service && name.ends_with("-external") {
@@ -98,10 +102,10 @@ fn each_operator_makes_its_own_instances_and_follows_the_primary_elsewhere() {
     balance(&mut east);
     hear(&mut east, "consumers-1", true);
     east.settle();
-    // What its instance has said meanwhile.
+    // Reconcile again to pick up what the local instance has reported since.
     east.settle();
     let status = east.seen.store.status.clone().unwrap();
-    // For good: no other database is ever taken for the store's.
+    // The system identifier is permanent, so no other database can be mistaken for this store.
     assert_eq!(
         (status.system_identifier.as_deref(), status.term),
         (Some("7"), Some(2))
@@ -114,7 +118,7 @@ fn each_operator_makes_its_own_instances_and_follows_the_primary_elsewhere() {
         .as_array()
         .unwrap()
         .len();
-    assert_eq!(ports, 2, "its peers come by the load balancer, too");
+    assert_eq!(ports, 2, "the load balancer also exposes the peer port");
 
     let mut west = seen_from("us-west");
     west.settle();
@@ -138,17 +142,19 @@ fn one_cluster_after_the_other_replaces_its_instance_and_only_while_all_serve() 
         world.settle();
         uid(world)
     };
-    // The first minute is us-west's, the third eu-central's; and late in its own it doesn't begin.
+    // The first minute is the slot of us-west and the third that of eu-central. No update starts
+    // late in the local slot.
     for at in [0, 59, 85, 120, 179] {
         assert_eq!(second(&mut east, at), before, "{at}");
     }
     hear(&mut east, "consumers-1", false);
-    assert_eq!(second(&mut east, 240), before, "others don't serve");
+    assert_eq!(second(&mut east, 240), before, "remote instances are not ready");
     hear(&mut east, "consumers-1", true);
     assert_ne!(second(&mut east, 241), before);
 }
 
-/// A bucket's vote belongs to no cluster, and is the one that counts while an instance is replaced.
+/// The bucket witness belongs to no cluster, and its vote decides the majority while an instance is
+/// replaced.
 #[test]
 fn a_witness_in_a_bucket_holds_up_nobody_unless_it_is_silent() {
     let mut east = seen_from("us-east");
@@ -186,7 +192,8 @@ fn a_witness_in_a_bucket_holds_up_nobody_unless_it_is_silent() {
     east.settle();
     assert_ne!(uid(&east), before);
 
-    // One that was just added has no vote before pods are replaced by those that know the way to it.
+    // A newly added witness has no vote until the pods have been replaced with ones that can reach
+    // it.
     silent(&mut east, true);
     let turn = east.now;
     assert!(!lets_one_go(&east.seen, turn));
@@ -198,7 +205,8 @@ fn a_witness_in_a_bucket_holds_up_nobody_unless_it_is_silent() {
     assert!(lets_one_go(&east.seen, turn));
 }
 
-/// Without the way to it, those who are left couldn't even agree to do without: the first to be replaced would end the store.
+/// Without access to the witness, the remaining instances could not even agree to remove it, so
+/// replacing the first pod would take the store down.
 #[test]
 fn instances_reach_a_witness_until_it_has_no_vote_any_more() {
     let mut east = seen_from("us-east");
@@ -262,7 +270,8 @@ fn what_the_primary_says_counts_in_every_cluster() {
     );
 }
 
-/// Without `growTo`, too: somebody may have enlarged the primary's by hand.
+/// This also applies without `growTo`, because the primary's volume may have been expanded
+/// manually.
 #[test]
 fn a_new_volume_has_room_for_the_primary_elsewhere() {
     let mut east = seen_from("us-east");
@@ -286,13 +295,13 @@ fn a_store_that_gets_more_clusters_keeps_its_pods() {
 
     east.store(|s| s.spec.clusters = clusters);
     hear(&mut east, "consumers-101", true);
-    // In its own turn.
+    // Move into the local cluster's slot.
     east.now = jiff::Timestamp::UNIX_EPOCH + SignedDuration::from_secs(61);
     east.settle();
     assert_eq!(uid(&east), before);
 }
 
-/// Somebody who empties nodes in two clusters at once takes one instance after the other.
+/// If nodes are drained in two clusters at once, the instances are evicted one at a time.
 #[test]
 fn an_instance_is_evicted_from_a_cordoned_node_in_its_clusters_turn() {
     let mut east = seen_from("us-east");

@@ -1,8 +1,11 @@
-//! The corpora against the plan. Every drift of `corpus/drift/`: what gets outside is said and stopped, and nothing else
-//! is. Every store of `corpus/residency/`: what admission refuses, the operator refuses in the same words.
+//! Runs the drift and residency corpora against the planner, with a minimal in-memory API server.
 //!
-//! Owns a few objects by their addresses, as an API server keeps them, and what of them the operator sees. On a real API
-//! server `e2e/tests/api/` tries a part of this, and `make soak` all drifts.
+//! For each case in `corpus/drift/`, exactly the violating instances must be reported and stopped.
+//! For each store in `corpus/residency/` that admission rejects, the operator must report the same
+//! message.
+//!
+//! `e2e/tests/api/` runs some of these cases against a real API server, and `make soak` runs all
+//! drift cases there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -37,17 +40,17 @@ mod objects;
 #[path = "../../../../e2e/src/corpus/cases.rs"]
 mod requests;
 
-/// What the scene's names begin with.
+/// The prefix of the object names in the drift fixture.
 const PREFIX: &str = "d";
-/// Between two passes, and how many are made: for longer than the operator gives a copy that is outside.
+/// The simulated time between two reconciliations. `RECONCILE_COUNT` of them outlast the fencing
+/// grace period.
 const PACE: SignedDuration = SignedDuration::from_secs(1);
 const PASSES: usize = 5;
 
-/// What an API server keeps, by address, and the world of one of its stores.
+/// The objects of a fake API server, by path, and the simulated world of one store among them.
 #[derive(Clone)]
 struct Scene {
     kept: BTreeMap<String, Value>,
-    /// The store's address.
     store: String,
     world: World,
 }
@@ -72,8 +75,8 @@ impl Scene {
         }
     }
 
-    /// That of the drifts: a store that is whole, its primary and a standby in the west, another in the east, each on a node
-    /// of its own.
+    /// Returns the initial state for the drift cases: a ready store with the primary and one
+    /// standby in the west and another standby in the east, each on its own node.
     fn of_drifts() -> Self {
         let store = format!("/apis/domicile.dev/v1alpha1/namespaces/{PREFIX}/privacydatastores/s");
         let mut scene = Self::new(&store);
@@ -106,7 +109,7 @@ impl Scene {
         scene
     }
 
-    /// Does what an API server does of a request, and shows it to the operator.
+    /// Applies a request as an API server would, and updates the observed state.
     fn send(&mut self, request: &Request) {
         let Request { method, path, body } = request;
         match *method {
@@ -119,7 +122,7 @@ impl Scene {
                     object["status"]["conditions"] = json!([{ "type": "Ready", "status": "True" }]);
                 }
                 let before = self.kept.insert(format!("{path}/{name}"), object);
-                assert!(before.is_none(), "{path}/{name} is there");
+                assert!(before.is_none(), "{path}/{name} already exists");
             }
             "PATCH" => {
                 let object = self.kept.get_mut(path);
@@ -141,7 +144,7 @@ impl Scene {
         all.map(read).collect()
     }
 
-    /// Everything that the operator's caches would have.
+    /// Copies the stored objects into the observed state, as the operator's caches would.
     fn show(&mut self) {
         let nodes: Vec<Node> = self.all("Node");
         let seen = &mut self.world.seen;
@@ -171,7 +174,7 @@ impl Scene {
         seen.store = Arc::new(store);
     }
 
-    /// The operator's other controller stamps the nodes.
+    /// Updates the nodes' verified region labels with the topology controller's planner.
     fn stamp(&mut self) {
         let seen = geography::ClusterSeen {
             regions: self.world.seen.regions.clone(),
@@ -189,7 +192,7 @@ impl Scene {
         }
     }
 
-    /// One pass over the store, and what the instances do then.
+    /// Runs one reconciliation and lets the instances react.
     fn pass(&mut self) {
         let plan = self.world.plan();
         for step in &plan.steps {
@@ -199,13 +202,14 @@ impl Scene {
         self.world.run_pods();
     }
 
-    /// The uids of the instances' pods.
+    /// Returns the UID of each instance's pod.
     fn uids(&self) -> BTreeMap<String, Option<String>> {
         let pods = self.world.seen.pods.iter();
         pods.map(|p| (p.name_any(), p.uid())).collect()
     }
 
-    /// What is wrong with what becomes of a case. The store is looked at before the nodes are stamped anew, which is harder.
+    /// Runs a drift case and describes the first mismatch. The store is reconciled before the
+    /// verified region labels are updated, which is the harder order.
     fn play(mut self, drift: &Drift) -> Result<(), String> {
         let status = serde_json::to_value(&self.world.seen.store.status).unwrap();
         let task = drift.within(PREFIX, &status);
@@ -229,7 +233,7 @@ impl Scene {
             (None, None) => ("True", ""),
         };
         if status != wanted.0 || !said.contains(wanted.1) {
-            return Err(format!("{wanted:?} isn't said, but {status}: {said}"));
+            return Err(format!("{wanted:?} was expected, but the condition is {status}: {said}"));
         }
         for _ in 0..PASSES {
             self.stamp();
@@ -252,7 +256,7 @@ impl Scene {
                 Ok(())
             } else {
                 Err(format!(
-                    "after the grace {gone:?} are stopped, not {wanted:?}"
+                    "after the grace period {gone:?} are stopped, not {wanted:?}"
                 ))
             };
         }
@@ -267,7 +271,8 @@ impl Scene {
             }
         }
         let (status, _, said) = self.world.condition(conditions::RESIDENT);
-        // Where nobody has to be stopped: the primary has handed over, and is within as a standby.
+        // If no instance has to be stopped, the primary has switched over and is compliant as a
+        // standby.
         let rests = match (&words, &unknown) {
             (Some(_), _) => !outside.is_empty() || status == "True",
             (None, _) => status == wanted.0 && said.contains(wanted.1),
@@ -275,7 +280,7 @@ impl Scene {
         if rests {
             Ok(())
         } else {
-            Err(format!("in the end it is said: {status}: {said}"))
+            Err(format!("unexpected final condition: {status}: {said}"))
         }
     }
 }
@@ -297,7 +302,7 @@ fn what_drifts_outside_is_stopped_and_nothing_else_is() {
     assert!(wrong.is_empty(), "{}:\n{}", wrong.len(), wrong.join("\n"));
 }
 
-/// What a store is told that admission hasn't seen.
+/// Covers stores that were created without passing through admission.
 #[test]
 fn what_admission_refuses_is_refused_in_the_same_words() {
     let mut scene = Scene::new("");
@@ -339,7 +344,7 @@ fn what_admission_refuses_is_refused_in_the_same_words() {
             said.0 == "True" && said.2.contains(words) && plan.steps.is_empty()
         } else {
             lawful += 1;
-            // One whose policy doesn't exist waits for it.
+            // A store whose policy does not exist waits for it.
             said.0 != "True" || said.1 == reasons::POLICY_NOT_FOUND
         };
         if !right {

@@ -1,4 +1,4 @@
-//! Declared databases and roles: when their Secrets are written, and what the store says of them.
+//! Tests the Secrets and the `Declared` condition of a store with declared databases and roles.
 
 use serde_json::{Value, json};
 
@@ -17,7 +17,7 @@ fn declare(world: &mut World, databases: &Value, roles: &Value) {
     });
 }
 
-/// A store that runs, and then is to have more.
+/// Returns a running store to whose spec databases and roles have just been added.
 fn declared() -> World {
     let mut world = sample();
     world.settle();
@@ -29,7 +29,7 @@ fn declared() -> World {
     world
 }
 
-/// The Secrets that one pass writes, and whether it hands passwords over after that.
+/// Returns the role Secrets that the next plan writes, and whether it also syncs the passwords.
 fn written(world: &World) -> (Vec<AppSecret>, bool) {
     let mut all = Vec::new();
     let mut handed_over = false;
@@ -43,7 +43,8 @@ fn written(world: &World) -> (Vec<AppSecret>, bool) {
     (all, handed_over)
 }
 
-/// The primary says something of what is declared, and the operator passes once more.
+/// Updates the primary's report, then plans and writes the status. `update` receives the current
+/// fingerprint of the declarations.
 fn tell(world: &mut World, say: impl Fn(&mut InstanceStatus, Option<String>)) {
     let fingerprint = declared_fingerprint(&world.seen.store.spec);
     world.store(|s| {
@@ -78,7 +79,7 @@ fn each_role_has_a_secret_that_is_written_once() {
     world.settle();
     assert_eq!(world.digest(), pods, "nothing else is touched");
 
-    // Another tool has another order.
+    // Reordering the lists, as another tool might, changes nothing.
     declare(
         &mut world,
         &json!([{ "name": "crm" }, { "name": "billing", "owner": "billing" }, { "name": "archive", "owner": "billing" }]),
@@ -86,7 +87,7 @@ fn each_role_has_a_secret_that_is_written_once() {
     );
     assert_eq!(world.plan().steps.len(), 0);
 
-    // Somebody deletes a Secret.
+    // A user deletes a Secret.
     world.seen.roles.seen.remove("billing");
     assert_eq!(written(&world).0.len(), 1);
 }
@@ -129,7 +130,8 @@ fn what_the_primary_has_yet_to_make_keeps_the_store_from_being_ready() {
     assert_eq!(world.condition(conditions::DECLARED).0, "True");
     assert_eq!(world.condition(conditions::READY).0, "True");
 
-    // The next primary has yet to look: what was there is there.
+    // A new primary has not checked the declarations yet, but the objects that were applied still
+    // exist.
     tell(&mut world, |primary, _| primary.declared = None);
     assert_eq!(world.condition(conditions::READY).0, "True");
 
@@ -141,7 +143,7 @@ fn what_the_primary_has_yet_to_make_keeps_the_store_from_being_ready() {
     assert_eq!(says(&world, conditions::DECLARED), refused());
     assert_eq!(says(&world, conditions::READY), refused());
 
-    // The same commit names an image that has it, and the primary is replaced last.
+    // The same spec change sets an image with the extension, but the primary is replaced last.
     world.store(|s| s.spec.postgres.image = "postgres:17-vector".into());
     let plan = world.plan();
     world.say(&plan);

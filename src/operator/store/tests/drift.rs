@@ -1,4 +1,5 @@
-//! What was placed lawfully is outside later: nodes relabelled, policies narrowed, volumes elsewhere.
+//! Tests residency enforcement when a compliant store drifts into a violation: relabeled nodes,
+//! narrowed policies and misplaced volumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use domicile_api::labels;
 use domicile_api::residency_policy::OnViolation;
 use domicile_rules::residency::{NodeFacts, locate};
 
-/// Two of three in the west, each on a node of its own, with local volumes; any of them may be primary.
+/// Returns a ready store with two instances in us-west and one in us-east, each on its own node
+/// with a local volume. Any of them may be the primary.
 pub(super) fn spread() -> World {
     let mut world = sample();
     world.local = true;
@@ -40,7 +42,7 @@ pub(super) fn spread() -> World {
     world
 }
 
-/// A node says that it is elsewhere, and its stamp follows.
+/// Changes a node's topology label and updates the verified region labels.
 pub(super) fn relabel(world: &mut World, name: &str, to: &str) {
     label(world, name, to);
     stamp(world);
@@ -52,7 +54,7 @@ fn label(world: &mut World, name: &str, to: &str) {
     labels.insert(labels::NODE_TOPOLOGY_REGION.into(), to.into());
 }
 
-/// Nodes are stamped as the operator's other controller does it.
+/// Updates the nodes' verified region labels, as the topology controller does.
 pub(super) fn stamp(world: &mut World) {
     for node in &mut world.seen.nodes {
         let found = locate(node, world.seen.regions.iter().map(AsRef::as_ref));
@@ -68,7 +70,7 @@ pub(super) fn stamp(world: &mut World) {
     }
 }
 
-/// One pass, as the operator makes it, and what the instances do then.
+/// Runs one reconciliation, lets the instances react, and returns the descriptions of the steps.
 pub(super) fn pass(world: &mut World) -> Vec<String> {
     let plan = world.plan();
     for step in &plan.steps {
@@ -110,7 +112,7 @@ pub(super) fn notes(world: &World, reason: &str) -> Vec<String> {
 fn a_standby_whose_node_moves_abroad_is_stopped_and_made_again_inside() {
     let mut world = spread();
     relabel(&mut world, "w2", "eu-central");
-    // Found: said, and told to leave.
+    // The violation is reported, and the instance is marked as leaving.
     let plan = world.plan();
     assert!(plan.again.is_some_and(|a| a <= GRACE.unsigned_abs()));
     pass(&mut world);
@@ -124,7 +126,8 @@ fn a_standby_whose_node_moves_abroad_is_stopped_and_made_again_inside() {
         "consumers-2 is on node w2: region eu-central is not permitted for Standby by ResidencyPolicy records (basis Policy: Records policy 12); permitted for Standby: us-east, us-west"
     );
     assert!(names(&world).contains("consumers-2"));
-    // Nobody counts on it any more: it goes before the grace is over, and another comes beside it.
+    // The instance has left the quorum, so it is fenced before the grace period ends. A new
+    // instance is then added.
     pass(&mut world);
     assert!(!names(&world).contains("consumers-2"));
     assert_eq!(notes(&world, reasons::FENCED).len(), 1);
@@ -142,9 +145,9 @@ fn a_standby_whose_node_moves_abroad_is_stopped_and_made_again_inside() {
     );
     assert!(
         world.seen.store.status.as_ref().unwrap().summary.as_deref() == Some("3/3"),
-        "whole again"
+        "all instances are ready again"
     );
-    // A person takes it away.
+    // A user deletes the retained PVC.
     world.seen.claims.retain(|c| c.name_any() != "consumers-2");
     world.seen.volumes.remove("consumers-2");
     world.settle();
@@ -175,7 +178,7 @@ fn a_primary_hands_over_first_and_its_old_copy_goes_then() {
     let old = primary(&world);
     relabel(&mut world, "w1", "eu-central");
     pass(&mut world);
-    assert!(names(&world).contains(&old), "it may hand over");
+    assert!(names(&world).contains(&old), "the primary gets time for a switchover");
     world.settle();
     assert_ne!(primary(&world), old);
     assert!(!names(&world).contains(&old));
@@ -224,7 +227,7 @@ fn fence_and_erase_erases_once_another_copy_is_durable() {
     world.seen.policy = Some(Arc::new(erasing));
     relabel(&mut world, "w2", "eu-central");
     pass(&mut world);
-    // The primary waits for standbys: nothing is erased now.
+    // Nothing is erased while the primary lacks the standbys for durable commits.
     let durable = |world: &mut World, is: bool| {
         world.store(|s| {
             for entry in &mut s.status.as_mut().unwrap().instances {
@@ -250,13 +253,14 @@ fn fence_and_erase_erases_once_another_copy_is_durable() {
     world.settle();
     assert_eq!(notes(&world, reasons::ERASED).len(), 1);
     let claims = world.seen.claims.iter().map(ResourceExt::name_any);
-    // The number is free again, and taken by the one that is made inside.
+    // The slot is free again, and the compliant replacement reuses it.
     let claims: BTreeSet<String> = claims.collect();
     assert_eq!(claims.len(), 3, "{claims:?}");
     assert_eq!(world.condition(conditions::READY).0, "True");
 }
 
-/// Kubernetes lets an end that has begun be shortened, and a kubelet that is told so kills what is left then.
+/// Kubernetes allows the grace period of a terminating pod to be shortened. The kubelet kills the
+/// remaining processes when it expires.
 #[test]
 fn an_end_that_has_begun_is_shortened_once_if_the_pod_is_outside() {
     let mut world = spread();
@@ -273,7 +277,7 @@ fn an_end_that_has_begun_is_shortened_once_if_the_pod_is_outside() {
             .iter()
             .any(|s| matches!(s, Step::Fence { name: n, .. } if *n == name))
     };
-    assert!(!fenced(&world), "inside, it has all its grace");
+    assert!(!fenced(&world), "a compliant pod keeps its full grace period");
     relabel(&mut world, &node, "eu-central");
     pass(&mut world);
     wait(&mut world, GRACE);
@@ -285,10 +289,10 @@ fn an_end_that_has_begun_is_shortened_once_if_the_pod_is_outside() {
         .find(|p| p.name_any() == name)
         .unwrap();
     pod.metadata.deletion_grace_period_seconds = Some(2);
-    assert!(!fenced(&world), "again");
+    assert!(!fenced(&world), "the pod is fenced only once");
 }
 
-/// Some storage systems keep blocks on other nodes than the one that uses them.
+/// Some storage systems keep blocks on nodes other than the one that uses the volume.
 #[test]
 fn a_volume_that_does_not_say_where_it_is_is_believed_only_if_somebody_vouches_for_it() {
     let mut world = spread();
@@ -319,7 +323,8 @@ fn a_volume_that_does_not_say_where_it_is_is_believed_only_if_somebody_vouches_f
 #[test]
 fn a_volume_that_only_nodes_outside_reach_is_given_up() {
     let mut world = spread();
-    // Bound by hand to a volume abroad, and its pod can't come up inside.
+    // The PVC was manually bound to a volume in a forbidden region, so its pod cannot be scheduled
+    // in a permitted one.
     world
         .seen
         .volumes
@@ -437,7 +442,7 @@ fn make(world: &mut World, drift: &Drift) {
     }
 }
 
-/// Who has got to where the policy, as it is now, doesn't permit it.
+/// Returns the instances whose nodes have moved to a region that the current policy forbids.
 fn outside(world: &World) -> Vec<String> {
     let Some(policy) = &world.seen.policy else {
         return vec![];
@@ -467,7 +472,7 @@ fn outside(world: &World) -> Vec<String> {
     .collect()
 }
 
-/// The mark by which the operator tells whether the geography around the store is another.
+/// Returns the fingerprint with which the operator detects topology changes that affect the store.
 fn mark(world: &World) -> u64 {
     let policies: Vec<_> = world.seen.policy.iter().cloned().collect();
     let geography = Geography {
@@ -483,8 +488,8 @@ fn mark(world: &World) -> u64 {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Whatever of the geography makes a pass do something else is in the mark: no store waits for a minute because
-    /// nobody thought that it was concerned.
+    /// Any topology change that alters the plan must alter the fingerprint. Otherwise the store
+    /// would not be reconciled until the next resync.
     #[test]
     fn a_plan_that_changes_has_a_mark_that_does(
         drifts in proptest::collection::vec(proptest::option::of(drift()), 1..8)
@@ -494,7 +499,7 @@ proptest! {
             let (steps, before) = (world.plan().steps, mark(&world));
             let asked = (world.now, names(&world));
             match &drift {
-                // The stamp follows later, or never.
+                // The verified region labels are updated later, or never.
                 None => stamp(&mut world),
                 Some(Drift::Relabel(n, r)) => {
                     let name = world.seen.nodes[*n].name.clone();
@@ -509,8 +514,9 @@ proptest! {
         }
     }
 
-    /// Whatever happens: after it, nothing runs outside for longer than the grace and two passes; nothing runs inside
-    /// that is stopped for being outside; the primary's volume is never deleted; and the operator comes to rest.
+    /// For any sequence of drifts, no instance violates the policy for longer than the grace period
+    /// plus two reconciliations, no compliant instance is fenced, the primary's PVC is never
+    /// deleted, and the reconciliation converges.
     #[test]
     fn nothing_stays_outside_and_nothing_inside_is_stopped(drifts in proptest::collection::vec(drift(), 1..8)) {
         let mut world = spread();
@@ -519,13 +525,14 @@ proptest! {
             let before: Timestamp = world.now;
             for round in 0..6 {
                 let unlawful = outside(&world);
-                // As reported, in the highest term: what is on record follows with the pass.
+                // Use the reported primary with the highest term. The recorded primary catches up
+                // during the reconciliation.
                 let leader = primary::of(&world.seen.store).map(|l| l.name.to_owned());
                 let told = world.told.len();
                 let plan = world.plan();
                 for step in &plan.steps {
                     if let Step::Delete { object: Object::Claim, name, .. } = step {
-                        prop_assert!(Some(name) != leader.as_ref(), "the primary's volume");
+                        prop_assert!(Some(name) != leader.as_ref(), "deleted the primary's PVC");
                     }
                     world.execute(step);
                 }
@@ -535,7 +542,7 @@ proptest! {
                 for name in &fenced {
                     let volume = world.told.iter().any(|(_, n)| n.starts_with(&format!("{name} is being fenced because of a residency \
                          violation: the volume of")));
-                    prop_assert!(unlawful.contains(name) || volume, "{name} was inside: {:?}", world.told);
+                    prop_assert!(unlawful.contains(name) || volume, "{name} was compliant: {:?}", world.told);
                 }
                 world.say(&plan);
                 world.run_pods();

@@ -1,4 +1,4 @@
-//! A store that clients outside the cluster reach, and one that they don't any more.
+//! Tests enabling, changing and disabling access to a store from outside the Kubernetes cluster.
 
 use serde_json::{Value, json};
 
@@ -26,7 +26,7 @@ fn service<'a>(world: &'a mut World, instance: &str) -> &'a mut Value {
     &mut world.seen.children.get_mut(&key).unwrap().data
 }
 
-/// As the cloud does.
+/// Assigns addresses to the external Services, as a cloud provider does.
 fn balance(world: &mut World) {
     for instance in ["consumers-1", "consumers-2", "consumers-3"] {
         service(world, instance)["status"] =
@@ -71,11 +71,11 @@ fn instances_have_names_outside_and_lose_them_again() {
     assert_eq!(annotations[hostname], "consumers-1.db.example.com");
     assert_eq!(annotations["example.com/scheme"], "internal");
 
-    // Who may connect is taken out, and not only left out.
+    // The source ranges must be cleared explicitly, not merely omitted from the update.
     reach(&mut world, &json!({ "type": "LoadBalancer" }));
     let spec = &service(&mut world, "consumers-1")["spec"];
     assert!(spec["loadBalancerSourceRanges"].is_null(), "{spec}");
-    // A Service can't lose its address, so it's made anew.
+    // The cluster IP of a Service is immutable, so the Service is recreated.
     reach(&mut world, &json!({ "type": "Headless" }));
     assert_eq!(
         service(&mut world, "consumers-1")["spec"]["clusterIP"],

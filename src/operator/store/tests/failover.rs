@@ -1,4 +1,5 @@
-//! The operator beside instances that decide for themselves: it follows, replaces, takes away, and never leads.
+//! Tests how the operator reacts to failovers and switchovers, which the instances decide on their
+//! own, and how it replaces and removes instances safely.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
@@ -87,7 +88,8 @@ fn while_nobody_serves_the_last_primary_is_kept_and_the_instances_words_are_told
 fn a_primary_that_no_majority_hears_is_not_available() {
     let mut world = sample();
     world.settle();
-    // It is cut off with its node, from the API server too: what it said last stands.
+    // The primary's node is partitioned, also from the API server, so its last report remains in
+    // the status.
     world.store(|s| {
         for entry in &mut s.status.as_mut().unwrap().instances {
             if entry.name != "consumers-1" {
@@ -108,7 +110,7 @@ fn a_primary_that_no_majority_hears_is_not_available() {
         message,
         "primary consumers-1 is not available; consumers-2: no heartbeat from consumers-1; consumers-3: no heartbeat from consumers-1"
     );
-    // With one of them it is a majority.
+    // With one standby, the primary has a majority.
     world.store(|s| s.status.as_mut().unwrap().instances[1].no_primary = None);
     let plan = world.plan();
     world.say(&plan);
@@ -129,7 +131,7 @@ fn a_primary_whose_commits_wait_is_not_available() {
         let (status, reason, _) = world.condition(conditions::AVAILABLE);
         (status, reason)
     };
-    // Under Preferred commits pass, although they aren't durable.
+    // With `Preferred` durability, commits succeed although they are not durable.
     assert_eq!(told(None).0, "True");
     let waits = ("False".to_owned(), reasons::STANDBYS_MISSING.to_owned());
     assert_eq!(told(Some(true)), waits);
@@ -168,7 +170,7 @@ fn who_may_be_primary_follows_policy_and_certainty() {
         status.instances.iter().map(|i| i.may_be_primary).collect()
     };
     assert_eq!(may(&world), [Some(true), Some(true), Some(false)]);
-    // Another Region claims the first node, too.
+    // A second Region also matches the first node, which makes its location ambiguous.
     let mut other = (*super::world::region("us-gulf")).clone();
     other.spec.nodes.labels = world.seen.regions[2].spec.nodes.labels.clone();
     world.seen.regions.push(other.into());
@@ -177,9 +179,9 @@ fn who_may_be_primary_follows_policy_and_certainty() {
     assert_eq!(
         may(&world),
         [Some(true), Some(true), Some(false)],
-        "as before"
+        "eligibility is unchanged"
     );
-    // Nobody else's node says that it is abroad.
+    // Only the first node is relabeled into a forbidden region.
     world.seen.regions.pop();
     let abroad = (
         labels::NODE_TOPOLOGY_REGION.to_owned(),
@@ -189,7 +191,7 @@ fn who_may_be_primary_follows_policy_and_certainty() {
     let plan = world.plan();
     world.say(&plan);
     assert!(may(&world).contains(&Some(true)) && may(&world)[0] == Some(false));
-    // A policy that is away for a moment takes nobody's right.
+    // A briefly missing policy does not change eligibility.
     let mut world = sample();
     world.settle();
     world.seen.policy = None;
@@ -212,7 +214,7 @@ fn a_parameter_that_needs_a_restart_restarts_each_pod_once() {
     pending(&mut world);
     assert!(
         world.plan().steps.is_empty(),
-        "nothing has changed since they were made"
+        "the parameters have not changed since the pods were created"
     );
     world.store(|s| {
         s.spec.postgres.parameters = [("max_connections".to_owned(), "50".to_owned())].into();
@@ -226,7 +228,8 @@ fn a_parameter_that_needs_a_restart_restarts_each_pod_once() {
         }
         world.say(&plan);
         world.run_pods();
-        // It is never taken over, as with a lowered max_connections on a standby.
+        // The restart never applies the parameter, as with a lowered `max_connections` on a
+        // standby.
         pending(&mut world);
     }
     assert_eq!(
@@ -267,8 +270,8 @@ fn one_that_goes_is_told_first_and_goes_when_nobody_counts_on_it() {
     world.say(&plan);
     assert_eq!(leaving(&world), Some(true));
     let plan = world.plan();
-    assert!(deleted(&plan).is_empty(), "it is still a voter");
-    // The others have agreed without it, but in an older term: that says nothing of now.
+    assert!(deleted(&plan).is_empty(), "the instance is still a voter");
+    // A configuration without the instance does not count if it is from an earlier term.
     world.run_pods();
     let agreed = world
         .seen
@@ -290,7 +293,7 @@ fn one_that_goes_is_told_first_and_goes_when_nobody_counts_on_it() {
             .term -= 1;
     });
     assert!(deleted(&world.plan()).is_empty());
-    // The last primary has taken back what it said, and the next one has said nothing yet.
+    // The old primary has withdrawn its configuration, and the new one has not reported any yet.
     let said = world.seen.store.status.clone();
     world.store(|s| {
         let status = s.status.as_mut().unwrap();
@@ -322,10 +325,10 @@ fn a_primary_whose_region_is_not_asked_for_hands_over_and_goes() {
     assert_eq!(world.condition(conditions::READY).0, "True");
 }
 
-/// An instance's node is gone for good, with its volume.
+/// Simulates the permanent loss of an instance's node and its local volume.
 fn lose(world: &mut World, name: &str) {
     world.seen.nodes.retain(|n| n.name != "w9");
-    // Made anew, it waits for a node.
+    // The recreated pod stays unscheduled.
     world.seen.pods.retain(|p| p.name_any() != name);
     for step in world.plan().steps {
         if matches!(step, Step::Create(Object::Pod, _)) {
@@ -355,7 +358,7 @@ fn a_volume_lost_with_its_node_is_made_anew() {
     let mut world = sample();
     world.settle();
     lose(&mut world, "consumers-2");
-    assert!(deleted(&world.plan()).is_empty(), "it may come back");
+    assert!(deleted(&world.plan()).is_empty(), "the node may still come back");
     let plan = at(&world, late);
     assert_eq!(deleted(&plan), ["Claim consumers-2", "Pod consumers-2"]);
     let before: Vec<_> = world.seen.claims.iter().map(ResourceExt::uid).collect();
@@ -374,12 +377,12 @@ fn a_volume_lost_with_its_node_is_made_anew() {
 #[test]
 fn no_volume_is_given_up_that_may_be_the_last_good_copy() {
     let late = NOW + SignedDuration::from_secs(3600);
-    // The primary's own.
+    // The primary's PVC is kept.
     let mut world = sample();
     world.settle();
     lose(&mut world, "consumers-1");
     assert!(deleted(&at(&world, late)).is_empty());
-    // Another has taken over: then it's one among others.
+    // After a failover, it is treated like any standby's PVC.
     world.run_pods();
     lose(&mut world, "consumers-1");
     world.store(|s| {
@@ -394,7 +397,8 @@ fn no_volume_is_given_up_that_may_be_the_last_good_copy() {
         deleted(&at(&world, late)),
         ["Claim consumers-1", "Pod consumers-1"]
     );
-    // The other standby isn't there, or commits wait, or the primary doesn't serve.
+    // The PVC is kept if the other standby is missing, commits are not durable, or the primary is
+    // not ready.
     for spoil in [
         (|w: &mut World| w.seen.pods.retain(|p| p.name_any() != "consumers-3")) as fn(&mut World),
         |w| w.store(|s| s.status.as_mut().unwrap().instances[0].durable = Some(false)),
@@ -406,7 +410,7 @@ fn no_volume_is_given_up_that_may_be_the_last_good_copy() {
         spoil(&mut world);
         assert!(deleted(&at(&world, late)).is_empty());
     }
-    // Of two copies, a serving primary has everything.
+    // With two instances, a ready primary has all the data.
     let mut world = World::new(&[("us-west", 1), ("us-east", 1)]);
     world.settle();
     lose(&mut world, "consumers-2");
@@ -428,7 +432,7 @@ fn ask(world: &mut World, annotation: &str, value: &str) {
     });
 }
 
-/// Whether it was removed, and what was told.
+/// Returns whether the plan removes an annotation, and the events that it emits.
 fn answered(world: &World, now: Timestamp) -> (bool, Vec<String>) {
     let steps = at(world, now).steps;
     let told = steps.iter().filter_map(|s| match s {
@@ -453,7 +457,7 @@ fn a_switchover_is_waited_for_and_refused_in_words() {
         "{told:?}"
     );
     ask(&mut world, labels::PROMOTE, "consumers-1");
-    assert_eq!(answered(&world, NOW), (true, vec![]), "it is the primary");
+    assert_eq!(answered(&world, NOW), (true, vec![]), "the target is already the primary");
     ask(&mut world, labels::PROMOTE, "consumers-9");
     let (removed, told) = answered(&world, NOW);
     assert!(
@@ -524,8 +528,9 @@ fn a_failover_is_told_once() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// Whatever pods, nodes and placements come and go: no claim is deleted unless it was lost or its instance is
-    /// not wanted, never the primary's, at most one pod that is ready goes at a time, and the term never falls.
+    /// For any sequence of pod, node and placement changes, only lost PVCs are deleted and never
+    /// the primary's, at most one ready pod that is not leaving is deleted at a time, and the term
+    /// never decreases.
     #[test]
     fn the_primary_and_its_volume_are_never_taken_away(
         events in proptest::collection::vec((0..6usize, 0..3usize), 1..8),
@@ -562,7 +567,7 @@ proptest! {
                     }
                     if let Step::Delete { object, name, .. } = step {
                         if *object == Object::Claim {
-                            prop_assert!(*name != old, "the primary's volume");
+                            prop_assert!(*name != old, "deleted the primary's PVC");
                             prop_assert!(world.seen.volumes.contains_key(name), "{} isn't lost", name);
                         }
                         down += usize::from(*object == Object::Pod && ready(name) && !leaving(name));

@@ -1,4 +1,4 @@
-//! Letting a deleted store go.
+//! Tests the removal of a deleted store's finalizer.
 
 use serde_json::json;
 
@@ -17,7 +17,7 @@ async fn a_store_that_changes_while_it_goes_is_looked_at_again() {
     store.metadata.finalizers = Some(vec![labels::STORE_FINALIZER.to_owned()]);
     store.metadata.resource_version = Some("1".to_owned());
     let mut there = serde_json::to_value(&store).unwrap();
-    // An instance has written what it says of itself.
+    // An instance has updated its status since the store was observed.
     there["metadata"]["resourceVersion"] = json!("2");
     server.insert(STORE, there);
     let left = || server.get(STORE)["metadata"]["finalizers"].clone();

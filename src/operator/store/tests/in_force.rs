@@ -1,4 +1,5 @@
-//! When what was asked for is in force, and who is restarted for it.
+//! Tests how parameter and image changes affect the `Ready` condition, and which instances are
+//! restarted to apply them.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use super::world::{World, sample};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::privacy_data_store::InstanceStatus;
 
-/// Has instances say something of their parameters; `hash` is that of the present ones.
+/// Updates the status of the named instances. `update` receives the hash of the current parameters.
 fn tell(world: &mut World, names: &[&str], say: impl Fn(&mut InstanceStatus, &str)) {
     let hash = build::parameters_hash(&world.seen.store);
     world.store(|s| {
@@ -30,7 +31,7 @@ fn read_and_waits(entry: &mut InstanceStatus, hash: &str) {
     (entry.parameters, entry.pending_restart) = (Some(hash.to_owned()), Some(true));
 }
 
-/// A store whose instances run with what was asked for, and then something else is.
+/// Returns a ready store whose `max_connections` has just been changed in the spec.
 fn changed() -> World {
     let mut world = sample();
     world.settle();
@@ -54,7 +55,7 @@ fn ready(world: &World) -> (String, String, String) {
     world.condition(conditions::READY)
 }
 
-/// One pass. Who is restarted.
+/// Runs one reconciliation and returns the deleted objects.
 fn pass(world: &mut World) -> Vec<String> {
     let plan = world.plan();
     for step in &plan.steps {
@@ -86,7 +87,8 @@ fn ready_waits_for_changed_parameters_and_the_primary_is_restarted_last_and_once
         .observed_generation;
     assert_eq!(told, world.seen.store.metadata.generation);
 
-    // Two know that they need a restart. The third might be one that goes first.
+    // Two instances report a pending restart. The operator waits for the third, which might have to
+    // restart first.
     tell(&mut world, &ALL[..2], read_and_waits);
     assert!(pass(&mut world).is_empty());
     tell(&mut world, &ALL[2..], read_and_waits);
@@ -115,7 +117,7 @@ fn what_one_copy_could_not_start_with_is_not_tried_on_the_primary() {
     tell(&mut world, &ALL, read_and_waits);
     assert_eq!(pass(&mut world), ["Pod consumers-2"]);
     pass(&mut world);
-    // It is ready a moment before it says how it began.
+    // The pod becomes ready shortly before the instance reports which parameters it started with.
     tell(&mut world, &ALL[1..2], |e, _| e.ready = Some(false));
     let running = |world: &mut World| {
         world.run_pods();
@@ -145,7 +147,7 @@ fn what_one_copy_could_not_start_with_is_not_tried_on_the_primary() {
     assert_eq!(world.condition(conditions::STALLED).0, "True");
     assert_eq!(world.condition(conditions::AVAILABLE).0, "True");
 
-    // Taken back, they are read without a restart.
+    // The reverted parameters are reloaded without a restart.
     ask(&mut world, "100");
     assert!(pass(&mut world).is_empty());
     assert_eq!(ready(&world).1, reasons::PARAMETERS_REFUSED);
@@ -171,12 +173,13 @@ fn parameters_that_are_left_out_are_told_and_the_others_come_into_force() {
 #[test]
 fn who_began_with_what_the_volume_remembered_is_restarted_once() {
     let mut world = changed();
-    // Made since the change, as all pods of a store that takes its volumes up again.
+    // The pods were created after the change, like all pods of a store that adopts retained
+    // volumes.
     world.seen.pods.clear();
     world.settle();
     tell(&mut world, &ALL, read_and_waits);
     assert_eq!(pass(&mut world), ["Pod consumers-2"]);
-    // What the pod before it said last doesn't count.
+    // The last report of the previous pod is ignored.
     tell(&mut world, &ALL[1..2], |e, _| e.ready = Some(false));
     for _ in 0..3 {
         assert!(pass(&mut world).is_empty());
@@ -204,7 +207,7 @@ fn ready_waits_for_pods_of_the_new_description() {
 fn an_older_instance_manager_that_says_nothing_of_parameters_keeps_no_store_from_ready() {
     let mut world = sample();
     world.settle();
-    // Of something that a restart didn't bring.
+    // The instances report a pending restart for a setting that a restart did not apply.
     tell(&mut world, &ALL, |e, _| e.pending_restart = Some(true));
     assert!(pass(&mut world).is_empty());
     assert_eq!(ready(&world).0, "True");

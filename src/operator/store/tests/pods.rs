@@ -1,4 +1,4 @@
-//! What pods ask of their cluster, and the password that applications connect with.
+//! Tests the pods, NetworkPolicies, PodDisruptionBudget and application Secret of a store.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -87,7 +87,7 @@ fn a_pod_asks_for_what_its_platform_lets_it_ask() {
         json!([{ "name": "common" }])
     );
     store.spec.postgres.image_pull_secrets = vec![named("own")];
-    // A quota that counts an amount wants it of every container.
+    // A ResourceQuota on a resource requires every container to specify it.
     let resources =
         json!({ "requests": { "memory": "1Gi" }, "limits": { "cpu": "2", "memory": "1Gi" } });
     store.spec.resources = serde_json::from_value(resources.clone()).unwrap();
@@ -209,10 +209,10 @@ fn a_restore_that_is_called_off_before_it_began_keeps_nobody_waiting() {
         let pods = world.seen.pods.iter().filter(restores);
         pods.map(ResourceExt::name_any).collect()
     };
-    // The first pod is made, and waits for what it is to restore.
+    // The first pod is created and waits for its restore request.
     while restoring(&world).is_empty() {
         let plan = world.plan();
-        assert!(!plan.steps.is_empty(), "nothing restores");
+        assert!(!plan.steps.is_empty(), "no pod with a restore container was planned");
         for step in &plan.steps {
             world.execute(step);
         }
@@ -221,7 +221,7 @@ fn a_restore_that_is_called_off_before_it_began_keeps_nobody_waiting() {
     world.settle();
     assert_eq!(restoring(&world), Vec::<String>::new());
     assert_eq!(world.condition(conditions::READY).0, "True");
-    // A pod that has restored stays, whatever the manifest says by then.
+    // A pod that has completed the restore is kept, even if `spec.restore` is removed.
     let mut restored = sample();
     restored.store(asks);
     restored.settle();
@@ -232,14 +232,14 @@ fn a_restore_that_is_called_off_before_it_began_keeps_nobody_waiting() {
     assert_eq!(restoring(&restored), before);
 }
 
-/// Hours of restoring would begin anew on another node.
+/// An eviction would make hours of restore work start over on another node.
 #[test]
 fn only_a_pod_that_restores_is_kept_from_autoscalers() {
     let mut world = sample();
     let kept = |world: &World| -> Vec<String> {
         let keeps = |pod: &&Pod| {
             let says = |name, value| pod.annotations().get(name).is_some_and(|v| v == value);
-            // As Cluster Autoscaler and Karpenter document them.
+            // These are the annotations that Cluster Autoscaler and Karpenter document.
             let both = [
                 says("cluster-autoscaler.kubernetes.io/safe-to-evict", "false"),
                 says("karpenter.sh/do-not-disrupt", "true"),
@@ -256,7 +256,7 @@ fn only_a_pod_that_restores_is_kept_from_autoscalers() {
     assert_eq!(world.seen.pods.len(), 3);
     let status = world.seen.store.status.as_ref().unwrap();
     assert_eq!(kept(&world), [status.primary.clone().unwrap()]);
-    // One that is made after it was restored.
+    // Pods created after the restore are not protected.
     world.seen.pods.clear();
     world.settle();
     assert_eq!(world.seen.pods.len(), 3);
@@ -266,7 +266,8 @@ fn only_a_pod_that_restores_is_kept_from_autoscalers() {
     assert_eq!(kept(&never_restored), Vec::<String>::new());
 }
 
-/// Without either of two, commits wait: whoever empties a node is kept waiting instead, and told what to do.
+/// With two instances, losing either blocks commits. The PodDisruptionBudget blocks the drain
+/// instead, and explains the remedy.
 #[test]
 fn an_eviction_waits_where_commits_would() {
     let budget = |world: &World| {
@@ -278,7 +279,7 @@ fn an_eviction_waits_where_commits_would() {
     for (instances, at_least) in [(1, 0), (2, 2), (3, 2), (5, 4)] {
         let mut world = World::new(&[("us-west", instances)]);
         world.settle();
-        assert_eq!(budget(&world).0, at_least, "of {instances}");
+        assert_eq!(budget(&world).0, at_least, "with {instances} instances");
     }
     let mut world = World::new(&[("us-west", 2)]);
     world.settle();
@@ -289,7 +290,7 @@ fn an_eviction_waits_where_commits_would() {
         world.condition(conditions::DURABLE).2
     };
     assert!(!durable(&mut world).contains("evicted"));
-    // Somebody begins to empty the standby's node.
+    // A user cordons the standby's node.
     let node = world.seen.pods[1].spec.clone().unwrap().node_name.unwrap();
     let closed = world.seen.nodes.iter_mut().find(|n| n.name == node);
     closed.unwrap().usable = false;
@@ -304,7 +305,7 @@ fn an_eviction_waits_where_commits_would() {
     assert!(!durable(&mut world).contains("evicted"));
 }
 
-/// A bot raises a tag by night, and no instance could start with that image.
+/// A dependency bot may bump the tag to a major version with which no instance can start.
 #[test]
 fn an_image_of_another_major_version_ends_no_pod() {
     let mut world = World::new(&[("us-west", 2)]);
@@ -322,7 +323,7 @@ fn an_image_of_another_major_version_ends_no_pod() {
     );
     assert!(message.contains("keep running postgres:17"), "{message}");
     assert_eq!(world.condition(conditions::AVAILABLE).0, "True");
-    // A pod that is lost meanwhile comes back with the image that works.
+    // A pod that is lost in the meantime is recreated with the working image.
     world.seen.pods.clear();
     world.settle();
     let images = world.images();
@@ -333,7 +334,7 @@ fn an_image_of_another_major_version_ends_no_pod() {
     assert_eq!(world.condition(conditions::READY).0, "True");
 }
 
-/// Its tag says nothing: the standby tries it, and the primary doesn't.
+/// The tag does not reveal the version, so the standby tries the image, but the primary never does.
 #[test]
 fn an_image_that_a_standby_cannot_start_with_is_taken_back() {
     let mut world = World::new(&[("us-west", 2)]);

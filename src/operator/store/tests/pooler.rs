@@ -1,4 +1,4 @@
-//! A store with poolers, and without them again.
+//! Tests adding, configuring and removing a store's poolers.
 
 use serde_json::json;
 
@@ -8,14 +8,15 @@ use super::world::{World, sample};
 use domicile_api::conditions::{POOLS_FIT, READY};
 use domicile_api::labels;
 
-/// As the Deployment's controller says it.
+/// Sets the number of available poolers, as the Deployment controller does.
 fn serve(world: &mut World, poolers: i64) {
     let key = (ChildKind::Deployment, "consumers-pooler".to_owned());
     let found = world.seen.children.get_mut(&key).unwrap();
     found.data["status"] = json!({ "availableReplicas": poolers });
 }
 
-/// An image that the cluster forbids, for example: instances are tended all the same.
+/// Instances must still be reconciled if a pooler step fails, for example because the cluster
+/// forbids the image.
 #[test]
 fn nothing_else_rests_on_a_pooler() {
     let mut world = sample();
@@ -52,7 +53,7 @@ fn poolers_are_where_copies_may_be_and_go_with_all_that_is_theirs() {
 
     let key = (ChildKind::Deployment, "consumers-pooler".to_owned());
     let template = &world.seen.children[&key].data["spec"]["template"];
-    // They are no instances, and nobody takes them for one.
+    // Poolers lack the store label, so they are never mistaken for instances.
     assert!(template["metadata"]["labels"].get(labels::STORE).is_none());
     let nodes = template["spec"]["affinity"].to_string();
     assert!(
@@ -66,7 +67,7 @@ fn poolers_are_where_copies_may_be_and_go_with_all_that_is_theirs() {
     assert_eq!(
         world.seen.certificates["consumers-pooler"].names.len(),
         4,
-        "its own name alone"
+        "the certificate covers only the pooler Service"
     );
 
     world.store(|s| s.spec.pooler = None);

@@ -1,4 +1,5 @@
-//! What released versions made of a store is still there after an upgrade: `released/COMMIT.json` has all of its objects.
+//! Tests that an upgrade preserves the objects that released versions created for a store.
+//! `released/COMMIT.json` holds those objects for each release.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,8 @@ use super::super::nodes::Witnesses;
 use super::world::{settings, store};
 use domicile_rules::placement::Placed;
 
-/// The same as those files have it: pods, their volumes' claims, and what else the store has but Secrets.
+/// Builds the same set of objects as the JSON files hold: pods, PVCs and all child objects except
+/// Secrets.
 fn objects() -> Vec<Value> {
     let store = store(&[("us-west", 2), ("us-east", 1)]);
     let places = [
@@ -38,7 +40,8 @@ fn objects() -> Vec<Value> {
     pods.chain(children).collect()
 }
 
-/// What of `before` isn't so any more: where, and what it was. Things with names are compared by them, whatever their order.
+/// Appends the path and both values of every field in `before` that differs in `current`. Lists of
+/// named items are compared by name, regardless of order.
 fn changed(before: &Value, now: &Value, path: &str, found: &mut Vec<String>) {
     match (before, now) {
         (Value::Object(before), Value::Object(_)) => {
@@ -50,7 +53,7 @@ fn changed(before: &Value, now: &Value, path: &str, found: &mut Vec<String>) {
             if before.iter().all(|v| v["name"].is_string()) =>
         {
             for value in before {
-                // A volume can be mounted at several places.
+                // A volume can be mounted at several paths.
                 let same = |other: &&Value| {
                     other["name"] == value["name"] && other["mountPath"] == value["mountPath"]
                 };
@@ -66,7 +69,8 @@ fn changed(before: &Value, now: &Value, path: &str, found: &mut Vec<String>) {
 
 #[test]
 fn a_store_of_a_released_version_keeps_all_that_it_had() {
-    // On purpose: the program outgrew its volume, and the first container asks for what the main one does.
+    // Intentional changes: the binary outgrew its volume, and the init container requests the same
+    // resources as the main container.
     let outgrown = [
         r#"initContainers/install/resources/requests: {"cpu":"10m","memory":"16Mi"} is null"#,
         r#"volumes/bin/emptyDir/sizeLimit: "128Mi" is "512Mi""#,

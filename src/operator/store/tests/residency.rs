@@ -1,4 +1,4 @@
-//! What the operator itself refuses, with no admission policy there.
+//! Tests the residency checks that the operator performs itself, without any admission policy.
 
 use std::sync::Arc;
 
@@ -10,7 +10,8 @@ use domicile_api::conditions::{self, reasons};
 use domicile_api::{ResidencyPolicy, labels};
 use domicile_rules::residency::volumes::Class;
 
-/// Every instance where the ceiling permits it, and the primary.
+/// Limits the store's namespace to the ResidencyPolicy `name`. `None` means that this policy does
+/// not exist.
 fn held_to(world: &mut World, ceiling: Option<ResidencyPolicy>, name: &str) {
     world
         .seen
@@ -74,8 +75,8 @@ fn a_store_within_its_namespaces_policy_is_made() {
     assert_eq!(world.condition(conditions::READY).0, "True");
 }
 
-/// The label comes to a namespace with a running store: what is outside now is said, nothing new is made there, and
-/// a pod that ends there isn't made again.
+/// The namespace is labeled while the store is running. The new violation is reported, and no pod
+/// is created or recreated in the forbidden region.
 #[test]
 fn under_a_later_ceiling_nothing_is_made_outside_again() {
     let mut world = sample();
@@ -96,7 +97,7 @@ fn under_a_later_ceiling_nothing_is_made_outside_again() {
             .pods
             .iter()
             .all(|p| p.labels()[labels::REGION] == "us-west"),
-        "made again outside"
+        "a pod was recreated in a forbidden region"
     );
     assert!(
         world
@@ -104,7 +105,7 @@ fn under_a_later_ceiling_nothing_is_made_outside_again() {
             .pods
             .iter()
             .any(|p| p.labels()[labels::REGION] == "us-west"),
-        "what is lawful goes on"
+        "compliant pods keep running"
     );
 }
 

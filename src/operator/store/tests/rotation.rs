@@ -1,4 +1,4 @@
-//! A certificate authority is replaced: nobody is locked out at any moment, and it comes to an end.
+//! Tests that a CA rotation completes and never locks out an instance.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +40,7 @@ fn certified(world: &World) -> (String, String) {
     (reason, message)
 }
 
-/// The authorities that are trusted, the one that signs first.
+/// Returns the trusted CAs, with the active one first.
 fn bundle(world: &World) -> &str {
     &world.seen.authorities.as_ref().unwrap().bundle
 }
@@ -73,7 +73,7 @@ fn an_authority_is_announced_signs_and_takes_the_place_of_the_former() {
     );
     ask(&mut world, "1h");
     world.settle();
-    assert!(!asked(&world), "it is under way");
+    assert!(!asked(&world), "the annotation is removed once the rotation starts");
     assert_eq!(bundle(&world), "ca-1+ca-2");
     assert_eq!(signers(&world), one("ca-1"));
     assert_eq!(
@@ -92,7 +92,7 @@ fn an_authority_is_announced_signs_and_takes_the_place_of_the_former() {
     world.settle();
     assert_eq!(signers(&world), one("ca-2"));
     assert_eq!(bundle(&world), "ca-2");
-    assert_ne!(world.seen.app_secret, app, "clients get it too");
+    assert_ne!(world.seen.app_secret, app, "the application Secret gets the new bundle");
     assert_eq!(certified(&world).0, reasons::AS_SPECIFIED);
     assert_eq!(
         reasons_told(&world),
@@ -123,7 +123,7 @@ fn it_waits_for_whoever_has_not_read_it_and_says_for_whom() {
     world.run_pods();
     world.unread = ["consumers-3".to_owned()].into();
     world.settle();
-    assert_eq!(bundle(&world), "ca-2+ca-1", "the old one is still used");
+    assert_eq!(bundle(&world), "ca-2+ca-1", "the old CA is still in use");
     assert_eq!(
         certified(&world).1,
         "CA rotation in progress: CA ca-2 is active, and the previous CA remains trusted until all instances use new certificates; \
@@ -143,7 +143,7 @@ fn it_waits_for_whoever_has_not_read_it_and_says_for_whom() {
     );
     ask(&mut world, "0s");
     world.settle();
-    assert!(asked(&world), "one after the other");
+    assert!(asked(&world), "a new rotation waits for the current one");
     world.unread.clear();
     world.run_pods();
     world.settle();
@@ -155,7 +155,7 @@ fn one_that_ends_within_half_a_year_is_replaced_unasked_and_certificates_are_ren
     let mut world = settled();
     world.now += SignedDuration::from_hours(24 * (3650 - 181));
     world.settle();
-    assert_eq!(bundle(&world), "ca-1", "certificates alone were renewed");
+    assert_eq!(bundle(&world), "ca-1", "only the certificates were renewed");
     world.now += SignedDuration::from_hours(48);
     world.settle();
     assert_eq!(bundle(&world), "ca-1+ca-2");
@@ -192,7 +192,7 @@ fn a_lost_authority_is_made_anew_and_instances_still_know_each_other() {
     world.unread = ["consumers-2".to_owned()].into();
     world.settle();
     assert_eq!(bundle(&world), "ca-2+ca-1");
-    assert_eq!(signers(&world), one("ca-1"), "consumers-2 doesn't trust it");
+    assert_eq!(signers(&world), one("ca-1"), "consumers-2 does not trust the new CA yet");
     world.unread.clear();
     world.run_pods();
     world.settle();
@@ -261,7 +261,7 @@ fn turn() -> impl Strategy<Value = Turn> {
     ]
 }
 
-/// What the instances that run have read: whom they trust, and who signed what they show.
+/// Returns the trusted CAs and the certificate's signer that each running instance reports.
 fn read(world: &World) -> BTreeMap<String, (Vec<String>, String)> {
     let entries = world.seen.store.status.iter().flat_map(|s| &s.instances);
     entries
@@ -276,8 +276,9 @@ fn read(world: &World) -> BTreeMap<String, (Vec<String>, String)> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Whatever is asked, lost or slow: any two instances know each other at every moment, after every single step; and
-    /// once everybody reads, one authority is left, which has signed everything.
+    /// For any sequence of rotation requests, lost CAs and slow Secret updates, all instances trust
+    /// each other after every step. Once all Secrets have been reloaded, one CA remains and has
+    /// signed every certificate.
     #[test]
     fn any_two_instances_know_each_other_at_every_moment(turns in proptest::collection::vec(turn(), 1..30)) {
         let mut world = settled();
@@ -287,7 +288,7 @@ proptest! {
             let read = read(world);
             for (a, (_, signer)) in &read {
                 for (b, (trusts, _)) in &read {
-                    prop_assert!(trusts.contains(signer), "{} trusts {:?} and {} shows {}", b, trusts, a, signer);
+                    prop_assert!(trusts.contains(signer), "{} trusts {:?} but {} is signed by {}", b, trusts, a, signer);
                 }
             }
             Ok(())
@@ -312,7 +313,7 @@ proptest! {
                     world.seen.secrets.remove("consumers-ca");
                 }
                 Turn::Kill(n) => {
-                    // It comes back with what its Secret holds then.
+                    // The recreated pod starts with the current content of its Secret.
                     let name = format!("consumers-{}", n + 1);
                     world.seen.pods.retain(|p| p.name_any() != name);
                     world.unread.remove(&name);
@@ -325,7 +326,7 @@ proptest! {
                     world.unread.insert(name);
                 }
                 Turn::Pass(steps) => {
-                    // Perhaps interrupted.
+                    // The reconciliation may be interrupted after any step.
                     let plan = world.plan();
                     for step in plan.steps.iter().take(usize::from(*steps)) {
                         world.execute(step);
@@ -337,7 +338,8 @@ proptest! {
             }
             let late = matches!(turn, Turn::Wait(_)) && world.seen.certificates.values().any(|f| f.ending(world.now));
             if late {
-                // Nobody renewed for two months: that is another promise's matter.
+                // No certificate was renewed for two months, which is outside the scope of this
+                // property.
                 return Ok(());
             }
             known(&world)?;

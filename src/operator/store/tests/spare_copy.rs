@@ -1,4 +1,4 @@
-//! Nodes that are emptied, of a store that can't do without one of its two instances.
+//! Tests node drains for a two-instance store that needs both instances for every commit.
 
 use kube::ResourceExt;
 
@@ -8,7 +8,7 @@ use domicile_api::conditions::{DURABLE, READY};
 use domicile_api::labels;
 use domicile_api::privacy_data_store::{DeletionPolicy, Durability};
 
-/// Two instances in the west, on the disks of their nodes, and a third node that is free.
+/// Returns two instances in us-west with local volumes, and a third node that is free.
 fn two() -> World {
     let mut world = World::new(&[("us-west", 2)]);
     world.local = true;
@@ -38,7 +38,7 @@ fn node_of(world: &World, instance: &str) -> String {
     pod.unwrap().spec.clone().unwrap().node_name.unwrap()
 }
 
-/// Until whoever has come back is known, and another told to leave.
+/// Reconciles until the returning instance has reported and the surplus one has been removed.
 fn settle_again(world: &mut World) {
     for _ in 0..3 {
         world.run_pods();
@@ -63,7 +63,7 @@ fn cordon(world: &mut World, name: &str, on: bool) {
     }
 }
 
-/// How many instances have to stay.
+/// Returns `minAvailable` of the PodDisruptionBudget.
 fn budget(world: &World) -> i64 {
     let key = (ChildKind::PodDisruptionBudget, "consumers".to_owned());
     world.seen.children[&key].data["spec"]["minAvailable"]
@@ -74,7 +74,7 @@ fn budget(world: &World) -> i64 {
 fn evict(world: &mut World, instance: &str) {
     assert!(
         i64::try_from(world.seen.pods.len()).unwrap() > budget(world),
-        "the budget keeps it"
+        "the PodDisruptionBudget blocks the eviction"
     );
     world.seen.pods.retain(|p| p.name_any() != instance);
 }
@@ -92,7 +92,7 @@ fn another_copy_is_made_before_a_node_is_emptied_and_leaves_no_volume() {
     );
     let said = world.condition(DURABLE).2;
     assert!(said.contains("adding a temporary standby"), "{said}");
-    // Evicted, it waits for its node, and the third stays as long.
+    // The evicted pod waits for its node, and the temporary standby stays until it is back.
     evict(&mut world, "consumers-2");
     world.settle();
     assert_eq!(copies(&world).len(), 3);
@@ -110,7 +110,7 @@ fn the_copy_that_has_become_primary_stays_like_any_other() {
     let node = node_of(&world, "consumers-1");
     cordon(&mut world, &node, true);
     world.settle();
-    // The second is away for a moment, so that the third one takes over.
+    // The temporary standby takes over, as if the second instance were briefly unavailable.
     evict(&mut world, "consumers-1");
     world.store(|s| {
         let status = s.status.as_mut().unwrap();

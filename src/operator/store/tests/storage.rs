@@ -1,4 +1,4 @@
-//! What becomes of volumes when `spec.storage` changes.
+//! Tests how PVCs follow changes to `spec.storage`.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -20,7 +20,7 @@ fn sizes(world: &World) -> Vec<String> {
     world.seen.claims.iter().map(size).collect()
 }
 
-/// Three instances with volumes of 1Gi on the class `fast`.
+/// Returns three instances with 1Gi volumes of the StorageClass `fast`.
 fn settled() -> World {
     let mut world = sample();
     world.store(|s| s.spec.storage.storage_class_name = Some("fast".into()));
@@ -67,14 +67,14 @@ fn volumes_grow_by_themselves_as_far_as_they_may_and_stay_so() {
     let mut world = settled();
     world.seen.growable = [("fast".to_owned(), true)].into();
     need(&mut world, Some("2Gi"));
-    assert!(world.plan().steps.is_empty(), "nobody has permitted it");
+    assert!(world.plan().steps.is_empty(), "growTo is not set");
     world.store(|s| s.spec.storage.grow_to = Some("3Gi".into()));
     world.settle();
     assert_eq!(sizes(&world), ["2Gi"; 3]);
     assert_eq!(provisioned(&mut world).0, "True");
-    // The specification stays as it was written, so that applying it again changes nothing.
+    // The spec is not modified, so reapplying the manifest changes nothing.
     assert_eq!(world.seen.store.spec.storage.size, "1Gi");
-    // Whoever is primary next needs no more than it has; the copies follow the largest.
+    // Even if the next primary requests no more space, all PVCs follow the largest one.
     need(&mut world, None);
     set_size(&mut world.seen.claims[2], "2560Mi");
     world.settle();
@@ -123,7 +123,7 @@ fn a_class_whose_volumes_cannot_grow_is_named_and_nothing_is_touched() {
              allowVolumeExpansion"),
         "{message}"
     );
-    // The store serves as before, and what it has is said, so that the size can be set back.
+    // The store stays ready and reports its actual size, so that the spec can be reverted.
     assert_eq!(world.condition(READY).0, "True");
     let status = world.seen.store.status.clone().unwrap();
     assert_eq!(status.volume_size.as_deref(), Some("1Gi"));
@@ -180,7 +180,8 @@ fn a_claim_that_waits_for_a_volume_is_made_anew_with_what_is_asked_by_now() {
     assert_eq!(provisioned(&mut world).0, "True");
 }
 
-/// Its driver makes none: the name is taken back, and the cluster's default is meant again.
+/// The driver never provisions a volume, so the user removes the class name to get the cluster's
+/// default.
 #[test]
 fn a_class_that_is_taken_back_leaves_no_claim_that_waits_for_ever() {
     let mut world = World::new(&[("us-west", 1)]);
@@ -214,9 +215,9 @@ fn a_class_that_is_taken_back_leaves_no_claim_that_waits_for_ever() {
 #[test]
 fn a_new_volume_is_as_large_as_the_largest_living_one() {
     let mut world = settled();
-    // By hand, and the volume has come to be as large as asked for.
+    // The first PVC was expanded manually.
     set_size(&mut world.seen.claims[0], "5Gi");
-    // Rounded up by its driver: that says nothing of the data.
+    // The driver rounded up the second PVC's capacity, which does not indicate more data.
     world.seen.claims[1].status = serde_json::from_value(
         serde_json::json!({ "capacity": { "storage": Quantity("9Gi".into()) } }),
     )
@@ -231,7 +232,7 @@ fn a_new_volume_is_as_large_as_the_largest_living_one() {
     assert_eq!(provisioned(&mut world).0, "True");
 }
 
-/// From a snapshot, or copied by a backup tool: it has no volume before its pod is there.
+/// A PVC that was restored from a snapshot or by a backup tool stays unbound until its pod exists.
 #[test]
 fn a_restored_claim_that_waits_for_its_pod_is_never_discarded() {
     for restored in ["from a snapshot", "a primary's"] {
@@ -250,7 +251,7 @@ fn a_restored_claim_that_waits_for_its_pod_is_never_discarded() {
             let source = serde_json::json!({ "kind": "VolumeSnapshot", "name": "s" });
             first.spec.as_mut().unwrap().data_source = serde_json::from_value(source).unwrap();
         }
-        // The store came back without its status.
+        // The store was restored without its status.
         world.store(|s| s.status = None);
         let steps = world.plan().steps;
         let discards = |s: &Step| matches!(s, Step::DiscardClaim { .. });

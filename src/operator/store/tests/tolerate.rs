@@ -1,4 +1,5 @@
-//! The rules change, and no copy has moved: what goes on, for how long, and whose word ends it.
+//! Tests violations that are caused by a rule change rather than a move: which instances keep
+//! running, for how long, and how a user confirms their stop.
 
 use std::sync::Arc;
 
@@ -36,12 +37,12 @@ fn a_policy_narrowed_while_in_use_stops_what_it_forbids_after_a_while_and_nothin
          instances now, run: kubectl annotate pds consumers -n ns domicile.dev/stop-outside=WORD"
             .replace("WORD", message.rsplit('=').next().unwrap())
     );
-    // Put right in time, it has cost nothing.
+    // Reverting the policy in time leaves the store unchanged.
     let narrow = std::mem::replace(&mut world.seen.policy, wide);
     world.settle();
     assert_eq!(world.digest(), before);
     assert_eq!(world.condition(conditions::READY).0, "True");
-    // The next time it has all its time again.
+    // The next violation gets the full grace period again.
     world.seen.policy = narrow;
     pass(&mut world);
     wait(&mut world, GRACE + GRACE);
@@ -57,7 +58,7 @@ fn a_policy_narrowed_while_in_use_stops_what_it_forbids_after_a_while_and_nothin
         world.condition(conditions::STALLED).1,
         reasons::REGION_NOT_PERMITTED
     );
-    // The spec follows: it's whole again, but for the volume.
+    // Once the spec matches the policy, only the retained PVC is still reported.
     let spec = store(&[("us-west", 2)]).spec;
     world.store(|s| s.spec = spec);
     world.settle();
@@ -68,8 +69,8 @@ fn a_policy_narrowed_while_in_use_stops_what_it_forbids_after_a_while_and_nothin
     );
 }
 
-/// A primary that the new rule wants elsewhere hands over at once: that costs nobody anything. The copies without which
-/// the store could take no writes go on until a person says otherwise, and then all of them go.
+/// A primary that the new policy forbids switches over at once, which is harmless. Instances that
+/// the store needs for writes keep running until a user confirms, and then all of them are stopped.
 #[test]
 fn what_the_store_cannot_do_without_is_stopped_by_a_persons_word_only() {
     let mut world = spread();
@@ -94,7 +95,7 @@ fn what_the_store_cannot_do_without_is_stopped_by_a_persons_word_only() {
     };
     say(&mut world, "yes");
     world.settle();
-    assert_eq!(names(&world).len(), 3, "a word for something else");
+    assert_eq!(names(&world).len(), 3, "a wrong token stops nothing");
     assert_eq!(notes(&world, reasons::NOT_CONFIRMED).len(), 1);
     say(&mut world, message.rsplit('=').next().unwrap());
     pass(&mut world);
@@ -104,7 +105,7 @@ fn what_the_store_cannot_do_without_is_stopped_by_a_persons_word_only() {
     assert!(world.seen.store.annotations().is_empty());
 }
 
-/// It would be taken down for the new image, and have no place to come back to.
+/// The pod would be deleted for the new image and could not be scheduled again.
 #[test]
 fn an_upgrade_replaces_no_copy_that_serves_and_could_not_come_back() {
     type Mistake = fn(&mut World);
@@ -132,7 +133,7 @@ fn an_upgrade_replaces_no_copy_that_serves_and_could_not_come_back() {
     }
 }
 
-/// One wrong character in a Region: no node has moved.
+/// A Region has one wrong character, but no node has moved.
 #[test]
 fn a_typo_in_a_region_stops_nothing_and_is_forgotten_once_it_is_mended() {
     let mut world = spread();
@@ -157,7 +158,8 @@ fn a_typo_in_a_region_stops_nothing_and_is_forgotten_once_it_is_mended() {
         "consumers-1 is bound to node w1, which matches no Region; consumers-2 is bound to node w2, which matches no Region; running \
          instances are not stopped, and no new instances are placed in an unverified location"
     );
-    // The primary dies meanwhile: the other follows it, and its own pod waits for a node that there will never be.
+    // The primary dies in the meantime. A standby takes over, and the old primary's pod matches no
+    // node.
     world.seen.pods.retain(|p| p.name_any() != "consumers-1");
     world.settle();
     assert_eq!(primary(&world), "consumers-2");
@@ -170,7 +172,7 @@ fn a_typo_in_a_region_stops_nothing_and_is_forgotten_once_it_is_mended() {
     assert_eq!((names(&world), world.seen.claims.len()), before);
 }
 
-/// Enough stores of the cluster were stopped a moment ago.
+/// The operator has just reached its rate limit for stopping stores.
 #[test]
 fn a_store_whose_turn_it_is_not_goes_on_unless_a_person_wants_it_stopped() {
     let mut world = World::new(&[("us-west", 1)]);
@@ -187,7 +189,7 @@ fn a_store_whose_turn_it_is_not_goes_on_unless_a_person_wants_it_stopped() {
     assert_eq!(world.condition(conditions::AVAILABLE).0, "True");
     let (_, reason, message) = world.condition(conditions::RESIDENT);
     assert_eq!(reason, reasons::OUTSIDE);
-    // It fails a probe meanwhile.
+    // The pod fails a probe in the meantime.
     let ready = world.seen.pods[0].status.take();
     assert_eq!(world.plan().stops_the_store, Some(StopOrder::InTurn));
     assert!(notes(&world, reasons::FENCED).is_empty());
@@ -200,7 +202,8 @@ fn a_store_whose_turn_it_is_not_goes_on_unless_a_person_wants_it_stopped() {
         );
     });
     assert_eq!(world.plan().stops_the_store, Some(StopOrder::Now));
-    // He is heard once; from then on it is its turn.
+    // The confirmation is consumed once. After that, the store holds a permit from the rate
+    // limiter.
     pass(&mut world);
     world.seen.held_back = false;
     wait(&mut world, GRACE);

@@ -1,4 +1,4 @@
-//! What becomes of volumes: lost, deleted by hand, kept, taken up again.
+//! Tests PVCs that are lost, manually deleted, retained, or adopted by a recreated store.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
@@ -51,7 +51,7 @@ fn the_last_copys_lost_volume_is_never_replaced_by_an_empty_one() {
     );
     assert_eq!(world.condition(conditions::STALLED).1, reasons::VOLUME_LOST);
     assert_eq!(world.condition(conditions::STALLED).0, "True");
-    // Made anew, the store doesn't begin with whatever volume there is.
+    // A recreated store does not start from an arbitrary remaining volume.
     let mut again = sample();
     again.seen.claims = world.seen.claims.clone();
     assert!(again.plan().steps.is_empty());
@@ -71,7 +71,7 @@ fn a_volume_is_marked_only_once_it_holds_the_data() {
     };
     assert_eq!(mark(&world).as_deref(), Some("0"));
     world.settle();
-    // The first term that an instance has of its own.
+    // Term 2 is the first term that an instance starts itself.
     assert_eq!(mark(&world).as_deref(), Some("2"));
 }
 
@@ -81,7 +81,7 @@ fn an_unbound_claim_follows_its_instance_to_another_zone() {
     for step in world.plan().steps {
         world.execute(&step);
     }
-    // Before any volume exists, the first zone is closed.
+    // The first zone becomes unschedulable before any volume is bound.
     for node in world.seen.nodes.iter_mut().filter(|n| n.name == "w1") {
         node.usable = false;
     }
@@ -140,7 +140,7 @@ fn retained_volumes_are_taken_up_beginning_with_the_last_primary() {
     world.settle();
     let mut again = sample();
     again.seen.claims = world.seen.claims.clone();
-    // In another order, and the last primary isn't the lowest slot.
+    // The last primary is not the instance with the lowest slot.
     for claim in &mut again.seen.claims {
         claim.annotations_mut().remove(labels::PRIMARY_TERM);
     }
@@ -162,13 +162,14 @@ fn retained_volumes_are_taken_up_beginning_with_the_last_primary() {
     let plan = unknown.plan();
     assert!(
         plan.steps.is_empty(),
-        "nobody guesses which volume is the last"
+        "the operator must not guess which PVC is the most recent"
     );
     unknown.say(&plan);
     assert_eq!(unknown.condition(conditions::STALLED).0, "True");
 }
 
-/// A store that was deleted and is made anew with these places. Its first volumes are those of before; `last` was primary last.
+/// Returns a recreated store with this placement and the PVCs of `before`, among which
+/// `last_primary` has the highest term.
 fn taken_up(before: &World, placement: &[(&str, i32)], last: &str) -> World {
     let mut again = World::new(placement);
     again.seen.claims.clone_from(&before.seen.claims);
@@ -189,10 +190,10 @@ fn a_store_that_was_made_smaller_is_taken_up_with_its_last_primary_whatever_its_
     let pods: Vec<String> = again.seen.pods.iter().map(ResourceExt::name_any).collect();
     assert_eq!(pods, ["consumers-2"]);
     assert_eq!(again.condition(conditions::READY).0, "True");
-    assert_eq!(again.seen.claims.len(), 2, "nothing is thrown away");
+    assert_eq!(again.seen.claims.len(), 2, "no PVC is deleted");
 }
 
-/// As if the store had lived on while its placement was changed.
+/// The result is the same as if the placement of the original store had been changed.
 #[test]
 fn a_store_is_taken_up_where_its_last_primary_was_and_moves_from_there() {
     let both = policy(&["us-west", "us-east"], &["us-west", "us-east"]);
@@ -213,7 +214,8 @@ fn a_store_is_taken_up_where_its_last_primary_was_and_moves_from_there() {
     assert_eq!(again.condition(conditions::READY).0, "True");
 }
 
-/// Whoever takes the volumes up begins with the right one, though the store went before the failover was noted there.
+/// A recreated store must start from the right PVC, even if the old store was deleted before the
+/// failover was recorded on it.
 #[test]
 fn the_last_primarys_volume_is_marked_before_its_store_goes() {
     let mut world = sample();
@@ -235,7 +237,8 @@ fn the_last_primarys_volume_is_marked_before_its_store_goes() {
     assert_eq!(second.annotations()[labels::PRIMARY_TERM], "9");
 }
 
-/// Its old pods take the new one for their own until they end, and say there that it has data.
+/// Until they terminate, the old pods mistake the new store for their own and report in its status
+/// that it has data.
 #[test]
 fn a_store_applied_again_at_once_waits_for_the_old_one_to_go_and_begins_anew() {
     let mut old = sample();
@@ -272,7 +275,7 @@ fn a_store_applied_again_at_once_waits_for_the_old_one_to_go_and_begins_anew() {
         ),
         "{message}"
     );
-    // First the pods go, then what they held.
+    // The pods are deleted first, then the PVCs that they used.
     new.seen.pods.clear();
     new.seen.inherited.clear();
     new.seen.claims.clear();
@@ -282,7 +285,7 @@ fn a_store_applied_again_at_once_waits_for_the_old_one_to_go_and_begins_anew() {
     new.settle();
     assert_eq!(new.condition(conditions::READY).0, "True");
     let term = new.seen.store.status.clone().unwrap().term;
-    assert_eq!(term, Some(2), "its own, not the old one's");
+    assert_eq!(term, Some(2), "the term starts over for the new store");
 }
 
 #[test]
@@ -304,11 +307,11 @@ fn volumes_of_removed_instances_are_said_with_how_they_go() {
         ),
         "{message}"
     );
-    // A mistake in the specification makes nobody advise to delete more.
+    // An invalid spec must not add PVCs to the deletion advice.
     world.store(|s| s.spec.placement = store(&[("eu-central", 1)]).spec.placement);
     world.settle();
     assert_eq!(kept(&world), ["consumers-2", "consumers-3"]);
-    // While the primary doesn't serve, it may be the others that have the data.
+    // While the primary is unavailable, the retained PVCs may be the ones that hold the data.
     world.store(|s| s.spec.placement = store(&[("us-west", 1)]).spec.placement);
     world.seen.pods.clear();
     let plan = world.plan();
@@ -316,7 +319,7 @@ fn volumes_of_removed_instances_are_said_with_how_they_go() {
     let message = world.condition(conditions::PROVISIONED).2;
     assert!(!message.contains("kubectl"), "{message}");
     assert!(message.contains("do not delete"), "{message}");
-    // One that is needed again isn't kept any more.
+    // A PVC that is in use again is no longer listed.
     world.store(|s| s.spec.placement = store(&[("us-west", 2)]).spec.placement);
     world.settle();
     assert_eq!(kept(&world), ["consumers-3"]);

@@ -1,5 +1,5 @@
-//! A store's world in memory, in which a plan's steps take effect as the API server, the scheduler, kubelets
-//! and instances would have it.
+//! Simulates the cluster around one store in memory: the API server, the scheduler, the kubelets
+//! and the instances.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodCondition, PodStatus};
@@ -95,21 +95,21 @@ pub(super) fn store(placement: &[(&str, i32)]) -> PrivacyDataStore {
     store
 }
 
-/// A world in memory in which steps take effect as the API server, kubelets and instances would have it.
+/// An in-memory cluster that executes the steps of a plan.
 #[derive(Clone, Debug)]
 pub(super) struct World {
     pub(super) seen: Observed,
     pub(super) settings: Settings,
     uids: u32,
-    /// What the clock says.
+    /// The simulated time.
     pub(super) now: Timestamp,
-    /// Volumes are on the node where they were first used, and on no other.
+    /// Whether each volume is pinned to the node that first used it.
     pub(super) local: bool,
-    /// Events: reason and note.
+    /// The emitted events, as reason and note.
     pub(super) told: Vec<(String, String)>,
-    /// Authorities made so far.
+    /// The number of CAs created so far.
     made: u32,
-    /// To these instances a changed Secret hasn't come yet.
+    /// The instances that have not yet received their updated TLS Secret.
     pub(super) unread: BTreeSet<String>,
 }
 
@@ -220,8 +220,8 @@ impl World {
                 instead_of,
             } => self.store(|s| {
                 let status = s.status.get_or_insert_default();
-                assert_eq!(status.primary, instead_of, "recorded over what was seen");
-                assert!(status.term.is_none_or(|t| t < term), "terms rise");
+                assert_eq!(status.primary, instead_of, "the recorded primary changed since planning");
+                assert!(status.term.is_none_or(|t| t < term), "the term must increase");
                 status.primary = Some(name);
                 status.term = Some(term);
             }),
@@ -238,7 +238,7 @@ impl World {
             }
             Step::AnnounceAuthority { switch_after } => {
                 let a = self.seen.authorities.clone().unwrap();
-                assert_eq!(a.next, None, "one at a time");
+                assert_eq!(a.next, None, "a CA rotation is already in progress");
                 let next = self.new_authority();
                 self.hold(a.active, Some(next), a.old);
                 self.seen.authorities.as_mut().unwrap().switch_after = Some(switch_after);
@@ -261,7 +261,7 @@ impl World {
             }
             Step::IssueCertificate { instance, names } => {
                 let authorities = self.seen.authorities.as_ref();
-                let authorities = authorities.expect("no certificate without an authority");
+                let authorities = authorities.expect("the CA must exist before a certificate is issued");
                 let mut facts = facts(authorities, &names);
                 facts.not_before = self.now;
                 facts.not_after = self.now + SignedDuration::from_hours(24 * 90);
@@ -378,20 +378,20 @@ impl World {
                 let pod: Pod = serde_json::from_value(value).unwrap();
                 assert!(
                     self.seen.store.status.as_ref().unwrap().primary.is_some(),
-                    "intent before effect"
+                    "the primary must be recorded before a pod is created"
                 );
                 assert!(
                     self.seen
                         .claims
                         .iter()
                         .any(|c| c.name_any() == pod.name_any()),
-                    "volume before pod"
+                    "the PVC must exist before its pod"
                 );
                 assert!(
                     self.seen
                         .secrets
                         .contains_key(&names::tls_secret(&pod.name_any())),
-                    "certificate before pod"
+                    "the certificate must exist before its pod"
                 );
                 assert!(
                     self.seen
@@ -405,7 +405,7 @@ impl World {
                 let claim: PersistentVolumeClaim = serde_json::from_value(value).unwrap();
                 assert!(
                     claim.owner_references().is_empty(),
-                    "volumes outlive the store"
+                    "a PVC must have no owner, so that it outlives the store"
                 );
                 self.seen.claims.push(claim);
             }
@@ -420,7 +420,7 @@ impl World {
     pub(super) fn delete(&mut self, object: Object, name: &str, uid: &str) {
         assert!(
             !uid.is_empty() || matches!(object, Object::Child(_)),
-            "a delete carries the uid"
+            "a delete must have a UID precondition"
         );
         match object {
             Object::Pod => self.seen.pods.retain(|p| p.name_any() != name),
@@ -442,8 +442,10 @@ impl World {
         }
     }
 
-    /// Scheduler, volumes and instances do their part: every pod whose region has a usable node that reaches its
-    /// volume runs. One that runs stays where it is, whatever becomes of its node's labels.
+    /// Simulates the scheduler, volume binding and the instances.
+    ///
+    /// A pod starts if a usable node matches its affinity and can reach its volume. With local
+    /// volumes, a scheduled pod stays on its node even if the node's labels change.
     pub(super) fn run_pods(&mut self) {
         let nodes = self.seen.nodes.clone();
         let volumes = self.seen.volumes.clone();
@@ -494,7 +496,7 @@ impl World {
         self.agree();
     }
 
-    /// Instances whose pods are ready decide who is primary, and report.
+    /// Simulates the election among the ready instances and their status reports.
     fn agree(&mut self) {
         let up: Vec<String> = self
             .seen
@@ -578,7 +580,7 @@ impl World {
         });
     }
 
-    /// Every instance has this version of PostgreSQL.
+    /// Makes every instance report this PostgreSQL version.
     pub(super) fn report_version(&mut self, version: &str) {
         self.store(|s| {
             for entry in s.status.iter_mut().flat_map(|s| &mut s.instances) {
@@ -587,7 +589,7 @@ impl World {
         });
     }
 
-    /// The images of PostgreSQL, by instance.
+    /// Returns the PostgreSQL image of each pod, ordered by pod name.
     pub(super) fn images(&self) -> Vec<String> {
         let mut pods: Vec<&Pod> = self.seen.pods.iter().collect();
         pods.sort_by_key(|p| p.name_any());
@@ -595,7 +597,7 @@ impl World {
         pods.iter().filter_map(image).collect()
     }
 
-    /// Passes until nothing is left to do; the number of passes.
+    /// Reconciles until the plan is empty, and returns the number of reconciliations.
     pub(super) fn settle(&mut self) -> usize {
         for pass in 1..50 {
             let plan = self.plan();
@@ -609,7 +611,7 @@ impl World {
             }
         }
         panic!(
-            "no end: {:?}",
+            "reconciliation did not converge: {:?}",
             self.plan()
                 .steps
                 .iter()
@@ -618,7 +620,7 @@ impl World {
         );
     }
 
-    /// Reports as the operator does.
+    /// Writes the plan's status as the operator does, preserving the fields that the instances own.
     pub(super) fn say(&mut self, plan: &Plan) {
         let new = report::status(&self.seen.store, &plan.draft, self.now);
         self.store(|s| {
@@ -658,6 +660,7 @@ impl World {
         });
     }
 
+    /// Returns the status, reason and message of a condition.
     pub(super) fn condition(&self, kind: &str) -> (String, String, String) {
         let status = self.seen.store.status.clone().unwrap();
         let c = status
@@ -668,7 +671,7 @@ impl World {
         (c.status, c.reason, c.message)
     }
 
-    /// Everything there is, without uids and times.
+    /// Returns a sorted list of all objects, without UIDs and timestamps, for comparing states.
     pub(super) fn digest(&self) -> Vec<String> {
         let mut all: Vec<String> = self
             .seen
@@ -691,14 +694,14 @@ impl World {
     }
 }
 
-/// Asks for so much storage.
+/// Sets the storage request of a PVC.
 pub(super) fn set_size(claim: &mut PersistentVolumeClaim, size: &str) {
     let spec = claim.spec.as_mut().unwrap();
     let requests = [("storage".to_owned(), Quantity(size.to_owned()))].into();
     spec.resources.get_or_insert_default().requests = Some(requests);
 }
 
-/// A volume that this node alone reaches.
+/// Returns a volume that only this node can reach.
 pub(super) fn on_node(node: &str) -> VolumeReach {
     let requirement = Requirement {
         key: String::new(),
@@ -729,6 +732,7 @@ pub(super) fn facts(authorities: &Authorities, names: &[String]) -> CertificateF
     }
 }
 
+/// Returns a world with a new store that has two instances in us-west and one in us-east.
 pub(super) fn sample() -> World {
     World::new(&[("us-west", 2), ("us-east", 1)])
 }

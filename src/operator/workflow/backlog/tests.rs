@@ -1,4 +1,4 @@
-//! When a ledger is read, and what of the answer is told.
+//! Tests of when a ledger is polled and which results trigger a reconciliation.
 
 use super::*;
 use crate::workflow::tally::FORGIVEN;
@@ -16,7 +16,7 @@ fn a_failover_is_forgiven_and_a_ledger_that_is_away_is_told_once() {
     let at = |seconds| begin + Duration::from_secs(seconds);
     let mut entry = Entry::default();
     assert!(entry.due(begin));
-    assert!(entry.take(Ok(tally(3)), begin), "the first");
+    assert!(entry.take(Ok(tally(3)), begin), "the first result is reported");
     entry.reported = Some((begin, of_tally(&tally(3))));
     for second in 1..u64::from(FORGIVEN) {
         assert!(!entry.take(Err("away"), at(second)), "{second}");
@@ -46,7 +46,7 @@ fn numbers_that_merely_move_are_told_every_half_minute() {
         }
     }
     assert_eq!(told, 3);
-    // That nothing is open is no mere number: a deletion may wait for it.
+    // An empty backlog is reported immediately, because a deletion may be waiting for it.
     assert!(entry.take(Ok(tally(0)), begin + Duration::from_secs(91)));
     let late = Tally {
         overdue: 1,
@@ -93,7 +93,7 @@ fn a_changed_workflow_is_heard_of_sooner_for_a_while() {
     let begin = Instant::now();
     let at = |seconds| begin + Duration::from_secs(seconds);
     let mut entry = Entry::default();
-    // The operator begins: that is no change.
+    // An operator restart does not count as a spec change.
     entry.see(4, true, begin);
     entry.asked = Some(begin);
     assert!(!entry.due(at(9)) && entry.due(at(10)));

@@ -1,4 +1,5 @@
-//! What others permit to a workflow: stores their tables, the cluster the questions about people.
+//! Plans a workflow's permissions: access to the tables of its stores, and the ClusterRoleBindings
+//! for authenticating and authorizing users.
 
 use kube::ResourceExt;
 
@@ -8,7 +9,7 @@ use crate::workflow::step::{Asker, Step};
 use crate::workflow::validate::Lawful;
 use domicile_api::conditions::reasons;
 
-/// The stores on which something is said for this workflow, with their uids.
+/// Returns the name and UID of each store whose status has an access request from this workflow.
 pub(super) fn granted(observed: &Observed) -> impl Iterator<Item = (String, String)> {
     let name = observed.workflow.name_any();
     observed.stores.values().filter_map(move |store| {
@@ -18,7 +19,7 @@ pub(super) fn granted(observed: &Observed) -> impl Iterator<Item = (String, Stri
     })
 }
 
-/// Tells the stores what is needed of them, and those of which nothing is any more.
+/// Requests the required access from each store, and withdraws requests that are no longer needed.
 pub(super) fn grant(observed: &Observed, lawful: &Lawful<'_>, steps: &mut Vec<Step>) {
     let name = observed.workflow.name_any();
     for (store, wanted) in &lawful.access {
@@ -41,7 +42,7 @@ pub(super) fn grant(observed: &Observed, lawful: &Lawful<'_>, steps: &mut Vec<St
     steps.extend(not_any_more.map(|(store, uid)| Step::WithdrawAccess { store, uid }));
 }
 
-/// The right of the gateway and the desk to ask about people.
+/// Plans the ClusterRoleBindings of the gateway and the desk.
 pub(super) fn bind(observed: &Observed, problems: &mut Vec<Problem>, steps: &mut Vec<Step>) {
     bind_one(observed, Asker::Gateway, &observed.binding, problems, steps);
     if observed.workflow.spec.desk.is_some() {
@@ -68,7 +69,8 @@ fn bind_one(
         None => steps.push(Step::Bind(asker)),
         Some(binding) if binding.right => {}
         Some(binding) if binding.ours => {
-            // Who is bound can't be changed in place without the right to change every binding.
+            // Recreate the binding: updating it in place would require permission to update every
+            // ClusterRoleBinding.
             steps.extend(unbind(asker, Some(binding)));
             steps.push(Step::Bind(asker));
         }
@@ -87,7 +89,7 @@ fn bind_one(
     }
 }
 
-/// Takes the right back, if it is ours to take.
+/// Returns the step that deletes a binding, if the workflow owns it.
 pub(super) fn unbind(asker: Asker, found: Option<&Binding>) -> Option<Step> {
     let uid = found.filter(|binding| binding.ours)?.uid.clone();
     Some(Step::Unbind { asker, uid })

@@ -1,4 +1,5 @@
-//! The certificates by which gateways, workers and the desk log in, and by which clients know gateway and desk.
+//! Plans the client certificates of gateways, workers and the desk, and the server certificates of
+//! the gateway and the desk.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,6 @@ use crate::workflow::observe::{Observed, named_stores};
 use crate::workflow::step::{Step, WantedCertificate};
 use domicile_api::names::rights::{self as names, Role};
 
-/// The certificates of a workflow.
 pub(super) fn certificates(observed: &Observed) -> Vec<WantedCertificate> {
     let workflow = &observed.workflow;
     let name = workflow.name_any();
@@ -60,7 +60,8 @@ pub(super) fn certificates(observed: &Observed) -> Vec<WantedCertificate> {
     all
 }
 
-/// Issues what is missing (only if it `grows`) and renews what ends. Whether all that pods need is there or on its way.
+/// Renews outdated certificates and, if `may_create` is set, issues missing ones. Returns whether
+/// every certificate exists or is planned.
 pub(super) fn certify(
     observed: &Observed,
     grows: bool,

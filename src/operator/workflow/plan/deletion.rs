@@ -1,6 +1,6 @@
-//! When a workflow that is being deleted may go, and how.
+//! Plans the deletion of a workflow.
 //!
-//! Never lets one go whose requests are open, unless a person says so.
+//! The finalizer is not removed while requests are open, unless an administrator abandons them.
 
 use kube::ResourceExt;
 
@@ -10,7 +10,8 @@ use crate::workflow::step::{Asker, Step};
 use crate::workflow::tally::TallyReading;
 use domicile_api::labels;
 
-/// Whether requests are open, as far as anybody knows. Some end only by a person's word, which the gateway takes.
+/// Returns whether requests were open according to the latest available information. Some requests
+/// need a manual decision, which is submitted through the gateway.
 pub(super) fn has_open_requests(observed: &Observed) -> bool {
     match observed.reading.tally() {
         Some(tally) => tally.open > 0,
@@ -22,8 +23,9 @@ pub(super) fn has_open_requests(observed: &Observed) -> bool {
     }
 }
 
-/// Whether a workflow that is being deleted may go: nothing is open, or never was, or a person says so. Nobody waits for the answer to
-/// an invented request.
+/// Returns whether a workflow that is being deleted can be released: no request is open, or an
+/// administrator has abandoned the open ones. A shadow workflow is always released, because its
+/// requests are synthetic.
 pub(super) fn may_go(observed: &Observed) -> bool {
     let workflow = &observed.workflow;
     let abandoned = workflow.annotations().get(labels::ABANDON_REQUESTS);
@@ -35,17 +37,17 @@ pub(super) fn may_go(observed: &Observed) -> bool {
         return true;
     }
     let ledger = observed.stores.get(&workflow.spec.ledger_ref.name);
-    // Without a ledger there is nothing to wait for; and before there were keys, nothing was taken in. Keys that are lost leave
-    // open requests behind.
+    // Without a ledger there is nothing to wait for, and no request can be submitted before the
+    // keys exist. Lost keys, however, can leave open requests behind.
     let open = observed.reading.tally().is_some_and(|t| t.open > 0);
     if ledger.is_none() || (observed.keys.is_none() && !open) {
         return true;
     }
     let filers = observed.filers() > 0;
     match &observed.reading {
-        // Read since the last pod went that files requests: see `observe`.
+        // `observe` has read the ledger after the last gateway or desk pod terminated.
         TallyReading::Known(tally) => tally.open == 0 && (!filers || observed.namespace_ending),
-        // Nobody can ask a ledger any more whose pods went with the namespace: its last word counts.
+        // The ledger's pods are deleted with the namespace, so rely on the last successful read.
         TallyReading::Failed {
             last: Some(tally), ..
         } => observed.namespace_ending && tally.open == 0,
@@ -56,8 +58,10 @@ pub(super) fn may_go(observed: &Observed) -> bool {
     }
 }
 
-/// Deletion: what others hold for it is taken back, then it may go. Everything else has it as owner, but for its keys,
-/// which stay with the ledger.
+/// Withdraws store access, deletes the ClusterRoleBindings and removes the finalizer.
+///
+/// Garbage collection deletes all other objects except the keys Secret, which the ledger still
+/// needs.
 pub(super) fn steps_of_deletion(observed: &Observed) -> Vec<Step> {
     let workflow = &observed.workflow;
     let ours = |f: &String| f == labels::RIGHTS_FINALIZER;

@@ -1,4 +1,4 @@
-//! The workflow's other objects: made, brought to what they should be, and removed.
+//! Plans the creation, update and deletion of a workflow's child objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,20 +19,21 @@ use crate::workflow::validate::Lawful;
 use domicile_api::labels;
 use domicile_api::names::rights as names;
 
-/// How far the workflow's other objects are brought to what they should be.
+/// Options for reconciling the child objects.
 #[derive(Clone, Copy)]
 pub(super) struct Extent<'a> {
-    /// What is missing is made.
+    /// Whether missing objects are created.
     pub(super) grows: bool,
-    /// Gateways and desks are stopped.
+    /// Whether gateways and desks are scaled to zero.
     pub(super) closed: bool,
-    /// They take no new requests, but all calls by which open ones end.
+    /// Whether gateways and desks reject new requests. They still accept the calls that complete
+    /// open ones.
     pub(super) ending: bool,
-    /// Pods that go on though they have no place at present.
+    /// The pods that keep running although their location is forbidden or unverified.
     pub(super) spared: &'a BTreeSet<String>,
 }
 
-/// Brings the workflow's other objects to what they should be.
+/// Appends the steps that bring the child objects to their desired state.
 pub(super) fn furnish(
     observed: &Observed,
     lawful: &Lawful<'_>,
@@ -57,7 +58,7 @@ pub(super) fn furnish(
     let Some(authorities) = ca else {
         return;
     };
-    // What is there stays in force while nobody can say what should be.
+    // Keep the existing configuration while the spec cannot be resolved.
     let config = match &lawful.config {
         Some(config) => config.to_json().ok(),
         None => there(ChildKind::ConfigMap, names::config(&name))
@@ -73,7 +74,7 @@ pub(super) fn furnish(
         config,
         authorities: &authorities,
         pull_secrets: settings.pull_secrets(match ledger {
-            // It runs the same image.
+            // The store runs the same image.
             Some(store) if own.is_empty() => &store.spec.postgres.image_pull_secrets,
             _ => own,
         }),
@@ -106,8 +107,8 @@ pub(super) fn furnish(
     }
 }
 
-/// Whether a Deployment whose replicas are the autoscaler's to say has none. It would stay so: an autoscaler takes that for a
-/// person's wish.
+/// Returns whether an autoscaled gateway Deployment has zero replicas. The HPA treats zero as a
+/// manual override and would never scale it up again.
 fn sleeps(wanted: &DynamicObject, found: &DynamicObject) -> bool {
     let component = wanted.labels().get(labels::COMPONENT);
     component.is_some_and(|c| c == GATEWAY)
@@ -124,7 +125,8 @@ fn create(replicas: i32, kind: ChildKind, wanted: &DynamicObject) -> Step {
     Step::Create(kind, Box::new(value))
 }
 
-/// Removes what isn't wanted any more: the pool of a region, the autoscaler, the desk, certificates for a store that is no target.
+/// Deletes objects that are no longer desired: a region's worker pool, the HPA, the desk, and
+/// certificates for stores that are no longer targets.
 fn remove(
     observed: &Observed,
     lawful: &Lawful<'_>,
@@ -144,7 +146,7 @@ fn remove(
             ChildKind::Deployment
                 | ChildKind::PodDisruptionBudget
                 | ChildKind::HorizontalPodAutoscaler
-                // The desk's.
+                // These become obsolete when the desk is removed.
                 | ChildKind::Service
                 | ChildKind::NetworkPolicy
         );
@@ -192,8 +194,8 @@ fn remove(
     }
 }
 
-/// The Deployments of these pods, of those that the workflow still asks for. While one has no place at present, since a
-/// Region is gone or a rule has changed, what runs of it goes on.
+/// Returns the Deployments that own `spared_pods` and are still in the workflow's spec. They keep
+/// running while a deleted Region or a changed policy leaves them no permitted location.
 fn owners(observed: &Observed, spared: &BTreeSet<String>) -> BTreeSet<String> {
     let workflow = observed.workflow.name_any();
     let pools = &observed.workflow.spec.workers.pools;

@@ -1,4 +1,5 @@
-//! Pods that run where they may not, and for how long a changed rule is borne.
+//! Fences workflow pods that violate the residency policy. Violations caused by a policy or Region
+//! change get a grace period.
 
 use jiff::Timestamp;
 use kube::ResourceExt;
@@ -16,10 +17,10 @@ use domicile_api::labels;
 use domicile_api::residency_policy::Data;
 use domicile_rules::residency::violations::{Finder, Standing};
 
-/// Whether the time is over in which a rule that was changed by mistake can be put right.
+/// Returns whether the grace period for correcting a mistaken policy or Region change has expired.
 pub(super) fn grace_is_over(observed: &Observed, settings: &Settings, now: Timestamp) -> bool {
     let conditions = observed.workflow.status.iter().flat_map(|s| &s.conditions);
-    // A condition of its own, since Resident may have been False before for another reason.
+    // This uses `Respected`, because `Resident` may already have been false for another reason.
     let mut outside =
         conditions.filter(|c| c.type_ == conditions::RESPECTED && c.status == "False");
     outside
@@ -27,8 +28,11 @@ pub(super) fn grace_is_over(observed: &Observed, settings: &Settings, now: Times
         .is_some_and(|c| now.duration_since(c.last_transition_time.0) >= settings.forbearance.grace)
 }
 
-/// Stops what runs where it may not; what a changed rule forbids, once its grace is `over`. A Deployment doesn't bring it
-/// back there: its affinity is required.
+/// Fences pods that violate the residency policy. A pod that is forbidden only by a policy or
+/// Region change is fenced once `grace_expired` is set.
+///
+/// The Deployment cannot recreate a pod in the same location, because its node affinity is
+/// required.
 pub(super) fn stop_outside(
     observed: &Observed,
     lawful: &Lawful<'_>,
@@ -47,7 +51,7 @@ pub(super) fn stop_outside(
         let data = match component {
             Some(GATEWAY | DESK) => Data::Gateway,
             Some(WORKER) => Data::Worker,
-            // Somebody's own pod may carry a workflow's label too.
+            // A user's own pod may also carry the workflow label.
             _ => continue,
         };
         let node = pod.spec.as_ref().and_then(|s| s.node_name.as_deref());

@@ -1,6 +1,7 @@
-//! What was decided last of each workflow's workers.
+//! Caches the latest scaling decision of each workflow for reconciliation and metrics, and detects
+//! the changes that must be reported.
 //!
-//! Owns what passes and metrics see of it, and what of a change is worth telling. Never anything of a person.
+//! The cache holds no personal data.
 
 use std::collections::HashMap;
 use std::mem::{Discriminant, discriminant};
@@ -14,43 +15,43 @@ use super::scale::Scaled;
 use domicile_api::RightsWorkflow;
 use domicile_rules::scaling::{Doubt, Outlook, Pool, Reason, WantedWorkers};
 
-/// After so many readings in vain the ledger counts as unknown: a failover takes about a second.
+/// The number of consecutive failed reads after which the backlog counts as unknown. Fewer are
+/// tolerated because a failover takes about a second.
 const FORGIVEN: u32 = 3;
-/// What was said to be late is taken back only after so long without: near the border it would come and go.
+/// How long a forecast of missed deadlines or a scaling reason is kept before it is replaced. This
+/// prevents flapping near a threshold.
 const CALM: Duration = Duration::from_secs(60);
 
-/// What was decided of a region's workers.
+/// The scaling decision for one region's workers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PoolStanding {
-    /// The pool, as it was seen.
     pub found: Pool,
-    /// How many there should be.
     pub wish: WantedWorkers,
-    /// What came of it.
+    /// The result of applying the decision.
     pub scaled: Scaled,
 }
 
-/// What was decided of a workflow's workers.
+/// The scaling decision for all workers of a workflow.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct WorkflowStanding {
-    /// For each region whose Deployment is there.
+    /// One entry for each region whose Deployment exists.
     pub pools: Vec<PoolStanding>,
-    /// Who will be late; none: it isn't known.
+    /// The forecast of missed deadlines. `None` if unknown.
     pub outlook: Option<Outlook>,
-    /// Why nothing is known.
+    /// Why the backlog is unknown, if it is.
     pub doubt: Option<Doubt>,
 }
 
-/// What was decided of a workflow's workers, and why, in words.
+/// A workflow's latest scaling decision, with explanations for the status.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ExplainedStanding {
-    /// What was decided last.
     pub standing: WorkflowStanding,
-    /// Why each region has so many workers, as of when that or its kind changed: numbers in it don't move with every reading.
+    /// The explanation of each region's worker count. It is updated only when the count or the kind
+    /// of reason changes, so that the numbers in it stay stable between reads.
     pub reasons: HashMap<String, String>,
 }
 
-/// Why a region has so many workers, as it is told.
+/// The reported explanation of a region's worker count.
 struct Why {
     workers: u32,
     kind: Discriminant<Reason>,
@@ -68,7 +69,7 @@ struct Entry {
     late: Option<(Instant, Outlook)>,
 }
 
-/// The standings of all workflows, by uid.
+/// The scaling state of all workflows, by UID.
 #[derive(Default)]
 pub struct Standings {
     entries: Mutex<HashMap<String, Entry>>,
@@ -79,7 +80,7 @@ impl Standings {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes what was decided. Whether the status should say it now.
+    /// Stores a decision, and returns whether the status must be updated.
     pub fn note(&self, uid: &str, workflow: &RightsWorkflow, standing: WorkflowStanding) -> bool {
         let mut entries = self.entries();
         let entry = entries.entry(uid.to_owned()).or_default();
@@ -91,7 +92,7 @@ impl Standings {
         entry.take(standing, Instant::now())
     }
 
-    /// What was decided last of a workflow.
+    /// Returns the latest decision for a workflow.
     #[must_use]
     pub fn of(&self, uid: Option<&str>) -> Option<ExplainedStanding> {
         let entries = self.entries();
@@ -105,7 +106,8 @@ impl Standings {
         })
     }
 
-    /// All of them, by namespace and name, but for the twins of drills: alerts and dashboards add up what is here.
+    /// Returns the state of each workflow with its namespace and name. Shadow workflows are
+    /// excluded, because alerts and dashboards aggregate these values.
     #[must_use]
     pub fn all(&self) -> Vec<((String, String), WorkflowStanding)> {
         let entries = self.entries();
@@ -114,7 +116,7 @@ impl Standings {
             .collect()
     }
 
-    /// The workflow is gone, or left alone.
+    /// Removes the state of a deleted or paused workflow.
     pub fn forget(&self, uid: &str) {
         self.entries().remove(uid);
     }
@@ -129,7 +131,7 @@ impl Entry {
         };
         let forgiven = self.vain > 0 && self.vain < FORGIVEN;
         if forgiven {
-            // What was known a moment ago still counts.
+            // Keep the previous values during a brief outage.
             standing.doubt = self.standing.doubt;
             standing.outlook.clone_from(&self.standing.outlook);
         }
@@ -166,7 +168,8 @@ impl Entry {
     }
 }
 
-/// What of a standing conditions rest on: not numbers that merely move.
+/// Returns the parts of the state that conditions depend on, without the counters that change with
+/// every read.
 fn notable(standing: &WorkflowStanding) -> impl PartialEq + use<> {
     let pools: Vec<_> = standing
         .pools

@@ -1,6 +1,7 @@
-//! One ledger's answer to what is due, and its call when something was filed.
+//! The autoscaler's connection to one ledger: reads the backlog and receives notifications of new
+//! requests.
 //!
-//! Owns how the operator gets there; the question itself is [`demand`]'s.
+//! This module only sets up the operator's connection. [`demand`] implements the query.
 
 use std::time::Duration;
 
@@ -10,15 +11,12 @@ use domicile_api::{PrivacyDataStore, RightsWorkflow};
 use domicile_ledger::demand;
 use domicile_rules::scaling::{Doubt, Reading};
 
-/// Who listens to one ledger.
+/// Queries and listens to one workflow's ledger.
 #[derive(Default)]
 pub struct LedgerCalls(demand::Asker);
 
 impl LedgerCalls {
-    /// Asks now.
-    ///
-    /// # Errors
-    /// Why nothing is known.
+    /// Reads the current backlog, connecting first if necessary.
     pub async fn read(
         &mut self,
         workflows: &Workflows,
@@ -30,13 +28,14 @@ impl LedgerCalls {
             .await
     }
 
-    /// How long the last answer took, without connecting.
+    /// Returns the duration of the last query, excluding the time to connect.
     #[must_use]
     pub fn took(&self) -> Duration {
         self.0.took
     }
 
-    /// Returns when something was filed since the last call, or the connection has ended. Without one, never.
+    /// Waits until a request has been submitted since the last notification, or the connection has
+    /// closed. Never completes without a connection.
     pub async fn called(&self) {
         self.0.called().await;
     }

@@ -1,15 +1,17 @@
-//! As many workers as the deadlines need: reads each ledger, decides, and sets the number.
+//! Scales each workflow's workers to meet the request deadlines.
 //!
-//! - [`ledger_calls`]: the ledger's answer, and its call when something is filed
-//! - [`domicile_rules::scaling`]: the decision, pure
-//! - [`pools`]: what is seen of a workflow's Deployments
-//! - [`scale`]: writes the number, and marks busy workers before
-//! - [`known_workflows`]: what was decided last, for conditions, status and metrics
-//! - [`reasons`]: why, in a sentence
+//! - [`ledger_client`]: reads the backlog and receives notifications of new requests
+//! - [`domicile_rules::scaling`]: computes the desired worker counts, without I/O
+//! - [`pools`]: observes the worker Deployments
+//! - [`scale`]: protects busy workers and writes the replica count
+//! - [`state`]: caches the latest decisions for conditions, status and metrics
+//! - [`reasons`]: explains a decision
 //!
-//! Owns the loop, one for each workflow. It runs beside the controller's passes: a pass reads a dozen lists, and the number has to
-//! be written within a second of a burst.
-//! Never: lowers a number for want of an answer; takes one back that somebody else sets.
+//! Each workflow has its own scaling loop, separate from reconciliation: a reconciliation makes a
+//! dozen list requests, whereas the replica count must be written within a second of a burst.
+//!
+//! The loop never scales down because the ledger is unreachable, and does not override a replica
+//! count that another field manager has set.
 
 pub mod known_workflows;
 pub mod ledger_calls;
@@ -42,21 +44,26 @@ use domicile_rules::scaling::{
     WantedWorkers,
 };
 
-/// Between two looks at which workflows there are.
+/// How often the supervisor checks for created and deleted workflows.
 const TICK: Duration = Duration::from_secs(1);
-/// A ledger that doesn't call is read this often.
+/// How often a ledger is read if it sends no notification.
 const POLL: Duration = Duration::from_secs(3);
-/// At least so long nothing is read after a reading, and ten times as long as that took: a burst calls a thousand times, and
-/// a ledger with a million steps takes a moment to count them. But never longer than this: what is older is no answer any more.
+/// The minimum cooldown after a read. A burst sends thousands of notifications.
 const QUIET: Duration = Duration::from_millis(250);
+/// The cooldown as a multiple of the last query's duration, because counting a million steps takes
+/// a while.
 const SHARE: u32 = 10;
+/// The maximum cooldown. An older result would be stale.
 const PATIENCE: Duration = Duration::from_secs(15);
-/// Connections that a worker has to the ledger's server at most: those for calls and one that listens; and for each target
-/// there to erase, to read and to look at its rules.
+/// The maximum number of a worker's connections to the ledger, including the one that listens for
+/// notifications.
 const OF_LEDGER: u32 = 7;
+/// A worker's connections to each target in the ledger's store: for erasing, reading and coverage
+/// scans.
 const OF_TARGET: u32 = 3;
 
-/// Keeps pools as large as the deadlines need, until the process ends. `poke` begins passes, which tell.
+/// Runs a scaling loop for each workflow until the process exits. Status updates are requested
+/// through `reconcile_tx`.
 pub async fn run(
     workflows: Arc<Workflows>,
     references: Arc<References>,
@@ -64,7 +71,8 @@ pub async fn run(
     poke: mpsc::UnboundedSender<Poke>,
 ) {
     let mut running: HashMap<String, AbortHandle> = HashMap::new();
-    // A workflow whose Deployments aren't seen yet would seem to have no workers. It ends with the process only.
+    // Until the cache is synced, every workflow would appear to have no workers. This fails only at
+    // shutdown.
     if deployments.wait_until_ready().await.is_err() {
         return;
     }
@@ -107,7 +115,7 @@ pub async fn run(
     }
 }
 
-/// Who follows one workflow.
+/// The scaling loop of one workflow.
 struct Follower {
     workflows: Arc<Workflows>,
     references: Arc<References>,
@@ -119,11 +127,11 @@ struct Follower {
     calls: LedgerCalls,
     memory: ScalingMemory,
     lag: StartLag,
-    /// When a region was given more workers, and how many it should have then.
+    /// The time and the target count of each region's unfinished scale-up.
     asked: HashMap<String, (Instant, u32)>,
-    /// How many workers were recommended last where something else sets them.
+    /// The last recommended worker count of each region, for pools that are scaled externally.
     reported: HashMap<String, u32>,
-    /// How many readings in a row were in vain.
+    /// The number of consecutive failed reads.
     vain: u32,
 }
 
@@ -142,7 +150,7 @@ impl Follower {
                 self.act(&workflow, reading).await;
             }
             tokio::time::sleep(pause).await;
-            // Without a connection nobody calls.
+            // Poll sooner after a failure, because no notifications arrive without a connection.
             let poll = if self.vain > 0 { QUIET } else { POLL };
             tokio::select! {
                 () = self.calls.called() => {}
@@ -151,10 +159,10 @@ impl Follower {
         }
     }
 
-    /// How long nothing is read after a reading that took so long.
+    /// Returns the cooldown after a read, from its latency and its error.
     fn pause(&mut self, took: Duration, doubt: Option<&Doubt>) -> Duration {
         match doubt {
-            // The primary may be there again at any moment: asked at once, then less and less often.
+            // The primary may return at any moment, so retry quickly, with exponential backoff.
             Some(Doubt::Unread(why)) if *why != TOO_SLOW => {
                 let pause = QUIET * 2u32.pow(self.vain.min(4));
                 self.vain = self.vain.saturating_add(1);
@@ -178,7 +186,7 @@ impl Follower {
         self.calls.read(&self.workflows, workflow, &store).await
     }
 
-    /// Decides, and does it.
+    /// Computes the desired worker counts, applies them, and updates the scaling cache.
     async fn act(&mut self, workflow: &RightsWorkflow, reading: Result<Reading, Doubt>) {
         let busy = reading.as_ref().map(|r| r.busy.clone());
         let busy = busy.unwrap_or_default();
@@ -191,7 +199,8 @@ impl Follower {
         let known = found.iter().zip(&watched).map(|(found, pool)| {
             let mut pool = pool.clone();
             if recommends || found.owner.is_some() {
-                // What is recommended is as steady as what is set.
+                // Start from the last recommendation, so that it is stabilized like an applied
+                // count.
                 let reported = self.reported.get(&pool.region);
                 pool.workers = reported.copied().unwrap_or(pool.workers);
             }
@@ -239,7 +248,7 @@ impl Follower {
         }
     }
 
-    /// Sets the number of a region's workers, if it is another and ours to set.
+    /// Sets a region's worker count if it differs and the operator manages it.
     async fn set(
         &mut self,
         workflow: &RightsWorkflow,
@@ -274,7 +283,7 @@ impl Follower {
         scaled
     }
 
-    /// How long workers take to start shows whenever as many are ready as were asked for.
+    /// Measures the startup time of workers whenever a scale-up has become fully ready.
     fn see_starts(&mut self, found: &[FoundPool]) {
         for found in found {
             let asked = self.asked.get(&found.pool.region).copied();
@@ -283,7 +292,8 @@ impl Follower {
                 self.lag.saw(at.elapsed().as_secs_f64());
             }
             if found.pool.ready >= workers || found.pool.workers != workers {
-                // Another number by now says nothing of this start any more; nor does one that isn't seen yet.
+                // A different replica count invalidates the measurement, unless the cache may not
+                // have caught up with the scale-up yet.
                 let is_seen = found.pool.workers == workers || at.elapsed() > POLL;
                 if is_seen {
                     self.asked.remove(&found.pool.region);
@@ -293,7 +303,7 @@ impl Follower {
     }
 }
 
-/// How many connections a worker has to the ledger's server at most.
+/// Returns the maximum number of connections from one worker to the ledger's store.
 fn connections(workflow: &RightsWorkflow) -> u32 {
     let ledger = &workflow.spec.ledger_ref.name;
     let there = workflow.spec.targets.iter().filter(|target| {

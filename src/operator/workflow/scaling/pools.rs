@@ -1,6 +1,5 @@
-//! What is seen of a workflow's workers: how many are asked for, how many are there, who sets their number.
-//!
-//! Pure.
+//! Derives the state of a workflow's worker pools from their Deployments: the desired and ready
+//! replicas, and the field manager of the replica count.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,21 +13,22 @@ use domicile_api::names::OPERATOR_FIELD_MANAGER;
 use domicile_api::names::rights as names;
 use domicile_rules::scaling::Pool;
 
-/// Somebody whose name Kubernetes has forgotten.
+/// The placeholder for a field manager that Kubernetes did not record.
 const UNNAMED: &str = "unnamed";
 
-/// A region's workers as they are.
+/// The observed state of one region's workers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundPool {
-    /// What the decision needs of them.
+    /// The input for the scaling decision.
     pub pool: Pool,
-    /// Their Deployment.
+    /// The name of the Deployment.
     pub deployment: String,
-    /// Who else sets their number, if anybody does.
+    /// The field manager of the replica count, if it is not the operator.
     pub owner: Option<String>,
 }
 
-/// The pools of a workflow whose Deployments are there. `busy`: names of workers that have steps in hand.
+/// Returns the workflow's pools whose Deployments exist. `busy` holds the names of the workers that
+/// have claimed steps.
 #[must_use]
 pub fn find(
     workflow: &RightsWorkflow,
@@ -60,9 +60,11 @@ pub fn find(
     found.collect()
 }
 
-/// The pools as the decision is to see them. `held`: where workers found that the rules leave something out, while requests wait for that.
-/// Only workers see that they don't any more, or hear that somebody has accepted it. So one stays in each of these regions though nothing is
-/// due there, or else in the first.
+/// Raises the minimum of some pools to one worker while omissions block requests.
+///
+/// Only a worker can detect that an omission was covered or accepted, so one must keep running even
+/// if no step is due. It runs in each of `omission_regions`, or in the first pool if none of these
+/// regions has a pool. `None` means that no request is blocked.
 #[must_use]
 pub fn with_watch(found: &[FoundPool], held: Option<&BTreeSet<String>>) -> Vec<Pool> {
     let mut pools: Vec<Pool> = found.iter().map(|found| found.pool.clone()).collect();
@@ -78,11 +80,11 @@ pub fn with_watch(found: &[FoundPool], held: Option<&BTreeSet<String>>) -> Vec<P
     pools
 }
 
-/// How many pods a Deployment asks for.
+/// Returns the replica count in a Deployment's spec.
 #[must_use]
 pub fn replicas(deployment: &Deployment) -> u32 {
     let asked = deployment.spec.replicas;
-    // What the API server takes for nothing said.
+    // The API server defaults an unset count to 1.
     count(Some(asked.unwrap_or(1)))
 }
 
@@ -90,8 +92,10 @@ fn count(n: Option<i32>) -> u32 {
     n.and_then(|n| u32::try_from(n).ok()).unwrap_or(0)
 }
 
-/// Whether a pod is one of a Deployment's. Kubernetes names it after that, a hash and five letters, and cuts long names: of
-/// these it can't be said, and they count.
+/// Returns whether a pod may belong to a Deployment, judging by its name.
+///
+/// Kubernetes appends a hash and five characters to the Deployment's name, and truncates long
+/// names. A truncated name is ambiguous, and counts as a match if its prefix does.
 fn may_be_of(pod: &str, deployment: &str) -> bool {
     let own = pod
         .rsplit_once('-')
@@ -102,7 +106,8 @@ fn may_be_of(pod: &str, deployment: &str) -> bool {
     }
 }
 
-/// Who set the number of pods last, if that wasn't the operator: an autoscaler, or a person with `kubectl scale`.
+/// Returns the field manager that last set the replica count, unless that was the operator. This is
+/// typically an autoscaler or `kubectl scale`.
 #[must_use]
 pub fn owner(deployment: &Deployment) -> Option<String> {
     let sets = |entry: &&ManagedFieldsEntry| {
@@ -117,7 +122,8 @@ pub fn owner(deployment: &Deployment) -> Option<String> {
     if setters.contains(OPERATOR_FIELD_MANAGER) {
         return None;
     }
-    // Kubernetes 1.37 forgets who has set 0 through `/scale`. It doesn't forget the operator, which applies its numbers.
+    // Kubernetes 1.37 records no manager when replicas are set to 0 through `/scale`. The operator
+    // is always recorded, because it uses server-side apply.
     Some(setters.into_iter().next().unwrap_or(UNNAMED.to_owned()))
 }
 

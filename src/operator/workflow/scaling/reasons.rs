@@ -1,12 +1,13 @@
-//! Why a pool has so many workers, in a sentence.
+//! Formats the explanation of a scaling decision.
 //!
-//! Pure. Names of targets and regions, numbers and times; nothing of a person.
+//! Explanations contain only names of targets and regions, counts and times, and never personal
+//! data.
 
 use jiff::Timestamp;
 
 use domicile_rules::scaling::{Binding, Reason, Time};
 
-/// A moment, to the minute.
+/// Formats a time in UTC, with minute precision.
 #[must_use]
 pub fn moment(at: Time) -> String {
     #[allow(clippy::cast_possible_truncation)]
@@ -14,7 +15,7 @@ pub fn moment(at: Time) -> String {
     at.strftime("%Y-%m-%d %H:%M UTC").to_string()
 }
 
-/// The rest of a sentence that begins with the number of workers.
+/// Returns the clause that follows the number of workers in a message.
 #[must_use]
 pub fn why(reason: &Reason) -> String {
     match reason {

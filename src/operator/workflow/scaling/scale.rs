@@ -1,7 +1,7 @@
-//! Writes the number of a region's workers.
+//! Writes the replica count of a region's worker Deployment.
 //!
-//! Owns the write, and that those go first who have nothing in hand. Never: writes over what somebody else has set since it
-//! was looked at; removes a worker that is busy while another isn't.
+//! A scale-down removes idle workers before busy ones. The write is conditional on the resource
+//! version, so it never overwrites a concurrent change.
 
 use std::collections::BTreeSet;
 
@@ -22,47 +22,46 @@ use domicile_api::names::OPERATOR_FIELD_MANAGER;
 use domicile_api::{RightsWorkflow, labels};
 use domicile_rules::scaling::WantedWorkers;
 
-/// Of several pods, Kubernetes removes the one where this says least.
+/// On scale-down, Kubernetes prefers to remove the pods with the lowest value in this annotation.
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
-/// What it says of a busy one; of others there is nothing, which counts as 0.
+/// The deletion cost of a busy worker. Idle workers have no annotation, which counts as 0.
 const BUSY: &str = "100";
-/// A Deployment that changes while it is looked at is looked at again so often.
+/// How often a write is attempted when it conflicts with concurrent changes.
 const ATTEMPTS: usize = 4;
 
-/// What came of a wish.
+/// The result of applying a scaling decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scaled {
-    /// As many are asked for as were decided.
+    /// The replica count follows the decision.
     AsDecided,
-    /// Numbers are only reported: `workers.scaling` is `Recommend`.
+    /// The count is only reported, because `spec.workers.scaling` is `Recommend`.
     OnlyReported,
-    /// Somebody else sets the number: the name under which they write.
+    /// The named field manager controls the replica count.
     SetBy(String),
-    /// It couldn't be written: why.
+    /// The write failed with this error message.
     Refused(String),
 }
 
-/// A number to be written.
+/// A request to scale one worker pool.
 pub struct Change<'a> {
-    /// The workflow.
     pub workflow: &'a RightsWorkflow,
-    /// The pool as it was seen.
+    /// The pool's state on which the decision was based.
     pub found: &'a FoundPool,
-    /// How many there should be.
     pub wish: &'a WantedWorkers,
-    /// Who has steps in hand.
+    /// The names of the workers that have claimed steps.
     pub busy: &'a BTreeSet<String>,
-    /// A person has said that the number is ours to set, whoever set it.
+    /// Whether an administrator has asked the operator to take the replica count over from another
+    /// field manager.
     pub takes_over: bool,
 }
 
-/// Writes it, and tells it as an event.
+/// Writes the replica count and records an event, retrying on conflicts.
 pub async fn scale(client: &Client, recorder: &Recorder, change: &Change<'_>) -> Scaled {
     for _ in 0..ATTEMPTS {
         match attempt(client, recorder, change).await {
-            // Somebody changed the Deployment meanwhile; or Kubernetes its status, which it does for each pod.
+            // The Deployment changed concurrently. Its status also changes with every pod update.
             Err(error) if is_conflict(&error) => {}
-            // The next pass makes it.
+            // The next reconciliation creates the Deployment.
             Err(error) if is_not_found(&error) => return Scaled::AsDecided,
             Err(error) => {
                 let remedy = if is_forbidden(&error) {
@@ -98,17 +97,17 @@ async fn attempt(
     if workers < before {
         let most = found.pool.max;
         if workers >= found.pool.workers && before <= most {
-            // More were wanted than were seen, and by now there are more than that: fewer were never decided.
+            // The decision was based on an outdated, lower count and was not meant as a scale-down.
             return Ok(Scaled::AsDecided);
         }
-        // Who goes beyond the limit gives back what it has in hand.
+        // Busy workers beyond the pool's maximum are removed anyway, and release their steps.
         let busy = mark(client, change, &namespace).await?.min(most);
         workers = workers.max(busy).min(before);
     }
     if workers == before && !change.takes_over {
         return Ok(Scaled::AsDecided);
     }
-    // Applied, not merged: so the number is ours also where somebody else has set the same.
+    // Server-side apply makes the operator a field manager even if the value does not change.
     let patch = json!({
         "apiVersion": "autoscaling/v1", "kind": "Scale",
         "metadata": { "name": name, "namespace": namespace, "resourceVersion": now.resource_version() },
@@ -124,7 +123,7 @@ async fn attempt(
     Ok(Scaled::AsDecided)
 }
 
-/// Not waited for: the next burst may be there already.
+/// Logs the change and records an event in the background, so that the next burst is not delayed.
 fn tell(recorder: &Recorder, change: &Change<'_>, before: u32, workers: u32) {
     let (region, why) = (&change.found.pool.region, reasons::why(&change.wish.reason));
     let note = format!("scaled workers in {region} from {before} to {workers}, {why}");
@@ -135,7 +134,7 @@ fn tell(recorder: &Recorder, change: &Change<'_>, before: u32, workers: u32) {
         type_: EventType::Normal,
         reason: event_reasons::SCALED.to_owned(),
         note: Some(short(&note)),
-        // With the numbers: of several events that differ in their notes alone, the recorder writes the first.
+        // Include the counts, because the recorder merges events that differ only in their note.
         action: format!("Scale-{region}-{before}-{workers}"),
         secondary: None,
     };
@@ -148,7 +147,8 @@ fn tell(recorder: &Recorder, change: &Change<'_>, before: u32, workers: u32) {
     });
 }
 
-/// Marks the pods that have steps in hand, and takes the mark off the others. How many have.
+/// Sets the deletion cost on busy pods and removes it from idle ones. Returns the number of busy
+/// pods.
 async fn mark(client: &Client, change: &Change<'_>, namespace: &str) -> anyhow::Result<u32> {
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let labels = format!(

@@ -1,4 +1,5 @@
-//! A workflow goes only when nobody waits for it, or a person says so.
+//! Tests that a workflow is deleted only when no request is open or an administrator abandons the
+//! open ones.
 
 use kube::ResourceExt;
 
@@ -9,7 +10,7 @@ use super::{sample, with_requests};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
 
-/// Whether gateways run, and refuse new requests.
+/// Returns whether gateways are running and all of them reject new requests.
 fn gateways_only_end_requests(world: &World) -> bool {
     let gateways = world.seen.pods.iter().filter(|p| {
         let component = p.labels().get(labels::COMPONENT);
@@ -27,13 +28,13 @@ fn a_deletion_waits_for_open_requests_and_takes_no_others_in() {
     assert!(world.has_gateways() && !gateways_only_end_requests(&world));
     world.deleted();
     world.settle();
-    // The Deployment replaces them.
+    // Simulate the Deployment's rollout.
     world.seen.pods.clear();
     world.run();
     world.settle();
     assert!(
         gateways_only_end_requests(&world),
-        "nothing new is taken in, and what waits for a person can be ended"
+        "gateways reject new requests but accept manual decisions"
     );
     assert!(
         world
@@ -52,7 +53,7 @@ fn a_deletion_waits_for_open_requests_and_takes_no_others_in() {
         message.contains(labels::ABANDON_REQUESTS) && message.contains("apply the workflow again"),
         "{message}"
     );
-    // A ledger that can't be asked is no ledger without requests.
+    // An unreachable ledger must not be treated as empty.
     world.ledger.open = 0;
     world.answers = false;
     world.run();
@@ -61,7 +62,7 @@ fn a_deletion_waits_for_open_requests_and_takes_no_others_in() {
     world.answers = true;
     world.run();
     world.settle();
-    assert!(!world.has_gateways(), "they go before the workflow does");
+    assert!(!world.has_gateways(), "gateways stop before the finalizer is removed");
     world.run();
     world.settle();
     assert!(world.seen.workflow.finalizers().is_empty());

@@ -1,4 +1,4 @@
-//! The desk: made where it is asked for, with what it needs and no more, and taken away.
+//! Tests of the desk's lifecycle, configuration and permissions.
 
 use super::*;
 
@@ -70,7 +70,7 @@ fn a_desk_is_there_when_it_is_asked_for_and_gone_when_it_is_not() {
     assert_eq!(
         told["replicas"],
         Value::Null,
-        "its pods needn't know how many they are"
+        "the replica count is not part of the configuration"
     );
     let certificate = &world.seen.certificates[&names::desk_serving("consumers")];
     let known_as = |name: &str| certificate.names.iter().any(|n| n == name);
@@ -78,7 +78,8 @@ fn a_desk_is_there_when_it_is_asked_for_and_gone_when_it_is_not() {
 
     world.workflow(|w| w.spec.desk = None);
     world.settle();
-    // Both say nothing secret and give no right, and the operator may delete none of their kind.
+    // The ServiceAccount and the ConfigMap remain. They hold no secret and grant no permission, and
+    // the operator may not delete objects of these kinds.
     let mut after = world.digest();
     after.retain(|line| {
         !["ServiceAccount", "ConfigMap"]
@@ -171,7 +172,7 @@ fn sessions_outlive_the_day_and_no_longer() {
     world.now += SignedDuration::from_hours(24);
     world.settle();
     assert_eq!(days(&world), ["2026-12-04", "2026-12-05", "2026-12-06"]);
-    // Also while nobody may change anything else.
+    // Keys also rotate while the workflow is paused.
     world.workflow(|w| {
         w.annotations_mut()
             .insert(labels::PAUSE.into(), "true".into());
@@ -237,6 +238,6 @@ fn while_the_workflow_is_being_deleted_a_desk_ends_requests_and_files_none() {
     assert_eq!(
         deployment(&world)["replicas"],
         0,
-        "it goes before the workflow does"
+        "the desk stops before the finalizer is removed"
     );
 }

@@ -1,4 +1,5 @@
-//! Keys that are gone: told, never replaced by themselves, and a way on that a person decides.
+//! Tests that lost keys are reported, and are replaced only after an administrator accepts the
+//! loss.
 
 use jiff::SignedDuration;
 use kube::ResourceExt;
@@ -9,7 +10,7 @@ use super::{config_of, with_requests};
 use domicile_api::conditions::{KEYS_PRESENT, READY, RECONCILING, STALLED, reasons};
 use domicile_api::labels;
 
-/// A workflow with three open requests whose Secret of keys is gone.
+/// Returns a cluster with three open requests whose keys Secret was deleted.
 fn without_keys() -> World {
     let mut world = with_requests(3);
     world.seen.keys = None;
@@ -30,7 +31,7 @@ fn is_answered(world: &World) -> bool {
     !annotations.contains_key(labels::ACCEPT_LOST_KEYS)
 }
 
-/// Workers end what can't be read.
+/// Simulates the workers closing the unreadable requests.
 fn give_up(world: &mut World) {
     world.ledger.open = 0;
     world.ledger.epochs.clear();
@@ -54,7 +55,7 @@ fn lost_keys_are_told_and_never_replaced() {
         );
         assert!(message.contains("accept-lost-keys consumers"), "{message}");
     }
-    // Nor if the ledger can't be asked just now.
+    // The keys are not replaced while the ledger is unreachable either.
     world.answers = false;
     world.run();
     world.settle();
@@ -68,7 +69,7 @@ fn a_person_decides_to_go_on_without() {
     let word = word_of(&world.seen.workflow).unwrap();
     assert_eq!(word, "KeysLost@2026-12-04T12:00:00Z");
     accept(&mut world, &word);
-    // Gateways still seal with the old ones: they stop first.
+    // The gateways still encrypt with the old keys, so they must stop first.
     let plan = world.plan();
     assert!(world.seen.keys.is_none() && world.has_gateways());
     world.say(&plan);
@@ -81,7 +82,7 @@ fn a_person_decides_to_go_on_without() {
     assert_eq!(world.condition(STALLED).0, "False");
     world.settle();
     assert!(is_answered(&world));
-    assert!(world.has_gateways(), "requests are taken in again");
+    assert!(world.has_gateways(), "gateways accept requests again");
     assert_eq!(config_of(&world).keys_lost_at, Some(world.now));
     assert_eq!(world.condition(READY).0, "True");
     let (status, _, message) = world.condition(KEYS_PRESENT);
@@ -100,7 +101,7 @@ fn a_person_decides_to_go_on_without() {
     give_up(&mut world);
     assert_eq!(world.steps(), [""; 0]);
 
-    // The same word doesn't cover what is lost later.
+    // The same confirmation code does not apply to a later loss.
     world.now += SignedDuration::from_hours(1);
     world.ledger.open = 1;
     world.seen.keys = None;
@@ -132,7 +133,7 @@ fn a_decision_waits_for_a_ledger_that_is_away_and_survives_the_operator() {
     assert!(!is_answered(&world) && world.seen.keys.is_none());
     world.answers = true;
     world.run();
-    // It dies after any step; its successor ends in the same state.
+    // If the operator crashes after any step, the restarted operator reaches the same state.
     let mut passes = vec![world.clone()];
     for _ in 0..4 {
         let mut next = passes.last().unwrap().clone();
@@ -172,7 +173,7 @@ fn a_word_about_keys_that_are_there_is_taken_off() {
     assert!(world.told.last().unwrap().contains("no key is missing"));
 }
 
-/// An older backup of the Secret was restored: it lacks the keys of some days.
+/// An older backup of the Secret was restored, which lacks some daily keys.
 #[test]
 fn keys_of_some_days_are_missed_while_the_rest_goes_on() {
     let mut world = with_requests(3);
@@ -186,11 +187,11 @@ fn keys_of_some_days_are_missed_while_the_rest_goes_on() {
     let epochs = |world: &World| world.seen.keys.clone().unwrap().epochs;
     assert!(
         !epochs(&world).contains(&today),
-        "requests were sealed with the one that is lost"
+        "requests were encrypted with the lost key"
     );
     assert!(
         epochs(&world).contains(&day("2026-12-05")),
-        "new ones can be sealed"
+        "new requests can be encrypted"
     );
     assert_eq!(world.condition(READY).0, "True");
     let (status, reason, message) = world.condition(KEYS_PRESENT);
@@ -199,7 +200,7 @@ fn keys_of_some_days_are_missed_while_the_rest_goes_on() {
         ("False", reasons::KEYS_DAMAGED)
     );
     assert!(message.contains("encrypted with (2026-12-04)"), "{message}");
-    // A successor that hasn't read the ledger yet doesn't forget since when.
+    // A restarted operator that has not read the ledger yet keeps the condition's transition time.
     let word = word_of(&world.seen.workflow).unwrap();
     let reading = std::mem::take(&mut world.seen.reading);
     world.now += SignedDuration::from_mins(5);
@@ -213,14 +214,14 @@ fn keys_of_some_days_are_missed_while_the_rest_goes_on() {
     assert!(is_answered(&world) && epochs(&world).contains(&today));
     assert!(
         epochs(&world).contains(&day("2026-11-20")),
-        "whole keys stay"
+        "valid keys are kept"
     );
     let config = config_of(&world);
     assert_eq!(config.keys_lost_at, None);
     assert_eq!(config.lost_days, [(today, world.now)].into());
     assert_eq!(world.condition(KEYS_PRESENT).0, "True");
 
-    // The new key of the same day is lost, too: another loss.
+    // Losing the replacement key of the same day is a new loss.
     let keys = world.seen.keys.as_mut().unwrap();
     keys.epochs.remove(&today);
     world.run();
@@ -228,7 +229,7 @@ fn keys_of_some_days_are_missed_while_the_rest_goes_on() {
     assert_eq!(world.condition(KEYS_PRESENT).1, reasons::KEYS_DAMAGED);
 }
 
-/// Keys of a day long ago are lost: what was sealed with another is spared, before and after.
+/// Losing the key of an earlier day does not affect requests encrypted with other keys.
 #[test]
 fn requests_of_other_days_are_not_given_up() {
     let mut world = with_requests(3);
@@ -267,7 +268,7 @@ fn damaged_keys_stop_everything_and_are_mended_by_a_persons_word() {
     accept(&mut world, &word);
     world.settle();
     assert_eq!(world.condition(READY).0, "True");
-    // Every open request can be read.
+    // All open requests remain readable.
     assert_eq!(config_of(&world).keys_lost_at, None);
 }
 
@@ -282,13 +283,13 @@ fn a_workflow_without_its_keys_is_not_deleted_over_open_requests() {
     world.settle();
     assert!(!world.seen.workflow.finalizers().is_empty());
     give_up(&mut world);
-    // Its gateways stop first.
+    // The gateways stop first.
     world.run();
     world.settle();
     assert!(world.seen.workflow.finalizers().is_empty());
 }
 
-/// Restored by `kubectl create secret`, say.
+/// This happens if the Secret was restored with `kubectl create secret`, for example.
 #[test]
 fn a_secret_without_its_labels_is_no_loss() {
     let mut world = without_keys();

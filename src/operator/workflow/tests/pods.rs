@@ -1,4 +1,5 @@
-//! What gateways and workers ask of their cluster, and what it says of them.
+//! Tests of the pod settings of gateways and workers, and of how pod creation failures are
+//! reported.
 
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -73,7 +74,7 @@ fn pods_that_the_cluster_refuses_are_said_in_its_words() {
     assert_eq!(
         draft.verdicts[0].reason,
         reasons::AS_SPECIFIED,
-        "none is missing"
+        "no pod is missing"
     );
     world.seen.pods.clear();
     let ready = &world.plan().draft.verdicts[0];

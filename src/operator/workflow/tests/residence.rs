@@ -1,4 +1,4 @@
-//! Whatever happens to policies, Regions and nodes: pods are only where they may be.
+//! Tests that pods run only in permitted regions, however policies, Regions and nodes change.
 
 use super::*;
 
@@ -91,7 +91,7 @@ fn a_node_that_leaves_its_region_is_left() {
     assert_eq!(world.condition(conditions::RESIDENT).0, "True");
 }
 
-/// A Region that is deleted or mistyped leaves the nodes where they are.
+/// Deleting or mistyping a Region does not move any node.
 #[test]
 fn a_region_that_is_gone_stops_nothing_and_is_forgotten_when_it_is_back() {
     let mut world = settled();
@@ -115,9 +115,9 @@ fn subset() -> impl Strategy<Value = Vec<&'static str>> {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
-    /// Whatever the policy permits, the pools ask for and the nodes say, and however it changes: once the time is over in
-    /// which a mistake can be put right, a pod is only where its kind of data may be, and what asks for one names permitted
-    /// regions only.
+    /// For any sequence of policies, pools and node labels, once the grace period has expired,
+    /// every pod runs in a region permitted for its data kind, and every Deployment selects only
+    /// permitted regions.
     #[test]
     fn nothing_is_ever_where_it_may_not_be(
         laws in prop::collection::vec((subset(), subset()), 1..4),
@@ -161,7 +161,7 @@ fn check(world: &World) -> Result<(), TestCaseError> {
         let node = world.seen.nodes.iter().find(|n| n.name == on).unwrap();
         let regions = world.seen.regions.iter().map(AsRef::as_ref);
         let Whereabouts::In(region) = locate(node, regions) else {
-            return Err(TestCaseError::fail("nowhere"));
+            return Err(TestCaseError::fail("the node is in no region"));
         };
         prop_assert!(
             permissions.permits(data(pod.labels()), &region),
@@ -181,7 +181,8 @@ fn check(world: &World) -> Result<(), TestCaseError> {
         for term in terms {
             let all = term["matchExpressions"].as_array().unwrap();
             prop_assert_eq!(&all[0]["key"], labels::NODE_REGION);
-            // Its stamp, or where there is none the label by which the Region goes.
+            // The region comes from the verified region label or, in a term without it, from the
+            // Region's own node label.
             let named = all.iter().find_map(|e| e["values"][0].as_str());
             let region = named.unwrap();
             prop_assert!(

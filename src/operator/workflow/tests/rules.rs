@@ -1,4 +1,5 @@
-//! What workers find wrong is said by the workflow, in their words, and once.
+//! Tests that the workers' findings and failures appear in the workflow's conditions, verbatim and
+//! only once.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::json;
@@ -39,9 +40,9 @@ fn rules_that_cannot_work_are_told_before_the_first_request_and_forgotten_when_m
         ("False", reasons::TARGET_NOT_READY)
     );
     assert_eq!(message, format!("target accounts: {NOT_NULL}"));
-    assert_eq!(world.condition(READY).0, "True", "the others are worked on");
+    assert_eq!(world.condition(READY).0, "True", "the other targets are still processed");
     assert_eq!(world.condition(STALLED).0, "False");
-    // A request fails for just that: it isn't said twice.
+    // When requests fail for the same cause, it is not reported twice.
     world.ledger.refusing = vec![Failing {
         target: "accounts".into(),
         reason: "refused".into(),
@@ -56,7 +57,7 @@ fn rules_that_cannot_work_are_told_before_the_first_request_and_forgotten_when_m
     world.ledger.refusing.clear();
     world.ledger.findings.clear();
     assert_eq!(said(&mut world, TARGETS_READY).0, "True");
-    // Without credentials workers can't look, and know no more than that.
+    // Without credentials, the workers' finding would only repeat that they are missing.
     finds(&mut world, "sessions", Weight::Fails, "no credentials");
     world.seen.named_secrets.insert("sessions".into(), None);
     let message = said(&mut world, TARGETS_READY).2;
@@ -84,7 +85,7 @@ fn what_rules_leave_out_is_a_condition_of_its_own_and_advice_makes_nothing_false
         Weight::LeavesOut,
         "materialized view letters",
     );
-    // Of a target that is gone from the workflow; workers forget that a little later.
+    // A finding for a removed target, which the workers clear only later.
     finds(&mut world, "former", Weight::LeavesOut, "something");
     let (status, reason, message) = said(&mut world, RULES_COMPLETE);
     assert_eq!(
@@ -97,7 +98,7 @@ fn what_rules_leave_out_is_a_condition_of_its_own_and_advice_makes_nothing_false
         ),
         "{message}"
     );
-    assert_eq!(world.condition(TARGETS_READY).0, "True", "requests end");
+    assert_eq!(world.condition(TARGETS_READY).0, "True", "an omission is not a target issue");
     for n in 0..20 {
         finds(
             &mut world,
@@ -163,7 +164,7 @@ fn what_somebody_has_accepted_makes_nothing_false_and_what_isnt_found_is_told() 
             && message.ends_with("match no current omission: orders_history in target accounts"),
         "{message}"
     );
-    // By its name, or by the words that it had before it got one.
+    // An omission can be accepted by its name or by its message, which predates names.
     for omission in ["audit.orders_history", &history.detail] {
         accept(&mut world, omission);
         let (status, _, message) = said(&mut world, RULES_COMPLETE);
@@ -173,7 +174,7 @@ fn what_somebody_has_accepted_makes_nothing_false_and_what_isnt_found_is_told() 
             "{message}"
         );
     }
-    // Of another target it says nothing.
+    // An acceptance does not apply to other targets.
     finds(&mut world, "sessions", Weight::LeavesOut, &history.detail);
     assert_eq!(said(&mut world, RULES_COMPLETE).0, "False");
 }
@@ -258,7 +259,7 @@ fn an_event_tells_a_reason_when_it_appears_and_only_then() {
     let mut world = with_requests(0);
     said(&mut world, READY);
     let before = conditions(&world);
-    assert!(news(&[], &before).is_empty(), "all is well");
+    assert!(news(&[], &before).is_empty(), "a healthy workflow emits no warning");
     finds(&mut world, "accounts", Weight::Fails, NOT_NULL);
     said(&mut world, READY);
     let after = conditions(&world);
@@ -268,7 +269,7 @@ fn an_event_tells_a_reason_when_it_appears_and_only_then() {
     assert!(told[0].note.as_ref().unwrap().contains(NOT_NULL));
     assert!(news(&after, &after).is_empty());
     assert!(news(&after, &before).is_empty());
-    // What Ready says itself has an event already.
+    // A message that `Ready` reports already has its own event.
     world.seen.named_secrets.insert("sessions".into(), None);
     world.ledger.findings.clear();
     said(&mut world, READY);

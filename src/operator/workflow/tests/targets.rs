@@ -1,4 +1,5 @@
-//! What keeps requests from ending is said by the workflow itself.
+//! Tests that the workflow's conditions report the target issues that keep requests from
+//! completing.
 
 use std::sync::Arc;
 
@@ -48,13 +49,13 @@ fn a_secret_without_its_key_is_named_with_the_keys_that_it_has() {
         assert_eq!(
             world.condition(STALLED).0,
             "False",
-            "another tool may make it"
+            "another tool may still create the Secret"
         );
     }
-    assert_eq!(world.pods(), pods, "the other targets are worked on");
+    assert_eq!(world.pods(), pods, "the other targets are still processed");
     keys(&mut world, Some(&["address"]));
     assert_eq!(said(&mut world, READY).0, "True");
-    // The operator may not read it: that is no reason to doubt.
+    // A Secret that the operator may not read is not reported as missing.
     world.seen.named_secrets.clear();
     assert_eq!(said(&mut world, READY).0, "True");
 }
@@ -75,7 +76,7 @@ fn volumes_of_instances_that_the_store_has_no_more_are_said_and_go_into_the_proo
              Delete their PVCs, as described in the store's Provisioned condition"
         )
     );
-    assert_eq!(said(&mut world, READY).0, "True", "people are erased");
+    assert_eq!(said(&mut world, READY).0, "True", "erasures still run");
     let mut files = world.seen.children.values();
     let file = files.find_map(|o| o.data["data"]["workflow.json"].as_str());
     let file: serde_json::Value = serde_json::from_str(file.unwrap()).unwrap();
@@ -83,7 +84,7 @@ fn volumes_of_instances_that_the_store_has_no_more_are_said_and_go_into_the_proo
     assert_eq!(store["keptVolumes"], serde_json::json!(["main-3"]));
 }
 
-/// What the first instance of the store says of this workflow.
+/// Makes the store's first instance the primary and has it report an error for this workflow.
 fn store_says(world: &mut World, blocks: bool, message: &str) {
     let mut store = (*world.seen.stores["main"]).clone();
     let status = store.status.as_mut().unwrap();
@@ -96,7 +97,7 @@ fn store_says(world: &mut World, blocks: bool, message: &str) {
     };
     status.instances[0].role = Some(InstanceRole::Primary);
     status.instances[0].rights_troubles = vec![trouble("consumers"), trouble("another")];
-    // It was primary once, and hasn't been heard of since.
+    // A stale report from a former primary.
     status.instances[1].rights_troubles = vec![trouble("consumers")];
     world.seen.stores.insert("main".into(), Arc::new(store));
 }
@@ -109,7 +110,7 @@ fn what_a_store_says_is_the_workflows_too() {
         false,
         "cannot erase from all listed tables of database app",
     );
-    assert_eq!(said(&mut world, READY).0, "True", "it may be made any time");
+    assert_eq!(said(&mut world, READY).0, "True", "the table may still be created");
     let (status, _, message) = world.condition(TARGETS_READY);
     assert_eq!(
         (status.as_str(), message.as_str()),
@@ -146,7 +147,7 @@ fn a_target_that_fails_for_everybody_is_named_by_the_workers() {
     assert_eq!(
         said(&mut world, READY).0,
         "True",
-        "it may be back in a moment"
+        "the outage may be transient"
     );
     let (status, reason, message) = world.condition(TARGETS_READY);
     assert_eq!(
@@ -157,7 +158,7 @@ fn a_target_that_fails_for_everybody_is_named_by_the_workers() {
         message,
         "target sessions is failing for all privacy requests: nobody answers (error category: unreachable)"
     );
-    // Workers know no more of missing credentials than that they miss them.
+    // If credentials are missing, the workers' report adds nothing and is omitted.
     keys(&mut world, None);
     let (_, _, message) = said(&mut world, TARGETS_READY);
     assert!(

@@ -1,4 +1,5 @@
-//! The twin of a failover drill works as any workflow does, and nothing of it is taken for a real one's.
+//! Tests that a drill's shadow workflow is reconciled like any other, but stays isolated from real
+//! workflows.
 
 use kube::ResourceExt;
 use serde_json::{Value, json};
@@ -16,7 +17,7 @@ use domicile_ledger::workflow_file::System;
 
 const RUN: &str = "drill-0badf00d";
 
-/// The sample's twin, settled.
+/// Returns a settled cluster with the shadow of the sample workflow.
 fn twin() -> World {
     let mut world = sample();
     let metadata = json!({

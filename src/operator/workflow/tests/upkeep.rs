@@ -1,4 +1,4 @@
-//! Keys and certificates: made in time, handed out, and destroyed when nobody needs them.
+//! Tests of the creation, rotation and destruction of keys and certificates.
 
 use super::*;
 
@@ -26,7 +26,7 @@ fn nothing_serves_before_the_ledger_answers_and_keys_are_made_for_an_empty_one_o
     world.ledger.empty = false;
     world.run();
     world.settle();
-    assert!(world.seen.keys.is_none(), "others sealed what is there");
+    assert!(world.seen.keys.is_none(), "existing requests were encrypted with other keys");
     assert_eq!(world.condition(conditions::STALLED).1, reasons::KEYS_LOST);
     world.ledger.empty = true;
     world.run();
@@ -43,12 +43,12 @@ fn a_key_is_added_every_day_and_destroyed_when_nobody_needs_it() {
         world.now += SignedDuration::from_hours(24);
         world.settle();
     }
-    // The first is still needed; of those between only the youngest are kept.
+    // An open request still needs the first key. Of the others, only the most recent are kept.
     assert_eq!(
         days(&world),
         ["2026-12-04", "2026-12-09", "2026-12-10", "2026-12-11"]
     );
-    // What the ledger said once isn't enough.
+    // A stale ledger read is not enough to destroy a key.
     world.ledger.epochs.clear();
     world.ledger.open = 0;
     world.answers = false;
@@ -107,7 +107,7 @@ fn a_missing_policy_takes_nothing_down_and_keys_go_on() {
     assert!(keys.epochs.contains(&"2026-12-06".parse().unwrap()));
 }
 
-/// Gateways refuse what they have no key of the day for.
+/// Gateways reject requests if they have no key for the current day.
 #[test]
 fn a_paused_workflow_gets_new_keys_and_certificates_and_loses_none() {
     let mut world = settled();
@@ -138,7 +138,7 @@ fn a_paused_workflow_gets_new_keys_and_certificates_and_loses_none() {
         "{steps:?}"
     );
     world.settle();
-    // What waited is done when it goes on.
+    // The postponed destruction happens once the workflow is resumed.
     world.workflow(|w| {
         w.annotations_mut().remove(labels::PAUSE);
     });
@@ -159,7 +159,7 @@ fn a_new_authority_is_handed_out_and_then_signs() {
     world.settle();
     let authorities = world.seen.authorities.get_mut("main").unwrap();
     authorities.known.active.id = "ca-2".into();
-    // Not while an instance doesn't trust it.
+    // Nothing is reissued until every instance trusts the new CA.
     assert_eq!(world.steps(), [""; 0]);
     let mut store = (*world.seen.stores["main"]).clone();
     for instance in &mut store.status.as_mut().unwrap().instances {

@@ -1,4 +1,4 @@
-//! Who sets the number of workers, and what is said of it.
+//! Tests of the ownership of worker replica counts, and of how scaling appears in the status.
 
 use std::collections::HashMap;
 
@@ -40,7 +40,7 @@ fn say(world: &mut World, change: impl FnOnce(&mut ExplainedStanding)) {
     world.settle();
 }
 
-/// The pool of the west as its Deployment has it.
+/// Returns `spec.replicas` of the us-west worker Deployment.
 fn west(world: &mut World) -> &mut Value {
     let name = names::worker("consumers", "us-west");
     let found = world.seen.children.get_mut(&(ChildKind::Deployment, name));
@@ -52,7 +52,7 @@ fn a_pool_begins_with_its_least_and_passes_leave_its_number_alone() {
     let mut world = settled();
     assert_eq!(*west(&mut world), 2);
     *west(&mut world) = json!(7);
-    // Something else of it changes.
+    // Change another field of the Deployment.
     world.workflow(|w| w.spec.workers.priority_class_name = Some("high".into()));
     world.settle();
     assert_eq!(*west(&mut world), 7);
@@ -89,7 +89,7 @@ fn a_number_that_somebody_else_sets_is_told_until_a_person_gives_it_back() {
         let annotations = w.seen.workflow.annotations();
         annotations.contains_key(labels::TAKE_REPLICAS)
     };
-    assert!(asked(&world), "it isn't done yet");
+    assert!(asked(&world), "the takeover is not complete yet");
     say(&mut world, |_| {});
     assert!(!asked(&world));
 }
@@ -120,7 +120,7 @@ fn late_requests_are_told_with_what_helps() {
     say(&mut world, |t| t.standing.outlook = Some(late(3, None)));
     let (_, _, words) = world.condition(conditions::DEADLINES_FEASIBLE);
     assert!(words.contains("extend"), "{words}");
-    // One that is late already hides nothing.
+    // An overdue request does not hide the forecast.
     world.ledger.overdue = 1;
     say(&mut world, |t| t.standing.outlook = Some(late(3, None)));
     let (_, reason, words) = world.condition(conditions::DEADLINES_FEASIBLE);
@@ -131,7 +131,7 @@ fn late_requests_are_told_with_what_helps() {
     );
     let backlog = world.seen.workflow.status.clone().unwrap().backlog;
     assert_eq!(backlog.unwrap().projected_late, 4);
-    // Workers don't help a target that fails.
+    // More workers do not help if the target is failing.
     say(&mut world, |t| {
         t.standing.outlook = Some(Outlook {
             held_up: true,
@@ -161,7 +161,7 @@ fn one_region_is_given_back_while_another_is_kept() {
         annotations.contains_key(labels::TAKE_REPLICAS)
     };
     say(&mut world, |t| *t = two(Scaled::OnlyReported));
-    assert!(asked(&world), "nothing was done");
+    assert!(asked(&world), "the takeover was not applied");
     say(&mut world, |t| *t = two(Scaled::AsDecided));
     assert!(!asked(&world));
 }

@@ -1,5 +1,5 @@
-//! A workflow's world in memory, in which a plan's steps take effect as the API server, the scheduler, kubelets, the store
-//! and the ledger would have it.
+//! An in-memory cluster for planner tests. It applies a plan's steps and simulates the API server,
+//! the scheduler, the kubelets, the store and the ledger.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
@@ -31,7 +31,7 @@ fn settings() -> Settings {
     }
 }
 
-/// When worlds begin.
+/// Returns the initial simulated time.
 pub(super) fn begin() -> Timestamp {
     "2026-12-04T12:00:00Z".parse().unwrap()
 }
@@ -142,9 +142,8 @@ pub(super) struct World {
     uids: u32,
     pub(super) now: Timestamp,
     pub(super) told: Vec<String>,
-    /// What the ledger would say.
+    /// The summary that a read of the ledger returns.
     pub(super) ledger: Tally,
-    /// It answers.
     pub(super) answers: bool,
 }
 
@@ -209,7 +208,7 @@ impl World {
         let mut workflow = (*self.seen.workflow).clone();
         change(&mut workflow);
         if workflow.spec != self.seen.workflow.spec {
-            // As the API server does.
+            // The API server increments the generation on every spec change.
             workflow.metadata.generation = workflow.metadata.generation.map(|g| g + 1);
         }
         self.seen.workflow = Arc::new(workflow);
@@ -240,10 +239,10 @@ impl World {
                 rights.retain(|r| r.workflow != name);
             }),
             Step::CreateKeys { epochs, accepted } => {
-                assert!(self.seen.keys.is_none(), "never in the place of others");
+                assert!(self.seen.keys.is_none(), "existing keys must not be replaced");
                 match &accepted {
-                    None => assert!(self.ledger.empty, "requests were sealed with other keys"),
-                    Some(_) => assert!(!self.has_gateways(), "they seal with other keys"),
+                    None => assert!(self.ledger.empty, "requests were encrypted with other keys"),
+                    Some(_) => assert!(!self.has_gateways(), "running gateways encrypt with the old keys"),
                 }
                 self.seen.keys = Some(keys::KeysSeen {
                     hash: true,
@@ -262,7 +261,7 @@ impl World {
                 accepted,
                 version,
             } => {
-                assert!(!self.has_gateways(), "they seal with other keys");
+                assert!(!self.has_gateways(), "running gateways encrypt with the old keys");
                 let keys = self.seen.keys.as_mut().unwrap();
                 assert_eq!(keys.version, version);
                 keys.damaged.retain(|name| !damaged.contains(name));
@@ -279,7 +278,7 @@ impl World {
             Step::AddEpochs { epochs, version } => {
                 let keys = self.seen.keys.as_mut().unwrap();
                 assert_eq!(keys.version, version);
-                assert!(epochs.is_disjoint(&keys.epochs), "never written over");
+                assert!(epochs.is_disjoint(&keys.epochs), "existing keys must not be overwritten");
                 keys.epochs.extend(epochs);
                 keys.version = uid;
             }
@@ -288,7 +287,7 @@ impl World {
                 assert_eq!(keys.version, version);
                 assert!(
                     epochs.is_disjoint(&self.ledger.epochs),
-                    "an open request needs it"
+                    "an open request needs the key"
                 );
                 keys.epochs.retain(|day| !epochs.contains(day));
                 keys.version = uid;
@@ -341,16 +340,16 @@ impl World {
                 let replicas = found.data["spec"]["replicas"].clone();
                 *found = *object;
                 if kind == ChildKind::Deployment && found.data["spec"]["replicas"].is_null() {
-                    // As a merge leaves it.
+                    // A merge keeps the existing replica count.
                     found.data["spec"]["replicas"] = replicas;
                 }
             }
             Step::Fence { name, uid } => {
-                assert!(!uid.is_empty(), "what is fenced carries the uid");
+                assert!(!uid.is_empty(), "fencing needs a UID precondition");
                 self.seen.pods.retain(|p| p.name_any() != name);
             }
             Step::Delete { object, name, uid } => {
-                assert!(!uid.is_empty(), "a delete carries the uid");
+                assert!(!uid.is_empty(), "a delete needs a UID precondition");
                 match object {
                     Object::Secret => {
                         assert_ne!(name, keys_secret, "keys are never deleted");
@@ -384,7 +383,7 @@ impl World {
         }
     }
 
-    /// What pods need must be there before their Deployment is.
+    /// Asserts that the objects that a Deployment's pods depend on already exist.
     fn mounted(&self, deployment: &kube::api::DynamicObject) {
         let pod = &deployment.data["spec"]["template"]["spec"];
         for volume in pod["volumes"].as_array().unwrap() {
@@ -411,8 +410,9 @@ impl World {
         assert!(self.seen.children.contains_key(&key), "account before pods");
     }
 
-    /// Deployments and the scheduler do their part, where a node with the labels asked for is. The ledger answers once a
-    /// store was told of it.
+    /// Simulates the Deployment controller, the scheduler and a ledger poll. Pods are scheduled on
+    /// a node that matches their affinity, and the ledger responds once its store has the
+    /// workflow's access request.
     pub(super) fn run(&mut self) {
         let deployments: Vec<_> = self
             .seen
@@ -474,7 +474,7 @@ impl World {
         self.workflow(|w| w.status = Some(new));
     }
 
-    /// Passes until nothing is left to do.
+    /// Reconciles until the plan is empty.
     pub(super) fn settle(&mut self) {
         for _ in 0..50 {
             let plan = self.plan();
@@ -489,7 +489,7 @@ impl World {
                 return;
             }
         }
-        panic!("no end: {:?}", self.steps());
+        panic!("did not converge: {:?}", self.steps());
     }
 
     pub(super) fn steps(&self) -> Vec<String> {
@@ -503,7 +503,7 @@ impl World {
         (c.status, c.reason, c.message)
     }
 
-    /// Everything there is, without uids and times.
+    /// Returns a sorted description of all objects, without UIDs and timestamps.
     pub(super) fn digest(&self) -> Vec<String> {
         let seen = &self.seen;
         let mut all: Vec<String> = seen.children.keys().map(|k| format!("{k:?}")).collect();
@@ -533,7 +533,7 @@ impl World {
         self.workflow(|w| w.metadata.deletion_timestamp = Some(now));
     }
 
-    /// Or desks, which file requests as well.
+    /// Returns whether any gateway or desk pod exists.
     pub(super) fn has_gateways(&self) -> bool {
         let component = |p: &Pod| p.labels().get(labels::COMPONENT).cloned();
         self.seen
@@ -543,7 +543,7 @@ impl World {
     }
 }
 
-/// Whether the pod's required affinity is met by a node.
+/// Returns whether a node satisfies the pod's required node affinity.
 fn fits(pod: &Pod, node: &NodeFacts) -> bool {
     let found = reaching(&selectors::required_by(pod), std::slice::from_ref(node));
     !found.unwrap().is_empty()

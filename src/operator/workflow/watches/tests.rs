@@ -1,4 +1,4 @@
-//! What is heard of changes, from an API server that this test is itself.
+//! Tests of the child object watches, partly against a mock API server.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -42,7 +42,7 @@ fn edits_and_deletions_are_heard_and_what_an_autoscaler_says_is_not() {
     }
     assert_eq!(hear(Event::Apply(scaler(2, 9))), Some(workflow.clone()));
     assert_eq!(hear(Event::Delete(scaler(2, 9))), Some(workflow.clone()));
-    // Listed again after the watch was interrupted: nothing is new.
+    // A relist after an interrupted watch does not report unchanged objects.
     assert_eq!(hear(Event::InitApply(scaler(3, 9))), Some(workflow));
     assert_eq!(hear(Event::Init), None);
     assert_eq!(hear(Event::InitApply(scaler(3, 9))), None);
@@ -50,7 +50,7 @@ fn edits_and_deletions_are_heard_and_what_an_autoscaler_says_is_not() {
     assert_eq!(edits.seen.len(), 1);
     edits.concerned(Event::Init);
     edits.concerned(Event::InitDone);
-    assert!(edits.seen.is_empty(), "it went while nobody watched");
+    assert!(edits.seen.is_empty(), "the object was deleted while the watch was down");
 }
 
 #[test]
@@ -66,7 +66,8 @@ fn the_gateways_binding_is_traced_to_its_workflow() {
     assert_eq!(binding(&names::gateway_binding("records", "others")), None);
 }
 
-/// An API server that has nothing, but that one object of every kind has just been deleted. Notes which kinds were followed.
+/// Returns a client for a mock API server whose lists are empty and whose watches each report one
+/// deletion. The paths of the watches are added to `watched_paths`.
 fn server(followed: Arc<Mutex<BTreeSet<String>>>) -> Client {
     let service = tower::service_fn(move |request: Request<Body>| {
         let accept = request.headers()["accept"].to_str().unwrap().to_owned();
@@ -117,7 +118,7 @@ async fn whatever_of_a_workflow_is_deleted_has_it_looked_at() {
         "horizontalpodautoscalers",
         "clusterrolebindings",
     ];
-    // Each is heard of after it was followed.
+    // Each watch yields an event after it is established.
     while followed.lock().unwrap().len() < kinds.len() {
         assert_eq!(touched.next().await, Some(workflow.clone()));
     }

@@ -1,4 +1,5 @@
-//! An election among real instances' decisions, with a network that loses nothing and a PostgreSQL that only has an end.
+//! Simulates an election with the real failover state machine, a lossless network, and a PostgreSQL
+//! model that consists only of a WAL position.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,11 +12,12 @@ use domicile_failover::{
 
 type Name = String;
 
-/// For so long they try: several rounds of all candidates.
+/// The maximum number of ticks, which allows several rounds for all candidates.
 const TRIES: u64 = 25;
 const STEP: u64 = 50;
 
-/// Who is promoted of `up` after `primary` has died, where only `may` may be.
+/// Returns the instances among `alive` that are promoted after `primary` has died. Only those in
+/// `eligible` may be the primary.
 pub fn hold(
     primary: &str,
     all: &BTreeSet<Name>,
@@ -30,7 +32,7 @@ pub fn hold(
         primary: primary.to_owned(),
         voters: all.clone(),
         witness: None,
-        // So many that any majority of the rest holds all that was acknowledged.
+        // Enough acknowledgments that any majority of the standbys holds every acknowledged commit.
         sync: Rule {
             acks: members.len().div_ceil(2),
             members,

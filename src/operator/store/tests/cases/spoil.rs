@@ -1,4 +1,5 @@
-//! Stores that are as they should be, and what may become of the world around them.
+//! Provides the initial states for the randomized residency tests, and the random changes that are
+//! applied to them.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use domicile_rules::residency::locate;
 const REGIONS: [&str; 3] = ["us-west", "us-east", "eu-central"];
 const VALUES: [&str; 4] = ["us-west", "us-east", "eu-central", "nowhere"];
 
-/// Stores of several shapes that have come to rest, and one that was only just asked for.
+/// Returns settled stores with various placements, followed by one newly created store.
 pub fn scenes() -> Vec<World> {
     let shapes: [&[(&str, i32)]; 5] = [
         &[("us-west", 2), ("us-east", 1)],
@@ -47,14 +48,14 @@ pub fn scenes() -> Vec<World> {
     all
 }
 
-/// Takes away what bears on nothing here and would be copied a hundred thousand times.
+/// Removes irrelevant data, because the world is cloned for every case.
 fn lighten(world: &mut World) {
     for pod in &mut world.seen.pods {
         let spec = pod.spec.take().unwrap_or_default();
         let nodes = spec.affinity.and_then(|a| a.node_affinity);
         pod.spec = Some(PodSpec {
             node_name: spec.node_name,
-            // What it was placed by.
+            // The node affinity records how the pod was placed.
             affinity: Some(Affinity {
                 node_affinity: nodes,
                 ..Affinity::default()
@@ -67,7 +68,8 @@ fn lighten(world: &mut World) {
     world.seen.certificates.clear();
 }
 
-/// One of them; seldom the last, of which everything is still to be made: that takes longest.
+/// Picks a random scenario. The newly created store is picked rarely, because it takes longest to
+/// plan.
 pub fn scene<'a>(scenes: &'a [World], rng: &mut StdRng) -> &'a World {
     let last = scenes.len() - 1;
     let settled = rng.random_range(0..last);
@@ -78,7 +80,7 @@ pub fn scene<'a>(scenes: &'a [World], rng: &mut StdRng) -> &'a World {
     }]
 }
 
-/// Regions that also go by what made the node.
+/// Makes the Regions also match on the node's provider ID.
 fn providers(world: &mut World) {
     for region in &mut world.seen.regions {
         let mut new = (**region).clone();
@@ -91,7 +93,7 @@ fn providers(world: &mut World) {
     }
 }
 
-/// The stamps follow, as the operator's other controller has it.
+/// Updates the nodes' verified region labels, as the topology controller does.
 fn stamp(world: &mut World) {
     for node in &mut world.seen.nodes {
         let found = locate(node, world.seen.regions.iter().map(AsRef::as_ref));
@@ -109,14 +111,15 @@ fn some<'a>(rng: &mut StdRng, of: &[&'a str]) -> Vec<&'a str> {
         .collect()
 }
 
-/// Something happens; in words.
+/// Applies a random change to the world and returns its description.
 pub fn spoil(world: &mut World, rng: &mut StdRng) -> String {
     let at = rng.random_range(0..world.seen.nodes.len().max(1));
     let to = *VALUES.choose(rng).unwrap();
     let pod = world.seen.pods.choose(rng).map(ResourceExt::name_any);
     let node_name = world.seen.nodes.get(at).map(|n| n.name.clone());
     match (rng.random_range(0..20), node_name, pod) {
-        // Labels: missing, another, with the stamp following or late; stamps forged or taken off; providers that disagree.
+        // Node changes: a missing or changed topology label, with an updated or stale verified
+        // region label; a forged or removed verified region label; a conflicting provider ID.
         (0..=3, Some(name), _) => {
             let missing = rng.random_ratio(1, 4);
             let labels = &mut world.seen.nodes[at].labels;
@@ -129,21 +132,21 @@ pub fn spoil(world: &mut World, rng: &mut StdRng) -> String {
             if !late {
                 stamp(world);
             }
-            format!("{name} says {to} (missing: {missing}, stamp late: {late})")
+            format!("{name} is labeled {to} (missing: {missing}, verified label stale: {late})")
         }
         (4, Some(name), _) => {
             let labels = &mut world.seen.nodes[at].labels;
             labels.insert(labels::NODE_REGION.into(), to.into());
-            format!("the stamp of {name} is forged: {to}")
+            format!("the verified region label of {name} is forged: {to}")
         }
         (5, Some(name), _) => {
             world.seen.nodes[at].labels.remove(labels::NODE_REGION);
-            format!("the stamp of {name} is gone")
+            format!("the verified region label of {name} is gone")
         }
         (6, Some(name), _) => {
             world.seen.nodes[at].provider_id = Some(format!("cloud://{to}/{name}"));
             stamp(world);
-            format!("{name} was made in {to}")
+            format!("{name} has a provider ID in {to}")
         }
         (7, Some(name), _) => {
             let taken = rng.random_ratio(1, 3);
@@ -152,7 +155,7 @@ pub fn spoil(world: &mut World, rng: &mut StdRng) -> String {
             } else {
                 world.seen.nodes[at].usable = false;
             }
-            format!("{name} is gone or closed ({taken})")
+            format!("{name} is removed or cordoned ({taken})")
         }
         (8..=10, ..) => {
             let (primary, standby) = (some(rng, &REGIONS), some(rng, &REGIONS));
@@ -185,7 +188,7 @@ pub fn spoil(world: &mut World, rng: &mut StdRng) -> String {
             if rng.random_ratio(1, 2) {
                 stamp(world);
             }
-            format!("another Region claims what {of} claims")
+            format!("another Region matches the same nodes as {of}")
         }
         (14, ..) => {
             let of = *REGIONS.choose(rng).unwrap();
@@ -203,7 +206,7 @@ pub fn spoil(world: &mut World, rng: &mut StdRng) -> String {
             }
             let spec = store(&placement).spec;
             world.store(|s| s.spec = spec);
-            format!("asked for: {placement:?}")
+            format!("new placement: {placement:?}")
         }
         (16, Some(node), Some(name)) => {
             let pods = world.seen.pods.iter_mut();
@@ -224,7 +227,7 @@ pub fn spoil(world: &mut World, rng: &mut StdRng) -> String {
             format!("the pod {name} is killed")
         }
         (_, _, Some(name)) => {
-            // Somebody was elected meanwhile, and nobody has looked since.
+            // Another instance has been elected since the last reconciliation.
             world.store(|s| {
                 let Some(status) = s.status.as_mut() else {
                     return;
@@ -235,7 +238,7 @@ pub fn spoil(world: &mut World, rng: &mut StdRng) -> String {
                     entry.term = Some(term);
                 }
             });
-            format!("{name} says that it is primary")
+            format!("{name} reports itself as primary")
         }
         _ => "nothing".to_owned(),
     }

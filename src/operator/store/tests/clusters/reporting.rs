@@ -1,4 +1,4 @@
-//! Conditions and attestations of a store that spans several clusters.
+//! Tests the conditions and attestations of a store that spans several Kubernetes clusters.
 
 use super::*;
 use crate::store::attest::evidence::content;
@@ -8,7 +8,7 @@ use domicile_api::privacy_data_store::RightsAccess;
 use domicile_rules::residency::attestation::evidence::InstanceReport;
 use domicile_rules::residency::attestation::{AttestedKind, AttestedStanding};
 
-/// A Ready store in us-east, whose primary `consumers-1` is in us-west.
+/// Returns a ready store in us-east whose primary `consumers-1` is in us-west.
 fn ready_in_east() -> World {
     let mut east = seen_from("us-east");
     hear(&mut east, "consumers-1", true);
