@@ -1,6 +1,7 @@
-//! What PgBouncer reads: its configuration, and who may connect.
+//! Renders PgBouncer's configuration and user list, taking the differences between PgBouncer
+//! versions into account.
 //!
-//! Owns both files' content, and what differs between versions. Pure. Never: lets anybody in without TLS.
+//! Clients must always use TLS.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
@@ -9,7 +10,7 @@ use std::path::Path;
 
 use domicile_api::names::POSTGRES_PORT;
 
-/// Clients at a time. Whoever comes beyond is told so.
+/// PgBouncer's `max_client_conn`. Further clients are rejected with an error.
 const CLIENTS: u32 = 2000;
 
 /// `server_lifetime`, in seconds, outside a switchover.
@@ -33,7 +34,7 @@ impl Version {
     /// The first version that an unauthenticated client cannot crash through CVE-2026-6664.
     const RECOMMENDED: Self = Self(1, 25, 2);
 
-    /// Reads what `pgbouncer --version` says.
+    /// Parses the output of `pgbouncer --version`.
     #[must_use]
     pub fn of(said: &str) -> Option<Self> {
         let parts = said.split_whitespace().nth(1)?.split('.');
@@ -90,18 +91,17 @@ impl fmt::Display for Version {
     }
 }
 
-/// What a pooler is made for.
+/// The inputs to PgBouncer's configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct PoolSettings<'a> {
-    /// Which PgBouncer it is.
     pub version: Version,
-    /// The directory with the door's socket.
+    /// Directory of the primary proxy's socket.
     pub door: &'a Path,
-    /// Where clients come.
+    /// The address on which PgBouncer accepts clients.
     pub listen: SocketAddr,
-    /// Connections to PostgreSQL, for each role and database.
+    /// Maximum number of connections to PostgreSQL per role and database.
     pub connections: u32,
-    /// Directory of sockets and of this.
+    /// Directory for PgBouncer's socket and configuration files.
     pub run: &'a Path,
     /// Directory with ca.crt, tls.crt and tls.key.
     pub tls: &'a Path,
@@ -186,13 +186,13 @@ fn list_suffix(names: &[String]) -> String {
     names.iter().flat_map(|name| [",", name.as_str()]).collect()
 }
 
-/// Who may connect: names with passwords, by which PgBouncer also logs in at the store.
+/// Renders PgBouncer's `auth_file` from pairs of role name and password.
 #[must_use]
 pub fn users<'a>(all: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
     let quoted = |text: &str| text.replace('"', "\"\"");
     let mut text = String::new();
     for (name, password) in all {
-        // A `String` takes all that is written.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(text, "\"{}\" \"{}\"", quoted(name), quoted(password));
     }
     text

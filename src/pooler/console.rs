@@ -1,6 +1,7 @@
-//! PgBouncer's own console, over its socket in this pod.
+//! Sends commands to PgBouncer's admin console over its Unix socket, and drains the pools during a
+//! switchover.
 //!
-//! Owns the few words that are said there. Never: sends a statement of anybody else.
+//! Only the pooler's own commands are sent, never a client's statements.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,24 +17,22 @@ use crate::configuration::SERVER_LIFETIME;
 use crate::instances::Asker;
 use crate::way::Way;
 
-/// The user whom PgBouncer lets in without a password, if the same system user runs both, and the console's database.
+/// Name of the console's database and user. PgBouncer admits this user without a password from a
+/// process with the same Unix user.
 const NAME: &str = "pgbouncer";
-/// The longest that PgBouncer may take to answer.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Before another try.
 const PAUSE: Duration = Duration::from_millis(100);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Where it is.
+/// A client for PgBouncer's admin console.
 #[derive(Clone, Debug)]
 pub struct Console {
-    /// Directory of the socket.
     pub run: PathBuf,
-    /// The port, which is in the socket's name.
+    /// PgBouncer's port, which is part of the socket's name.
     pub port: u16,
 }
 
-/// How many there are of what.
+/// Client and connection counts, summed over all pools.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pools {
     /// Clients in a transaction.
@@ -58,25 +57,19 @@ impl Console {
         let connected = timeout(PATIENCE, config.connect(NoTls)).await;
         let (client, connection) =
             connected.context("timed out waiting for the PgBouncer admin console")??;
-        // It ends with the client.
+        // The task ends when the client is dropped.
         tokio::spawn(connection);
         Ok(client)
     }
 
-    /// Has it do something that is done at once.
-    ///
-    /// # Errors
-    /// If it doesn't answer, or refuses.
+    /// Executes a console command that completes immediately.
     pub async fn order(&self, words: &str) -> anyhow::Result<Vec<SimpleQueryMessage>> {
         let client = self.connect().await?;
         let done = timeout(PATIENCE, client.simple_query(words)).await;
         Ok(done.context("timed out waiting for the PgBouncer admin console")??)
     }
 
-    /// How busy it is.
-    ///
-    /// # Errors
-    /// As [`order`](Self::order).
+    /// Returns the totals of `SHOW POOLS`, excluding the console's own pool.
     pub async fn pools(&self) -> anyhow::Result<Pools> {
         let mut sum = Pools::default();
         for message in self.order("SHOW POOLS").await? {
@@ -91,7 +84,7 @@ impl Console {
                     .unwrap_or(0)
             };
             if row.try_get("database")? != Some(NAME) {
-                // Its own `cl_active` also counts those who are connected and do nothing.
+                // PgBouncer's `cl_active` would also count connected clients that are idle.
                 sum.active += number("sv_active");
                 sum.waiting += number("cl_waiting");
                 sum.logins += number("sv_login");

@@ -1,8 +1,8 @@
-//! The way from PgBouncer to the primary.
+//! Proxies PgBouncer's server connections to the current primary.
 //!
-//! Owns who waits, and when a connection ends. A new connection is held until there is a primary that lets it in. Those to an old primary
-//! end at once when another serves, also if it is frozen. After the login it inspects only message boundaries, errors and
-//! PgBouncer's reset query.
+//! A new connection is held until a primary accepts its login. Connections to a former primary are
+//! closed as soon as another instance serves, even if the former primary is frozen. After the
+//! login, the proxy inspects only message boundaries, errors and PgBouncer's reset query.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,19 +21,17 @@ use crate::farewell::Said;
 use crate::login::{Credentials, Failed, Greeting, Session, greeting};
 use crate::way::Way;
 
-/// The longest that a connection to the primary may take.
 const CONNECT: Duration = Duration::from_secs(1);
-/// Within this PgBouncer has passed an answer on.
+/// The time that PgBouncer needs to forward a response to its client.
 const MOMENT: Duration = Duration::from_millis(1);
-/// What is read of an answer at a time.
 const BUFFER: usize = 16 << 10;
-/// Before another try.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The same after a wrong password, or where no connection is left.
+/// Retry delay after a rejected password, or when the primary has no free connection slots.
 const SLOW_PAUSE: Duration = Duration::from_secs(1);
-/// Within this a new password has reached both the primary and this pod.
+/// The time within which a new password reaches both the primary and this pod.
 const NEW_PASSWORD: Duration = Duration::from_secs(120);
-/// Who has waited for so long may be waiting for a person.
+/// A login that keeps failing for this long may need an administrator, so it is logged as a warning
+/// at this interval.
 const WORTH_A_WORD: Duration = Duration::from_secs(10);
 
 /// Flags for requests that PgBouncer has sent since the last response.
@@ -43,7 +41,7 @@ struct PendingRequests {
     reset: AtomicBool,
 }
 
-/// Takes connections for ever.
+/// Accepts and proxies connections from PgBouncer. Never returns.
 pub async fn serve(listener: UnixListener, credentials: Credentials, way: watch::Receiver<Way>) {
     loop {
         match listener.accept().await {
@@ -51,7 +49,8 @@ pub async fn serve(listener: UnixListener, credentials: Credentials, way: watch:
                 tokio::spawn(carry(client, credentials.clone(), way.clone()));
             }
             Err(e) => {
-                // Out of file descriptors, mostly: at once would be again.
+                // Usually caused by running out of file descriptors, so an immediate retry would
+                // fail too.
                 warn!(error = %e, "the pooler's local proxy to the primary failed to accept a connection from PgBouncer");
                 sleep(PAUSE).await;
             }
@@ -80,7 +79,8 @@ async fn carry(mut client: UnixStream, credentials: Credentials, mut way: watch:
     };
     let entered = tokio::select! {
         entered = enter(&credentials, &mut way, &packet, &role) => entered,
-        // PgBouncer has given it up. It says nothing before it is let in.
+        // PgBouncer sends nothing before its login completes, so a finished read means that it gave
+        // up.
         _ = client.read_u8() => return,
     };
     let (mut session, to) = match entered {
@@ -105,7 +105,9 @@ async fn carry(mut client: UnixStream, credentials: Credentials, mut way: watch:
     }
 }
 
-/// A session at the primary, and where that is. None: this pooler ends. An error is PostgreSQL's own, in its frame.
+/// Logs in to the primary, retrying transient failures, and returns the session and the primary's
+/// address. Returns `None` if the pooler is shutting down. An error is an encoded `ErrorResponse`
+/// to forward to PgBouncer.
 async fn enter(
     credentials: &Credentials,
     way: &mut watch::Receiver<Way>,
@@ -153,7 +155,7 @@ async fn enter(
     }
 }
 
-/// Passes on what PgBouncer sends, and notes that it did.
+/// Forwards PgBouncer's requests to PostgreSQL, and flags them in `pending`.
 async fn pass_on(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
@@ -177,8 +179,10 @@ async fn pass_on(
     }
 }
 
-/// Repeats what PostgreSQL says, until it is gone. An end that comes with the last answer is told a moment later: PgBouncer would take
-/// the client that had the answer for one that still waits, and end it.
+/// Forwards PostgreSQL's responses until the connection ends.
+///
+/// If it ends right after a response, the return is delayed briefly. Otherwise PgBouncer would
+/// treat the client that got the response as still waiting, and disconnect it.
 async fn repeat(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
@@ -205,13 +209,14 @@ async fn repeat(
             break;
         }
     }
-    // A sleep of no time takes a millisecond or two all the same, in which PgBouncer would give the dead session to a client.
+    // Even a zero-length sleep takes a millisecond or two, in which PgBouncer could assign the dead
+    // session to a client.
     if let Some(rest) = MOMENT.checked_sub(last.elapsed()) {
         sleep(rest).await;
     }
 }
 
-/// A connection to the primary, as soon as there is one. None: this pooler ends.
+/// Waits for a primary and connects to it. Returns `None` if the pooler is shutting down.
 async fn reach(way: &mut watch::Receiver<Way>) -> Option<(TcpStream, SocketAddr)> {
     loop {
         let to = way.wait_for(|way| way.open).await.ok()?.to?;
@@ -224,7 +229,7 @@ async fn reach(way: &mut watch::Receiver<Way>) -> Option<(TcpStream, SocketAddr)
 
 async fn connect(to: SocketAddr) -> Option<TcpStream> {
     let stream = timeout(CONNECT, TcpStream::connect(to)).await.ok()?.ok()?;
-    // Small messages that wait for an answer.
+    // The protocol consists of small messages that each wait for a response.
     let _ = stream.set_nodelay(true);
     Some(stream)
 }
@@ -234,7 +239,7 @@ mod tests {
     use super::*;
     use tokio::net::TcpListener;
 
-    /// PgBouncer would refuse whoever comes next.
+    /// After a failed login, PgBouncer would reject the next client.
     #[tokio::test]
     async fn a_login_that_dies_is_begun_again_and_pgbouncer_only_waits() {
         let primary = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -261,7 +266,7 @@ mod tests {
         assert!(told.is_err(), "{told:?}");
     }
 
-    /// Until PgBouncer knows, it gives the session to clients, who get an error.
+    /// Until PgBouncer sees the close, it assigns the session to clients, which then get an error.
     #[tokio::test]
     async fn the_end_of_an_idle_session_is_told_without_a_pause() {
         let (postgres, mut answers) = tokio::io::duplex(64);

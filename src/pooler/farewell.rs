@@ -1,32 +1,31 @@
-//! When PostgreSQL ends a session that waits for a statement.
+//! Withholds the error with which PostgreSQL terminates an idle session.
 //!
-//! Pure. PgBouncer passes on what comes with the last answer to whom that was for. A client that has its answer, and is told then that its
-//! session ends, loses one that it could keep: the next statement would go to another primary.
-//! Never: keeps back what answers a statement.
+//! PgBouncer forwards anything that arrives with a response to that response's client. The client
+//! would then lose a connection that it could have kept, because its next statement would go to the
+//! new primary. A termination that is the response to a statement is always forwarded.
 
 use crate::login::{has_field, is_passing};
 
-/// A message's kind and length.
+/// Size of a message's type byte and length field.
 const HEADER: usize = 5;
-/// The session waits for a statement.
 const READY: u8 = b'Z';
 const ERROR: u8 = b'E';
 
-/// Follows what PostgreSQL says from one message to the next.
+/// Tracks message boundaries and the session state in the byte stream from PostgreSQL.
 #[derive(Debug, Default)]
 pub struct Said {
-    /// What is left of the present message.
+    /// Bytes remaining in the body of the current message.
     left: usize,
-    /// What has come of the next one's header.
+    /// The part of the next message's header that has been received.
     header: Vec<u8>,
-    /// The last message said that the session waits.
+    /// Whether the last message was `ReadyForQuery` and no statement has been sent since.
     waits: bool,
     /// PgBouncer's reset query is running.
     resetting: bool,
 }
 
 impl Said {
-    /// A statement has come, so that whatever is said next answers it.
+    /// Records that a statement was sent, so the next message is a response to it.
     pub fn note_statement(&mut self) {
         self.waits = false;
     }
@@ -71,7 +70,7 @@ impl Said {
     }
 }
 
-/// The length of a body: a message's own has its four bytes in it.
+/// Converts a message's length field, which includes its own four bytes, to the length of the body.
 fn body(length: [u8; 4]) -> usize {
     let length = u32::from_be_bytes(length).saturating_sub(4);
     usize::try_from(length).unwrap_or(usize::MAX)
@@ -81,7 +80,7 @@ fn is_farewell(message: &[u8]) -> bool {
     let Some(([ERROR, length @ ..], rest)) = message.split_first_chunk::<HEADER>() else {
         return false;
     };
-    // An error alone ends a statement, and the session goes on.
+    // Severity ERROR only aborts the statement, and the session continues.
     let ends = |body: &[u8]| has_field(body, b"VFATAL") || has_field(body, b"VPANIC");
     rest.get(..body(*length))
         .is_some_and(|body| is_passing(body) && ends(body))
@@ -124,14 +123,14 @@ mod tests {
                 [answer.clone(), refusal.clone()].concat(),
                 answer.len() + refusal.len(),
             ),
-            // It ends a statement.
+            // The termination interrupts a statement.
             (
                 [answer.clone(), message(b'D', b"x"), farewell].concat(),
                 usize::MAX,
             ),
         ] {
             assert_eq!(Said::default().repeated(&said), repeated.min(said.len()));
-            // However it is cut, as long as the farewell is whole.
+            // The result is the same for any split that leaves the termination message intact.
             for cut in 1..answer.len() {
                 let mut all = Said::default();
                 assert_eq!(all.repeated(&said[..cut]), cut);

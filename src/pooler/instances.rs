@@ -1,7 +1,8 @@
-//! Asks the instances of a store who is primary, ten times a second.
+//! Polls a store's instances ten times per second to find the primary.
 //!
-//! Owns the connections for that, one to each, and the list of instances, which the store's Secret has. Never: asks the API server or
-//! the operator, which may be away while the store goes on.
+//! The poller keeps one connection to each instance, and reads the list of instances from the
+//! store's Secret. It never contacts the API server or the operator, which may be unavailable while
+//! the store keeps running.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -26,21 +27,18 @@ use domicile_api::pooling::{PRIMARY, PrimaryWord};
 
 use crate::way::{Heard, Way};
 
-/// Between two questions.
 const PAUSE: Duration = Duration::from_millis(100);
-/// The longest that an answer may take, and a connection.
+/// Timeout for a DNS lookup, and for a poll including its connection setup.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The largest answer.
 const LARGEST: usize = 4096;
-/// Between two looks at the list of instances.
+/// Interval at which the list of instances is read again.
 const LIST: Duration = Duration::from_secs(5);
 
-/// Where the instances are to be found.
+/// The source of the instances' addresses.
 #[derive(Clone, Debug)]
 pub struct InstanceList {
-    /// The Secret's key `hosts`: names with PostgreSQL's port, separated by commas.
+    /// The mounted Secret key `hosts`: comma-separated host names with PostgreSQL's port.
     pub file: PathBuf,
-    /// The port at which they answer over HTTP.
     pub http: u16,
 }
 
@@ -53,7 +51,8 @@ impl InstanceList {
     }
 }
 
-/// What this pooler says of itself with each question: a primary that hands over waits until all have paused.
+/// The ID and drain state that this pooler reports with each poll. During a switchover, the primary
+/// waits until all poolers have paused.
 #[derive(Clone, Debug)]
 pub struct Asker {
     id: u64,
@@ -70,7 +69,7 @@ impl Default for Asker {
 }
 
 impl Asker {
-    /// Notes whether all transactions have ended, and nobody begins another.
+    /// Records whether the pools are drained: all transactions have ended, and no new ones start.
     pub fn note_paused(&self, paused: bool) {
         self.paused.store(paused, Ordering::Relaxed);
     }
@@ -81,17 +80,15 @@ impl Asker {
     }
 }
 
-/// What one of them said.
+/// The result of polling one instance.
 struct Answer {
     instance: String,
     at: SocketAddr,
     word: Option<(PrimaryWord, Instant)>,
 }
 
-/// Keeps `way` as the instances say, for ever.
-///
-/// # Errors
-/// If the list of instances can't be read at the beginning.
+/// Polls the instances and keeps `route` up to date. Returns only if the list of instances cannot
+/// be read at startup.
 pub async fn follow(list: InstanceList, me: Asker, way: watch::Sender<Way>) -> anyhow::Result<()> {
     let (answers, mut incoming) = mpsc::channel(64);
     let mut asked: BTreeMap<String, tokio::task::AbortHandle> = BTreeMap::new();
@@ -102,14 +99,14 @@ pub async fn follow(list: InstanceList, me: Asker, way: watch::Sender<Way>) -> a
     loop {
         tokio::select! {
             answer = incoming.recv() => if let Some(Answer { instance, at, word }) = answer
-                // The last words of one that has left the store.
+                // Ignore a late result from an instance that has left the store.
                 && asked.contains_key(&instance)
             {
                 heard.note(&instance, at, word);
             },
             _ = tick.tick() => {}
             _ = look.tick() => {
-                // Between two versions of the Secret the file may be away.
+                // The file may be missing while the Secret is being updated.
                 known = list.read().unwrap_or(known);
                 asked.retain(|name, task| {
                     let stays = known.contains(name);
@@ -140,7 +137,7 @@ pub async fn follow(list: InstanceList, me: Asker, way: watch::Sender<Way>) -> a
     }
 }
 
-/// Asks one instance, over one connection for as long as that lasts.
+/// Polls one instance in a loop, and reuses the connection until a poll fails.
 async fn ask_for_ever(instance: String, http: u16, me: Asker, answers: mpsc::Sender<Answer>) {
     loop {
         let Ok(Ok(Some(at))) = timeout(PATIENCE, resolve(&instance)).await else {
@@ -165,7 +162,7 @@ async fn ask_for_ever(instance: String, http: u16, me: Asker, answers: mpsc::Sen
             }
             sleep(PAUSE).await;
             if lost {
-                // It may be somewhere else by now.
+                // Resolve the name again, because the instance may have a new address.
                 break;
             }
         }
@@ -186,7 +183,7 @@ async fn ask(
         None => {
             let stream = TcpStream::connect(to).await?;
             let (sender, task) = handshake::<_, Body>(TokioIo::new(stream)).await?;
-            // It ends with the sender.
+            // The task ends when the sender is dropped.
             tokio::spawn(task);
             sender
         }

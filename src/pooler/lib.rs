@@ -1,14 +1,16 @@
-//! In front of a store: PgBouncer, and a door that leads it to the primary.
+//! The connection pooler of a store: PgBouncer, and a proxy that connects it to the current
+//! primary.
 //!
-//! - [`process`], [`configuration`]: PgBouncer, of whatever image, and its files
-//! - [`instances`]: asks who is primary; [`way`] decides where connections go
-//! - [`door`]: takes them there
-//! - [`console`]: drains the pools during a switchover
-//! - [`peers`]: discovers the other poolers, for cancel requests
-//! - [`ports`]: probes and metrics
+//! - [`process`], [`configuration`]: the PgBouncer process, from any image, and its files
+//! - [`status_poller`], [`routing`]: finding the primary
+//! - [`proxy`], [`login`], [`termination_filter`]: connecting PgBouncer to the primary
+//! - [`console`]: draining the pools during a switchover
+//! - [`peers`]: discovering the other poolers, for cancel requests
+//! - [`health`]: probes and metrics
 //!
-//! Clients stay connected to PgBouncer whatever happens behind it: who begins a transaction while there is no primary waits.
-//! Never: asks the operator or the API server, reads what passes, or keeps anything.
+//! Clients stay connected to PgBouncer through a failover, and a transaction that starts while
+//! there is no primary waits. The pooler never contacts the operator or the API server, does not
+//! read application data, and keeps no persistent state.
 
 pub mod configuration;
 pub mod console;
@@ -41,9 +43,9 @@ use domicile_shared::tls::Certificate;
 use instances::{Asker, InstanceList};
 use process::Program;
 
-/// Between two looks at Secrets.
 const FILES: Duration = Duration::from_secs(5);
-/// How long it takes until nobody is sent here any more. Nothing says when that is so.
+/// Time for the Service to stop sending clients to this pod. Kubernetes gives no signal when that
+/// has happened.
 const FAREWELL: Duration = Duration::from_secs(3);
 
 /// Settings of a pooler.
@@ -93,10 +95,7 @@ pub struct Args {
     pub pgbouncer: Option<PathBuf>,
 }
 
-/// Runs a pooler until it is told to stop.
-///
-/// # Errors
-/// If it can't begin, or PgBouncer ends.
+/// Runs a pooler until `stop` is canceled. Fails if startup fails or PgBouncer exits.
 pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     let http = TcpListener::bind(args.http).await;
     let http = http.with_context(|| format!("failed to listen on {}", args.http))?;
@@ -169,7 +168,7 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         _ = &mut others => {}
         () = told => {}
     }
-    // Transactions that are under way need all of it until they have ended.
+    // Keep all tasks running until the transactions in progress have finished.
     tokio::select! {
         () = process::end(child) => {}
         _ = follow => {}
@@ -178,17 +177,18 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The socket by which PgBouncer finds the primary. Nobody outside of this pod can come by it.
+/// Binds the Unix socket through which PgBouncer reaches the primary. It is not reachable from
+/// outside the pod.
 fn open_door(place: &Path) -> anyhow::Result<UnixListener> {
     std::fs::create_dir_all(place)
         .with_context(|| format!("failed to create directory {}", place.display()))?;
     let socket = place.join(format!(".s.PGSQL.{POSTGRES_PORT}"));
-    // One of before: the folder may outlive a container.
+    // Remove a stale socket, because the directory can outlive a container.
     let _ = std::fs::remove_file(&socket);
     UnixListener::bind(&socket).with_context(|| format!("failed to listen on {}", socket.display()))
 }
 
-/// Has PgBouncer read passwords and certificates again when they are new, for ever.
+/// Reloads PgBouncer whenever the mounted passwords or certificates change. Never returns.
 async fn follow_secrets(args: &Args, console: &Console) {
     let read = || Certificate::read(&args.tls).ok().flatten();
     let (mut certificate, mut look) = (read(), interval(FILES));

@@ -1,8 +1,10 @@
-//! How PgBouncer gets a session with the primary: it is logged in here, and told once that is done.
+//! Logs in to the primary on behalf of PgBouncer, which receives the startup response only once the
+//! login has succeeded.
 //!
-//! After a login that died PgBouncer refuses whoever comes next. So what fails here for a primary's sake is begun again, perhaps at another
-//! one, and PgBouncer waits; what PostgreSQL refuses, it is told.
-//! Owns the greeting on both sides. Never: trusts a server whose certificate doesn't have the store's name, or sends a password.
+//! After a failed login, PgBouncer rejects the next client. Transient failures are therefore
+//! retried, possibly at another primary, while PgBouncer waits. Only PostgreSQL's own rejections
+//! are forwarded. The server's certificate must contain the store's name, and the password itself
+//! is never sent (SCRAM only).
 
 use std::io;
 use std::path::PathBuf;
@@ -24,34 +26,32 @@ use tokio_rustls::client::TlsStream;
 use crate::process;
 use domicile_shared::postgres::client_config;
 
-/// The longest that a login may take.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// The longest frame, and the longest greeting.
+/// Size limit of one protocol message, and of the whole startup response.
 const LIMIT: usize = 64 << 10;
 
-/// The codes that stand where a version would (PostgreSQL's documentation, "Message Formats").
+/// Request codes that take the place of the protocol version (see "Message Formats" in the
+/// PostgreSQL manual).
 const CANCEL: u32 = 80_877_102;
 const TLS: u32 = 80_877_103;
 const GSS: u32 = 80_877_104;
 
-/// What PgBouncer begins with.
+/// The first message that PgBouncer sends on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Greeting {
-    /// It wants a session: its first packet as it came, and the role.
+    /// A `StartupMessage`, which requests a session.
     Session {
-        /// The packet.
+        /// The raw message.
         packet: Vec<u8>,
-        /// The role.
+        /// The value of its `user` parameter.
         role: String,
     },
-    /// It wants another session's statement to end. Nothing is answered.
+    /// A raw `CancelRequest` for another session's statement. It gets no response.
     Cancel(Vec<u8>),
 }
 
-/// Reads what PgBouncer begins with.
-///
-/// # Errors
-/// If it isn't PostgreSQL's protocol.
+/// Reads PgBouncer's first message, declining any request for encryption. Fails on a protocol
+/// violation.
 pub async fn greeting(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<Greeting> {
     loop {
         let mut packet = stream.read_u32().await?.to_be_bytes().to_vec();
@@ -59,7 +59,7 @@ pub async fn greeting(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io:
         packet.extend(body(stream, rest).await?);
         let code = packet.get(4..).and_then(|rest| rest.first_chunk().copied());
         match code.map(u32::from_be_bytes) {
-            // It comes by a socket in this pod.
+            // The connection uses a Unix socket within the pod, so it needs no encryption.
             Some(TLS | GSS) => stream.write_all(b"N").await?,
             Some(CANCEL) => return Ok(Greeting::Cancel(packet)),
             Some(_) => {
@@ -71,7 +71,7 @@ pub async fn greeting(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io:
     }
 }
 
-/// The value of `user` among the names and values of a first packet.
+/// Returns the `user` parameter of a `StartupMessage`.
 fn role(packet: &[u8]) -> Option<String> {
     let mut words = packet.get(8..)?.split(|b| *b == 0);
     while let (Some(name), Some(value)) = (words.next(), words.next()) {
@@ -95,25 +95,26 @@ async fn body(stream: &mut (impl AsyncRead + Unpin), length: u32) -> io::Result<
     Ok(body)
 }
 
-/// A session that waits for its first statement, and what PostgreSQL said of it, as it came.
+/// An authenticated session that is ready for its first statement.
 #[derive(Debug)]
 pub struct Session {
-    /// The connection.
     pub stream: TlsStream<TcpStream>,
-    /// To be repeated.
+    /// PostgreSQL's raw startup messages, to be forwarded to PgBouncer.
     pub said: Vec<u8>,
 }
 
-/// Why there is no session.
+/// Why a login failed.
 #[derive(Debug)]
 pub enum Failed {
-    /// PostgreSQL refuses it: its own words, in its own frame.
+    /// The login was rejected, with this encoded `ErrorResponse`.
     Refused(Vec<u8>),
-    /// The same for its password, which may only have reached one of them yet.
+    /// The password was rejected, with this encoded `ErrorResponse`. A new password may not have
+    /// reached both sides yet.
     Password(Vec<u8>),
-    /// The role, or PostgreSQL, has as many connections as it may have. Another pooler gives some back before long.
+    /// The role or the server is at its connection limit. Another pooler will soon release idle
+    /// connections.
     Full,
-    /// Another try may go well.
+    /// A failure that a retry may resolve.
     Unreached(anyhow::Error),
 }
 
@@ -123,23 +124,23 @@ impl<E: Into<anyhow::Error>> From<E> for Failed {
     }
 }
 
-/// By what PostgreSQL is known, and where passwords are.
+/// Verifies the primary's certificate and logs in with the mounted passwords.
 #[derive(Clone, Debug)]
 pub struct Credentials {
-    /// The name that the certificates of all instances have.
+    /// The name that every instance's certificate contains.
     pub server: String,
     /// Directory with ca.crt.
     pub tls: PathBuf,
-    /// Directory of the application's Secret.
+    /// Mount path of the application Secret.
     pub app: PathBuf,
-    /// Directory with the passwords of declared roles, by their names.
+    /// Directory with the passwords of declared roles, one file per role.
     pub roles: PathBuf,
 }
 
 impl Credentials {
-    /// TLS with a server that has just accepted a connection.
+    /// Negotiates TLS on a new connection to PostgreSQL.
     async fn secure(&self, mut stream: TcpStream) -> anyhow::Result<TlsStream<TcpStream>> {
-        // Read each time: it is replaced while this runs.
+        // Read the CA bundle for each connection, because it can be rotated at any time.
         let ca = std::fs::read(self.tls.join("ca.crt")).context("failed to read ca.crt")?;
         let config = client_config(Some(&ca), None).map_err(anyhow::Error::msg)?;
         let mut request = BytesMut::new();
@@ -154,27 +155,21 @@ impl Credentials {
         Ok(connector.connect(server, stream).await?)
     }
 
-    /// Passes on that a statement is to end, and waits until the server has dealt with it: PgBouncer gives the session to somebody else
-    /// afterwards, whose statement would end instead.
-    ///
-    /// # Errors
-    /// If the server can't be told.
+    /// Forwards a cancel request and waits until the server has processed it. PgBouncer reuses the
+    /// session afterwards, so a late cancellation would hit another client's statement.
     pub async fn cancel(&self, stream: TcpStream, packet: &[u8]) -> anyhow::Result<()> {
         let told = async {
             let mut stream = self.secure(stream).await?;
             stream.write_all(packet).await?;
             stream.flush().await?;
-            // It answers by closing the connection.
+            // The server acknowledges by closing the connection.
             let _ = stream.read_u8().await;
             Ok(())
         };
         timeout(PATIENCE, told).await?
     }
 
-    /// Logs `role` in, as PgBouncer's first packet asks.
-    ///
-    /// # Errors
-    /// If PostgreSQL refuses it, or doesn't come to an answer.
+    /// Logs in as `role`, using PgBouncer's startup packet.
     pub async fn log_in(
         &self,
         stream: TcpStream,
@@ -209,7 +204,6 @@ impl Credentials {
                         said.extend(frame());
                     }
                 }
-                // It shuts down, or has only begun.
                 b'E' if is_passing(&body) => {
                     return Err(anyhow::anyhow!(
                         "the PostgreSQL server is starting up or shutting down"
@@ -219,7 +213,7 @@ impl Credentials {
                 b'E' if has_field(&body, b"C53300") => return Err(Failed::Full),
                 b'E' if has_field(&body, b"C28P01") => return Err(Failed::Password(frame())),
                 b'E' => return Err(Failed::Refused(frame())),
-                // A primary of before, or one to be.
+                // The server is a former primary, or has not been promoted yet.
                 b'S' if body == *b"in_hot_standby\0on\0" => {
                     return Err(anyhow::anyhow!("the PostgreSQL server is a standby").into());
                 }
@@ -238,7 +232,7 @@ impl Credentials {
     }
 }
 
-/// What to answer to a step of PostgreSQL's authentication, if anything.
+/// Handles one authentication message from PostgreSQL, and returns the response to send, if any.
 fn prove(
     scram: &mut Option<ScramSha256>,
     password: &str,
@@ -268,7 +262,7 @@ fn prove(
             frontend::sasl_response(scram.message(), &mut answer)?;
         }
         (12, Some(scram)) => {
-            // That it knows the password, too.
+            // Verify that the server also knows the password.
             scram.finish(rest)?;
             return Ok(None);
         }
@@ -279,19 +273,21 @@ fn prove(
     Ok(Some(answer))
 }
 
-/// An error as PostgreSQL would say it: the role may not log in.
+/// Encodes a fatal `ErrorResponse` with SQLSTATE 28000 (invalid authorization specification).
 fn refusal(words: &str) -> Vec<u8> {
     let body = format!("SFATAL\0VFATAL\0C28000\0M{words}\0\0");
     let length = u32::try_from(body.len() + 4).unwrap_or(u32::MAX);
     [b"E", &length.to_be_bytes()[..], body.as_bytes()].concat()
 }
 
-/// Whether an error says that the server is about to end or has only begun (SQLSTATE, class 57P).
+/// Returns whether an `ErrorResponse` body has a SQLSTATE of 57Pxx, as when the server is starting
+/// up or shutting down.
 pub fn is_passing(body: &[u8]) -> bool {
     has_field(body, b"C57P")
 }
 
-/// Whether one of an error's fields begins so.
+/// Returns whether any field of an `ErrorResponse` body starts with `prefix`, including its type
+/// byte.
 pub fn has_field(body: &[u8], begins: &[u8]) -> bool {
     let mut fields = body.split(|b| *b == 0);
     fields.any(|field| field.starts_with(begins))

@@ -1,6 +1,6 @@
-//! Probes and metrics of a pooler.
+//! Serves a pooler's health probes and metrics.
 //!
-//! Owns the paths and the names of the metrics. Never: counts a pooler as unfit because there is no primary: clients are to wait in it.
+//! A pooler stays ready while there is no primary, because clients are meant to wait in it.
 
 use axum::Router;
 use axum::http::StatusCode;
@@ -16,7 +16,7 @@ use crate::console::Console;
 use crate::way::Way;
 use domicile_shared::telemetry;
 
-/// The paths.
+/// Returns the routes `/livez`, `/readyz` and `/metrics`.
 pub fn router(
     console: Console,
     way: watch::Receiver<Way>,

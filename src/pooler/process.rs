@@ -1,7 +1,7 @@
-//! PgBouncer's process.
+//! Starts and stops the PgBouncer process, writes its files, and forwards its log output.
 //!
-//! Owns its start, its files, its words in our log, and its end. Never: starts it again; the pod ends with it, and the kubelet makes that
-//! known.
+//! PgBouncer is never restarted here. If it exits, the container exits too, and the kubelet reports
+//! that.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,7 +22,7 @@ use crate::configuration::{PoolSettings, Version, users};
 use domicile_shared::files;
 use domicile_shared::tls::{Credentials, Passwords};
 
-/// Where images have it.
+/// Directories in which common images install PgBouncer.
 const PLACES: [&str; 5] = [
     "/usr/sbin",
     "/usr/bin",
@@ -30,21 +30,20 @@ const PLACES: [&str; 5] = [
     "/opt/pgbouncer",
     "/opt/pgbouncer/bin",
 ];
-/// The longest that transactions are waited for at the end.
+/// How long a shutdown waits for transactions in progress.
 const LAST_TRANSACTIONS: Duration = Duration::from_secs(20);
-/// Files that it and PgBouncer may each have open: more than all clients, both ways. Many systems begin with a thousand.
+/// Open file limit for this process and for PgBouncer, enough for both sides of every connection.
+/// Many systems default to about 1,000.
 const OPEN_FILES: u64 = 65_536;
 
-/// The program, and which it is.
+/// A PgBouncer executable and its version.
 #[derive(Clone, Debug)]
 pub struct Program {
-    /// Where it is.
     pub path: PathBuf,
-    /// Its version.
     pub version: Version,
 }
 
-/// Lets this process, and those that it starts, have enough files open.
+/// Raises the open file limit of this process and its children.
 pub fn allow_open_files() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(soft, hard)| {
         setrlimit(
@@ -59,10 +58,8 @@ pub fn allow_open_files() {
 }
 
 impl Program {
-    /// Uses the PgBouncer at `explicit`, or searches this image for one.
-    ///
-    /// # Errors
-    /// If there is none, or it doesn't say its version.
+    /// Uses the PgBouncer at `explicit`, or searches this image for one. Fails if there is none or
+    /// its version cannot be determined.
     pub async fn find(explicit: Option<PathBuf>) -> anyhow::Result<Self> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let folders = std::env::split_paths(&path).chain(PLACES.map(PathBuf::from));
@@ -81,10 +78,8 @@ impl Program {
         Ok(Self { path, version })
     }
 
-    /// Starts it with these settings.
-    ///
-    /// # Errors
-    /// If this version does not support the settings, or PgBouncer cannot be configured or started.
+    /// Writes the configuration and starts PgBouncer. Fails if this version does not support the
+    /// settings.
     pub fn start(&self, settings: &PoolSettings<'_>) -> anyhow::Result<Child> {
         ensure!(
             settings.tracked_parameters.is_empty() || self.version >= Version::TRACKED_PARAMETERS,
@@ -109,9 +104,6 @@ impl Program {
 }
 
 /// Writes `pgbouncer.ini` and returns its path.
-///
-/// # Errors
-/// If the file cannot be written.
 pub fn write_configuration(
     settings: &PoolSettings<'_>,
     peers: &BTreeMap<u16, IpAddr>,
@@ -122,7 +114,7 @@ pub fn write_configuration(
     Ok(file)
 }
 
-/// Puts its lines into our log, without their time, number of the process and level.
+/// Logs each line of PgBouncer's output, without its timestamp and process ID.
 async fn repeat(said: impl AsyncRead + Unpin) {
     let mut lines = BufReader::new(said).lines();
     while let Ok(Some(line)) = lines.next_line().await {
@@ -133,10 +125,7 @@ async fn repeat(said: impl AsyncRead + Unpin) {
     }
 }
 
-/// The passwords of the application, by the files of its Secret, and of the roles that the store declares.
-///
-/// # Errors
-/// If they can't be read.
+/// Reads the passwords of the application role and of the store's declared roles, keyed by role.
 pub fn passwords(secret: &Path, roles: &Path) -> anyhow::Result<BTreeMap<String, String>> {
     let place = secret.display();
     let known = Credentials::read(secret).with_context(|| format!("failed to read {place}"))?;
@@ -150,10 +139,7 @@ pub fn passwords(secret: &Path, roles: &Path) -> anyhow::Result<BTreeMap<String,
     Ok(all)
 }
 
-/// Writes who may connect. Whether that is new.
-///
-/// # Errors
-/// If passwords can't be read, or the file not be written.
+/// Writes PgBouncer's `auth_file`, and returns whether its content changed.
 pub fn write_users(secret: &Path, roles: &Path, run: &Path) -> anyhow::Result<bool> {
     let all = passwords(secret, roles)?;
     let text = users(
@@ -168,11 +154,11 @@ pub fn write_users(secret: &Path, roles: &Path, run: &Path) -> anyhow::Result<bo
     Ok(true)
 }
 
-/// Ends it once no transaction is under way.
+/// Stops PgBouncer once its transactions have finished, or kills it after [`SHUTDOWN_TIMEOUT`].
 pub async fn end(mut child: Child) {
     let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
     if let Some(pid) = pid {
-        // To any version this says: no new transactions, and then the end.
+        // In every PgBouncer version, SIGINT means: start no new transactions, then exit.
         let _ = kill(Pid::from_raw(pid), Signal::SIGINT);
     }
     if timeout(LAST_TRANSACTIONS, child.wait()).await.is_err() {

@@ -1,7 +1,8 @@
-//! To whom connections go: decided from what the instances say of themselves.
+//! Selects the primary to route connections to, from the status that each instance reports.
 //!
-//! Pure. Never leads anybody to an instance that doesn't say that it takes writes; and keeps connections with a silent primary until
-//! somebody else serves, since it may only be slow.
+//! Connections go only to an instance that reports that it accepts writes. Existing connections to
+//! an unresponsive primary are kept until another instance serves, because the primary may only be
+//! slow.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,39 +10,40 @@ use std::time::{Duration, Instant};
 
 use domicile_api::pooling::PrimaryWord;
 
-/// A primary that hasn't answered for so long gets no new connection: it would hang there.
+/// A primary whose status is older than this gets no new connections, because they would hang.
 const SILENCE: Duration = Duration::from_millis(500);
 
-/// Where connections go.
+/// The current routing decision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Way {
-    /// The primary, or the last one. Connections to anybody else end.
+    /// The current or last known primary. Connections to any other address are closed.
     pub to: Option<SocketAddr>,
-    /// New connections may go there.
+    /// Whether new connections may go to the primary.
     pub open: bool,
-    /// It is about to hand over: nothing more is to be begun there.
+    /// Whether the primary is about to switch over, so that no new transactions may start on it.
     pub leaves: bool,
 }
 
-/// What the instances said last.
+/// The latest status of each instance.
 #[derive(Clone, Debug, Default)]
 pub struct Heard {
-    /// By instance: where it is, what it said, and when. None: it doesn't answer any more.
+    /// By instance name: its address, and its status with the time of receipt. The status is `None`
+    /// if the last poll failed.
     said: BTreeMap<String, (SocketAddr, Option<(PrimaryWord, Instant)>)>,
 }
 
 impl Heard {
-    /// An instance answered, or failed to.
+    /// Records the result of a poll. `status` is `None` if the poll failed.
     pub fn note(&mut self, instance: &str, at: SocketAddr, word: Option<(PrimaryWord, Instant)>) {
         self.said.insert(instance.to_owned(), (at, word));
     }
 
-    /// Only these belong to the store.
+    /// Forgets all instances except `instances`.
     pub fn keep(&mut self, instances: &[String]) {
         self.said.retain(|name, _| instances.contains(name));
     }
 
-    /// Where connections go now, given where they went until now.
+    /// Returns the new route, given the previous one.
     #[must_use]
     pub fn way(&self, before: Way, now: Instant) -> Way {
         let serving = self.said.values().filter_map(|(at, word)| {
@@ -91,7 +93,7 @@ mod tests {
         };
         assert_eq!(heard.way(Way::default(), now), first);
 
-        // It is silent: whoever is there stays, and nobody new comes.
+        // The primary is unresponsive: existing connections stay, and new ones are held.
         let later = now + Duration::from_secs(1);
         assert_eq!(
             heard.way(first, later),
@@ -100,7 +102,7 @@ mod tests {
                 ..first
             }
         );
-        // Another serves. The old one may still think so, too.
+        // Another instance serves, while the old primary may still claim to serve too.
         heard.note("s-2", at(2), Some((word(true, 4, false), later)));
         let second = Way {
             to: Some(at(2)),
@@ -117,7 +119,7 @@ mod tests {
                 ..second
             }
         );
-        // Down with it, and with the other: connections end by themselves.
+        // Both instances are down, so their connections close on their own.
         heard.note("s-1", at(1), None);
         heard.note("s-2", at(2), None);
         assert_eq!(
