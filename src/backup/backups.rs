@@ -1,54 +1,54 @@
-//! Base backups: what makes one count, and which one a restore begins with.
-//!
-//! Owns the content of `done.json`. Pure.
+//! Defines the metadata of a completed base backup (`done.json`), and selects the backup from which
+//! a restore starts.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::layout::Lsn;
 
-/// What is said of a finished base backup, in `done.json`.
+/// Metadata of a completed base backup, stored in `done.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Done {
-    /// Its name: when it was asked for, as 20261122T020000Z.
+    /// The backup's ID: the time at which it was requested, such as `20261122T020000Z`.
     pub id: String,
-    /// When it was begun; the key of that day opens it.
+    /// When the backup started. The backup is encrypted with that day's key.
     pub begun_at: Timestamp,
-    /// When it was finished: the first moment that it can restore.
+    /// When the backup finished, which is the earliest time that it can be recovered to.
     pub finished_at: Timestamp,
-    /// From where on the log is needed.
+    /// The LSN from which recovery needs the WAL.
     pub start: Lsn,
-    /// Up to where it is needed at least.
+    /// The LSN up to which recovery must at least replay the WAL.
     pub end: Lsn,
-    /// How many pieces there are.
+    /// Number of chunks.
     pub pieces: u64,
-    /// Their bytes.
+    /// Total size of the chunks, in bytes.
     pub bytes: u64,
-    /// Bytes of the files in it.
+    /// Total size of the backed-up files, in bytes.
     pub unpacked_bytes: u64,
-    /// After how many seconds the bucket had the last of the log that was there when the copy was done: as much would have been lost with
-    /// all instances. Older ones don't say it.
+    /// Seconds until WAL archiving caught up with the WAL that existed when the copy finished.
+    /// Losing all instances would have lost that much data. Missing in older backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub behind_seconds: Option<u64>,
-    /// The end of the public half of the key that opens it ([`crate::layout::key_end`]). Older ones don't say it.
+    /// Suffix of the public key that the backup is encrypted to ([`crate::layout::key_suffix`]).
+    /// Missing in older backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
 }
 
-/// Which moment is wanted.
+/// The point to which a restore recovers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Moment {
-    /// The last commit.
+    /// The last archived commit.
     Latest,
-    /// By the clock.
+    /// A point in time.
     Time(Timestamp),
-    /// By a position in the log.
+    /// An LSN.
     Position(Lsn),
 }
 
-/// The newest backup from which the moment can be reached.
+/// Returns the newest backup from which `target` can be reached.
 #[must_use]
 pub fn choose(backups: &[Done], moment: Moment) -> Option<&Done> {
     let reaches = |done: &&Done| match moment {
@@ -63,7 +63,7 @@ pub fn choose(backups: &[Done], moment: Moment) -> Option<&Done> {
 pub(crate) mod tests {
     use super::*;
 
-    /// Of a day, whose number is also its place in the log.
+    /// Returns a backup taken on `day`, with LSNs derived from the day number.
     pub fn of_day(day: i64) -> Done {
         let begun_at = Timestamp::from_second(day * 86_400).unwrap();
         let at = u64::try_from(day).unwrap() << 30;

@@ -1,6 +1,7 @@
-//! Writing, reading, listing and deleting in the folder of a store's backups.
+//! Reads, writes, lists and deletes objects under the key prefix of a store's backups.
 //!
-//! Owns the questions. Never: says that something was kept before the object store did; takes a cut list for a whole one.
+//! A write is reported as successful only after the object store has acknowledged it. A truncated
+//! listing is never treated as complete.
 
 use std::time::Duration;
 
@@ -14,52 +15,48 @@ use domicile_ledger::failure::{Failure, Reason};
 
 use crate::place::{self, BucketAccess};
 
-/// Objects that are read or deleted at once.
+/// Maximum number of concurrent version listings during a deletion.
 const AT_ONCE: usize = 8;
-/// How long a connection is waited for.
 const CONNECT: Duration = Duration::from_secs(5);
-/// How long an answer is waited for: a piece of a base backup may take a slow line a minute.
+/// Long enough for a base backup chunk, which can take a minute on a slow link.
 const ANSWER: Duration = Duration::from_secs(120);
 const LIST: &str = "list objects (s3:ListBucket)";
 const READ: &str = "read objects (s3:GetObject)";
 
-/// An object as a list has it.
+/// An entry of an object listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketObject {
-    /// Its name in the folder.
+    /// Object key, relative to the bucket handle's prefix.
     pub name: String,
-    /// Its size.
+    /// Size in bytes.
     pub bytes: u64,
-    /// When it was written, by the object store's clock.
+    /// Time of the last write, by the object store's clock.
     pub written: Timestamp,
 }
 
-/// The folder of a store's backups.
+/// A handle to the objects under one key prefix of a backup bucket.
 pub struct Bucket {
     store: Store,
     folder: String,
 }
 
-/// A page of a list, and by what the next is asked for.
+/// One page of a listing, with the continuation token for the next page.
 struct Page {
     answer: Element,
     next: Option<String>,
 }
 
-/// A list that is read page by page.
+/// Reads an object listing page by page.
 pub struct Pages<'b> {
     bucket: &'b Bucket,
     prefix: String,
     after: String,
-    /// None: that was the last.
+    /// Continuation token. Empty before the first page, and `None` after the last.
     next: Option<String>,
 }
 
 impl Pages<'_> {
-    /// The next objects, in the order of names; none: there are no more.
-    ///
-    /// # Errors
-    /// If they can't be read.
+    /// Returns the next page of objects in key order, or `None` after the last page.
     pub async fn next(&mut self) -> Result<Option<Vec<BucketObject>>, Failure> {
         let Some(token) = &self.next else {
             return Ok(None);
@@ -73,7 +70,7 @@ impl Pages<'_> {
         let mut objects = Vec::new();
         for object in page.answer.all("Contents") {
             let object = self.bucket.object(object).ok_or_else(unreadable)?;
-            // Not all stores know where to begin.
+            // Some object stores ignore `start-after`.
             if self.after.is_empty() || *object.name > *self.after {
                 objects.push(object);
             }
@@ -91,10 +88,8 @@ fn unreadable() -> Failure {
 }
 
 impl Bucket {
-    /// The folder, as it was told.
-    ///
-    /// # Errors
-    /// If the endpoint or the authority can't be used.
+    /// Creates a handle to a store's backup prefix. Fails if the endpoint or the CA bundle is
+    /// invalid.
     pub fn open(place: &place::BackupFolder, access: &BucketAccess) -> Result<Self, Failure> {
         let key = (access.key_id.as_str(), access.secret.as_str());
         let http = Http::new(access.ca.as_deref(), CONNECT, ANSWER)?;
@@ -104,7 +99,7 @@ impl Bucket {
         })
     }
 
-    /// A folder within it.
+    /// Narrows the handle to a subdirectory of its prefix.
     #[must_use]
     pub fn within(self, folder: &str) -> Self {
         Self {
@@ -113,19 +108,14 @@ impl Bucket {
         }
     }
 
-    /// What an object holds, and its tag. None: it isn't there.
-    ///
-    /// # Errors
-    /// If that can't be told.
+    /// Returns an object's content and ETag, or `None` if the object does not exist.
     pub async fn tagged(&self, name: &str) -> Result<Option<(Vec<u8>, String)>, Failure> {
         let name = format!("{}{name}", self.folder);
         Ok(self.store.tagged(&name).await?)
     }
 
-    /// Puts an object in the place of the one with this tag, or where there is none. False: somebody else was first.
-    ///
-    /// # Errors
-    /// If the object store didn't say what became of it.
+    /// Writes an object if its ETag is still `etag`, or, without an ETag, if the object does not
+    /// exist. Returns `false` if another writer came first. After an error, the outcome is unknown.
     pub async fn exchange(
         &self,
         name: &str,
@@ -136,25 +126,20 @@ impl Bucket {
         Ok(self.store.exchange(&name, tag, &bytes.into()).await?)
     }
 
-    /// How the bucket itself is asked.
+    /// Returns the underlying client, for bucket-level requests.
     #[must_use]
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// Keeps an object, in place of one of the same name.
-    ///
-    /// # Errors
-    /// If the object store didn't say that it has it.
+    /// Writes an object, replacing any object of the same name.
     pub async fn put(&self, name: &str, bytes: impl Into<Bytes>) -> Result<(), Failure> {
         let name = format!("{}{name}", self.folder);
         Ok(self.store.put(&name, &bytes.into()).await?)
     }
 
-    /// What an object holds; none: there isn't one.
-    ///
-    /// # Errors
-    /// If it can't be read, or is larger than `most`.
+    /// Returns an object's content, or `None` if the object does not exist. Fails if it is larger
+    /// than `max_bytes`.
     pub async fn get(&self, name: &str, most: usize) -> Result<Option<Vec<u8>>, Failure> {
         let whole = format!("{}{name}", self.folder);
         let mut stream = match self.store.read(Question::object(&whole, READ)).await {
@@ -172,11 +157,8 @@ impl Bucket {
         Ok(Some(bytes))
     }
 
-    /// Every object whose name begins with `under` and comes after `after`, in the order of names. Where there may be many, [`Bucket::pages`]
-    /// takes less memory.
-    ///
-    /// # Errors
-    /// If one page can't be read.
+    /// Lists the objects whose names start with `prefix` and sort after `start_after`, in key
+    /// order. For long listings, [`BackupBucket::list_pages`] uses less memory.
     pub async fn list(&self, under: &str, after: &str) -> Result<Vec<BucketObject>, Failure> {
         let (mut all, mut pages) = (Vec::new(), self.pages(under, after));
         while let Some(mut page) = pages.next().await? {
@@ -185,7 +167,7 @@ impl Bucket {
         Ok(all)
     }
 
-    /// The same, a thousand or so at a time.
+    /// Like [`BackupBucket::list`], but in pages of about 1,000 objects.
     #[must_use]
     pub fn pages(&self, under: &str, after: &str) -> Pages<'_> {
         Pages {
@@ -196,10 +178,7 @@ impl Bucket {
         }
     }
 
-    /// The folders right below `under`, each with a slash at its end.
-    ///
-    /// # Errors
-    /// As [`Bucket::list`].
+    /// Lists the directories directly below `parent`, each with a trailing slash.
     pub async fn folders(&self, under: &str) -> Result<Vec<String>, Failure> {
         let prefix = format!("{}{under}", self.folder);
         let query = [("prefix", prefix.as_str()), ("delimiter", "/")];
@@ -244,12 +223,12 @@ impl Bucket {
         })
     }
 
-    /// Deletes objects: every version of them, where there are versions. Says which are still there, since something locks them.
-    ///
-    /// # Errors
-    /// If the object store doesn't answer; some may be gone.
+    /// Deletes objects, including all of their versions. Returns the names of the objects that
+    /// remain, for example because of Object Lock. After an error, some objects may already be
+    /// deleted.
     pub async fn delete(&self, names: &[String]) -> Result<Vec<String>, Failure> {
-        // A list, not a closure: whoever calls this may move between threads.
+        // The futures are collected in a `Vec` instead of built by a closure, so that the returned
+        // future is `Send`.
         let mut asked = Vec::new();
         for name in names {
             asked.push(self.versions(name));

@@ -1,9 +1,9 @@
-//! The list of the erased: what of `domicile.erased` is in the bucket.
+//! Defines the format of the erasure journal in the bucket, and detects missing journal objects.
 //!
-//! An object has rows of that table, as they are there. Whatever the objects have and a restored table lacks was erased after the moment
-//! that was restored, and must be erased again. No clock, position or timeline is compared, so that somebody who came back as a customer
-//! before that moment stays.
-//! Owns the objects' content, and which of them is missing. Pure.
+//! Each object holds unmodified rows of `domicile.erased`. A row that is in the bucket but not in
+//! the restored table was written after the recovery target, so its erasure must be replayed. No
+//! timestamps, LSNs or timelines are compared, which ensures that a data subject who became a
+//! customer again before the recovery target is not erased.
 
 use std::collections::BTreeSet;
 
@@ -14,46 +14,52 @@ use uuid::Uuid;
 
 pub use domicile_ledger::erased::Erased;
 
-/// The table in the application's database.
+/// The journal table in the application database.
 pub const TABLE: &str = "domicile.erased";
-/// The setting by which whoever erases learns for whom the list is sealed. Empty or absent: there are no backups.
+/// The PostgreSQL setting that holds the public key to which workers encrypt journal rows. Empty or
+/// unset if the store has no backups.
 pub const SEALED_FOR: &str = "domicile.sealed_for";
 
-/// In a line's folder, says how far its list has come: a [`WrittenUpTo`]. Nothing else would tell that the last objects are missing. Its name
-/// is the last of the folder's, so that whoever copies one while the store goes on has no earlier word than list.
+/// The object in a lineage's directory that holds the [`JournalWatermark`]. Without it, the loss of
+/// the last journal objects could not be detected. Its name sorts last in the directory, so a copy
+/// of a live directory never has a watermark that is older than its journal.
 pub const WRITTEN: &str = "written.json";
-/// Beside the order of a restore: [`Rows`] that the store which is restored has and the bucket hasn't.
+/// The file next to the restore request that holds the [`JournalBatch`] of rows that the source
+/// store has not yet uploaded.
 pub const UNWRITTEN: &str = "unwritten.json";
 
-/// How far a line's list has come.
+/// How far a lineage's erasure journal has been uploaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct WrittenUpTo {
-    /// The number of the last object.
+    /// Sequence number of the last journal object.
     pub erased: u64,
-    /// When that was written.
+    /// When that object was written.
     pub at: Timestamp,
 }
 
-/// Rows of the table, as an object has them.
+/// The content of one journal object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rows {
-    /// In any order.
+    /// The rows, in no particular order.
     pub rows: Vec<Row>,
 }
 
-/// A row: what one transaction erased.
+/// The erasures of one transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
-    /// By which it is known in the table, too.
+    /// The row's ID in the journal table.
     pub id: Uuid,
-    /// An [`Erased`].
+    /// An encrypted [`Erased`].
     #[serde(with = "base64_text")]
     pub sealed: Vec<u8>,
 }
 
-/// The first object that is missing, of those behind the last that the restored table knows of (0: it knows of none). The objects
-/// have numbers without gaps, given by the table itself. `last`: the number up to which they must be there, if that is known.
+/// Returns the first missing sequence number after `last_restored`, the last one that the restored
+/// table knows (0 if none).
+///
+/// The journal table assigns sequence numbers without gaps. `last`, if known, is the number up to
+/// which objects must exist.
 #[must_use]
 pub fn missing(numbers: &BTreeSet<u64>, known: u64, last: Option<u64>) -> Option<u64> {
     let last = last.max(numbers.last().copied())?;
@@ -99,7 +105,7 @@ mod tests {
         assert_eq!(missing(&[1, 2, 3], 0), None);
         assert_eq!(missing(&[2, 3], 0), Some(1));
         assert_eq!(missing(&[1, 3], 0), Some(2));
-        // What the restored table has may be gone from the bucket.
+        // Objects that the restored table already covers may have been deleted from the bucket.
         assert_eq!(missing(&[5, 8, 9], 7), None);
         assert_eq!(missing(&[5, 9], 7), Some(8));
         assert_eq!(missing(&[5], 7), None);
@@ -113,7 +119,7 @@ mod tests {
         assert_eq!(missing(&[1, 2, 3], 0, 3), None);
         assert_eq!(missing(&[1, 2], 0, 3), Some(3));
         assert_eq!(missing(&[], 2, 3), Some(3));
-        // One was written since its word.
+        // One object was written after the watermark.
         assert_eq!(missing(&[1, 2, 3, 4], 0, 3), None);
         assert_eq!(missing(&[], 3, 3), None);
     }

@@ -1,7 +1,8 @@
-//! How far the log of a line reaches, however long it is.
+//! Summarizes which WAL segments a backup lineage has archived.
 //!
-//! [`Log`](crate::log::Log) knows each file, as a restore must. This keeps only where files that follow each other begin and end, so that
-//! a list can be read page by page, and a log of months takes no more memory than one of minutes. Both say the same. Pure.
+//! [`WalIndex`](crate::wal_index::WalIndex) tracks every segment, as a restore requires. This
+//! module stores only runs of consecutive segments, so a listing can be consumed page by page and
+//! months of WAL need little memory. Both types give the same results.
 
 use std::collections::BTreeMap;
 
@@ -11,19 +12,21 @@ use crate::bucket::BucketObject;
 use crate::layout::{LogObject, Lsn, segment};
 use crate::log::{ON_THEIR_WAY, rank};
 
-/// What a line has of the log.
+/// The archived WAL of one lineage, stored as runs of consecutive segments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Extent {
     segment_bytes: u64,
-    /// Whole files that follow each other, by timeline and the first one's number.
+    /// Runs of complete segments, keyed by timeline and first segment number.
     whole: BTreeMap<(u32, u64), Stretch>,
-    /// Begun files of which nobody has sent the whole, by timeline and number.
+    /// Partial segments for which no complete segment was archived, keyed by timeline and segment
+    /// number.
     begun: BTreeMap<(u32, u64), Begun>,
-    /// There are objects that others have taken the place of.
+    /// Whether any object has been superseded by another.
     doubled: bool,
 }
 
-/// Whole files that one term has written on one day: the key of that day opens them all.
+/// Consecutive complete segments that were archived in one term and on one day, and therefore share
+/// an encryption key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Stretch {
     last: u64,
@@ -39,18 +42,18 @@ struct Begun {
     written: Timestamp,
 }
 
-/// Files of one timeline that follow each other.
+/// Consecutive segments of one timeline: a run or a single partial segment.
 struct Part {
     first: u64,
     last: u64,
-    /// Up to where the last one is written; none: it is whole.
+    /// Archived bytes of the last segment, or `None` if it is complete.
     upto: Option<u64>,
     first_written: Timestamp,
     last_written: Timestamp,
 }
 
 impl Extent {
-    /// Of a log whose files are as large.
+    /// Creates an empty summary for WAL segments of `segment_bytes` each.
     #[must_use]
     pub fn new(segment_bytes: u64) -> Self {
         Self {
@@ -59,7 +62,6 @@ impl Extent {
         }
     }
 
-    /// Of these objects.
     #[must_use]
     pub fn of(objects: &[BucketObject], segment_bytes: u64) -> Self {
         let mut extent = Self::new(segment_bytes);
@@ -69,14 +71,15 @@ impl Extent {
         extent
     }
 
-    /// Which file of the log an object is; none: another thing.
+    /// Returns the parsed name, timeline and segment number of an object, or `None` if it is not a
+    /// WAL segment.
     fn file(&self, object: &BucketObject) -> Option<(LogObject, (u32, u64))> {
         let parsed = LogObject::parse(&object.name)?;
         let file = segment(&parsed.file, self.segment_bytes)?;
         Some((parsed, file))
     }
 
-    /// Takes up one more. Others than files of the log are nobody's business here.
+    /// Adds an object to the summary. Objects other than WAL segments are ignored.
     pub fn add(&mut self, object: &BucketObject) {
         let Some((parsed, file)) = self.file(object) else {
             return;
@@ -99,7 +102,7 @@ impl Extent {
         }
     }
 
-    /// The stretch that has a file, and its first number.
+    /// Returns the first segment number and the run that contain the given segment.
     fn stretch(&self, (timeline, number): (u32, u64)) -> Option<(u64, &Stretch)> {
         let before = self.whole.range((timeline, 0)..=(timeline, number));
         let ((_, first), stretch) = before.last()?;
@@ -113,7 +116,7 @@ impl Extent {
             if known.term >= term {
                 return;
             }
-            // A later term has sent it again: its object counts from now on.
+            // A later term archived the segment again, and its object supersedes the earlier one.
             self.whole.remove(&(timeline, first));
             if first < number {
                 let before = Stretch {
@@ -148,7 +151,7 @@ impl Extent {
         }
     }
 
-    /// All there is, in the order of the log.
+    /// Returns all runs and partial segments in WAL order.
     fn parts(&self) -> Vec<Part> {
         let whole = self.whole.iter().map(|((_, first), stretch)| Part {
             first: *first,
@@ -174,13 +177,15 @@ impl Extent {
         (part.last * self.segment_bytes + upto, part.last_written)
     }
 
-    /// Up to where the log is there, and when that was written; none: there is nothing.
+    /// Returns the end LSN of the archived WAL and the time at which it was written, or `None` if
+    /// nothing is archived.
     #[must_use]
     pub fn end(&self) -> Option<(Lsn, Timestamp)> {
         self.parts().iter().map(|part| self.end_of(part)).max()
     }
 
-    /// From where on it has to be sent: several files are on their way at once, and a sender that dies may leave one out.
+    /// Returns the LSN from which archiving must resume. Segments are uploaded concurrently, so an
+    /// archiver that crashed may have left a gap near the end.
     #[must_use]
     pub fn goes_on_at(&self) -> Option<Lsn> {
         let (end, _) = self.end()?;
@@ -190,7 +195,7 @@ impl Extent {
         Some(gap.map_or(end, |(from, _)| from))
     }
 
-    /// The newest timeline that it has, and in which term the end of that was written.
+    /// Returns the newest timeline and the term in which its last segment was archived.
     #[must_use]
     pub fn newest(&self) -> Option<(u32, u64)> {
         let whole = self.whole.iter();
@@ -201,7 +206,7 @@ impl Extent {
         Some((timeline, term))
     }
 
-    /// Where the first gap begins behind `from`, and where the log goes on; none: there is none.
+    /// Returns the start and end LSN of the first gap at or after `from`.
     #[must_use]
     pub fn gap(&self, from: Lsn) -> Option<(Lsn, Lsn)> {
         let bytes = self.segment_bytes.max(1);
@@ -213,7 +218,8 @@ impl Extent {
             if part.first > next {
                 return Some((next * bytes, part.first * bytes));
             }
-            // A begun one that another file follows is a gap, unless another timeline has all of it.
+            // A partial segment that is followed by another segment is a gap, unless another
+            // timeline has the complete segment.
             if part.upto.is_none() {
                 next = part.last + 1;
             }
@@ -222,7 +228,8 @@ impl Extent {
         (end / bytes > next).then(|| (next * bytes, (end / bytes) * bytes))
     }
 
-    /// Up to where the log is whole from there on, and when the last of that was written; none: it lacks that very place.
+    /// Returns the LSN up to which the WAL is contiguous from `from`, and the time at which its
+    /// last part was written. Returns `None` if `from` itself is not archived.
     #[must_use]
     pub fn reach(&self, from: Lsn) -> Option<(Lsn, Timestamp)> {
         let Some((gap, _)) = self.gap(from) else {
@@ -235,7 +242,7 @@ impl Extent {
         (gap > from).then_some((gap, written))
     }
 
-    /// When the oldest was written of what is needed from there on.
+    /// Returns the write time of the oldest object that is needed to replay from `from`.
     #[must_use]
     pub fn oldest(&self, from: Lsn) -> Option<Timestamp> {
         let first = from / self.segment_bytes.max(1);
@@ -244,14 +251,15 @@ impl Extent {
         needed.map(|part| part.first_written).min()
     }
 
-    /// Whether there is anything of which [`Extent::is_done_with`] is true.
+    /// Returns whether [`WalSummary::is_obsolete`] may be true for any object.
     #[must_use]
     pub fn has_done_with(&self, upto: Lsn) -> bool {
         let first = self.parts().first().map(|part| part.first);
         self.doubled || first.is_some_and(|first| (first + 1) * self.segment_bytes <= upto)
     }
 
-    /// Whether an object is a file that lies wholly before `upto`, or one that another has taken the place of.
+    /// Returns whether an object is a segment that lies entirely before `cutoff`, or one that
+    /// another object supersedes.
     #[must_use]
     pub fn is_done_with(&self, object: &BucketObject, upto: Lsn) -> bool {
         let Some((parsed, file)) = self.file(object) else {
@@ -262,13 +270,13 @@ impl Extent {
             Some((_, stretch)) => Some(rank(None, stretch.term)),
             None => begun.map(|begun| rank(Some(begun.upto), begun.term)),
         };
-        // It may be newer than what is known here: the log goes on while somebody tidies.
+        // The object may be newer than this summary, because archiving continues during pruning.
         let replaced = best.is_some_and(|best| best > rank(parsed.upto, parsed.term));
         (file.1 + 1) * self.segment_bytes <= upto || replaced
     }
 }
 
-/// In UTC, as the days of keys are.
+/// Compares days in UTC, like the daily encryption keys.
 fn same_day(one: Timestamp, other: Timestamp) -> bool {
     let day = |at: Timestamp| at.as_second().div_euclid(86_400);
     day(one) == day(other)
@@ -282,7 +290,8 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Whatever terms have sent, what is short says the same as what knows each file.
+        /// The summary agrees with the full index for any combination of terms, timelines and
+        /// segments.
         #[test]
         fn it_says_the_same_as_the_whole_log(
             some in proptest::collection::btree_set((1u64..4, 1u32..3, 0u64..12, proptest::option::of(1u64..3)), 0..40),
@@ -301,7 +310,7 @@ mod tests {
         }
     }
 
-    /// Whoever tidies goes by what was there an hour ago.
+    /// Pruning works from a listing that may be an hour old.
     #[test]
     fn what_was_sent_since_has_taken_nobodys_place() {
         let known = [object(1, 1, 5, None), object(1, 1, 6, Some(9))];

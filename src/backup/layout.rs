@@ -1,58 +1,64 @@
-//! The names of objects in a bucket of backups.
+//! Defines the object names in a backup bucket.
 //!
 //! ```text
-//! PREFIX/NAMESPACE/STORE/README.txt, restore-by-hand.sh
-//! PREFIX/NAMESPACE/STORE/keys/2026-11-22.k3x9f0qe.age     the day's private key, sealed for spec.backup.recoveryRecipient
-//! PREFIX/NAMESPACE/STORE/workflow-keys/WORKFLOW/3f9a01c2/epoch-2026-11-22.age    … and the keys of workflows that keep requests in the store
-//! PREFIX/NAMESPACE/STORE/LINE/line.json                   what all of a line has in common
-//! PREFIX/NAMESPACE/STORE/LINE/workflows.json              there if the store has had ledgers of workflows
-//! PREFIX/NAMESPACE/STORE/LINE/wal/00000004/000000020000000000000005.zst.age           a whole file of the log …
-//! PREFIX/NAMESPACE/STORE/LINE/wal/00000004/000000020000000000000006.001A3F20.zst.age  … and the begun one, up to there
-//! PREFIX/NAMESPACE/STORE/LINE/wal/00000004/00000002.history.zst.age
-//! PREFIX/NAMESPACE/STORE/LINE/base/20261122T020000Z/000000.age …                      pieces of one sealed tar
-//! PREFIX/NAMESPACE/STORE/LINE/base/20261122T020000Z/done.json                         comes last, and makes it count
-//! PREFIX/NAMESPACE/STORE/LINE/erased/00000004/0000000042.json                         who was erased
-//! PREFIX/NAMESPACE/STORE/LINE/written.json                how many of these there are
+//! PREFIX/NAMESPACE/STORE/
+//!   README.txt, restore-by-hand.sh
+//!   keys/2026-11-22.k3x9f0qe.age    the day's private key, encrypted to
+//!                                   spec.backup.recoveryRecipient
+//!   workflow-keys/WORKFLOW/3f9a01c2/epoch-2026-11-22.age
+//!                                   likewise, a key of a workflow with its ledger in the store
+//!   LINEAGE/
+//!     line.json                     lineage metadata
+//!     workflows.json                exists if the store has held workflow ledgers
+//!     wal/00000004/000000020000000000000005.zst.age           complete WAL segment
+//!     wal/00000004/000000020000000000000006.001A3F20.zst.age  partial segment, with its length
+//!     wal/00000004/00000002.history.zst.age                   timeline history file
+//!     base/20261122T020000Z/000000.age    chunks of one encrypted tar archive
+//!     base/20261122T020000Z/done.json     written last; marks the backup as complete
+//!     erased/00000004/0000000042.json     erasure journal object
+//!     written.json                        number of the last erasure journal object
 //! ```
 //!
-//! A line is one log without forks. Its folder has the store's uid and the term in which it began. Within it, each term writes into its
-//! own folders, so that no two primaries write the same object. Owns these names. Pure.
+//! A lineage is one unforked WAL history. Its directory is named after the store's UID and the term
+//! in which the lineage started. Within a lineage, each term writes to its own directories, so that
+//! two primaries never write the same object.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::order::Restored;
 
-/// A position in PostgreSQL's log.
+/// A log sequence number: a byte position in the WAL.
 pub type Lsn = u64;
 
-/// What says what this is.
+/// Describes the directory's contents to a human reader.
 pub const README: &str = "README.txt";
-/// What restores it without Domicile.
+/// A script that restores a backup without Domicile.
 pub const BY_HAND: &str = "restore-by-hand.sh";
-/// What all of a line has in common.
+/// Holds the [`LineageMetadata`].
 pub const LINE: &str = "line.json";
-/// What says that the store has had ledgers of workflows, which no restore may leave behind.
+/// Marks a store that has held workflow ledgers, which a restore must not omit.
 pub const WORKFLOWS: &str = "workflows.json";
-/// What makes a base backup count.
+/// Holds a base backup's metadata, and marks the backup as complete.
 pub const DONE: &str = "done.json";
-/// How a packed object ends.
+/// Suffix of a compressed and encrypted object.
 const PACKED: &str = ".zst.age";
 
-/// The folder of a store.
+/// Returns the key prefix of a store's backups.
 #[must_use]
 pub fn store_folder(prefix: Option<&str>, namespace: &str, store: &str) -> String {
     let prefix = prefix.map(|p| format!("{p}/")).unwrap_or_default();
     format!("{prefix}{namespace}/{store}/")
 }
 
-/// The folder of a line, in its store's.
+/// Returns a lineage's directory, relative to the store's directory.
 #[must_use]
 pub fn line_folder(store_uid: &str, term: u64) -> String {
     format!("{store_uid}_{term:08}/")
 }
 
-/// In which term a folder's line began, if it is one of this store's (of any store's: none is given).
+/// Returns the term in which the lineage in `dir` started. Returns `None` if `dir` is not a lineage
+/// directory or, given `store_uid`, belongs to another store.
 #[must_use]
 pub fn line_term(folder: &str, store_uid: Option<&str>) -> Option<u64> {
     let (uid, term) = folder.strip_suffix('/')?.rsplit_once('_')?;
@@ -60,52 +66,56 @@ pub fn line_term(folder: &str, store_uid: Option<&str>) -> Option<u64> {
     (ours && term.len() >= 8).then(|| term.parse().ok())?
 }
 
-/// How a public key ends, by which it is told from others.
+/// Returns the last eight characters of a public key, which identify the key.
 #[must_use]
 pub fn key_end(public: &str) -> &str {
     let end = public.char_indices().rev().nth(7).map_or(0, |(at, _)| at);
     public.get(end..).unwrap_or_default()
 }
 
-/// How a day's key is called, in the Secret and in the bucket. With the end of its public half, a checksum: where the Secret was lost, the
-/// day gets another, and neither may take the other's place.
+/// Returns the name of a daily key in the Secret and in the bucket.
+///
+/// The name includes the public key's suffix, which is a checksum. If the Secret is lost, a second
+/// key is generated for the same day, and neither key may overwrite the other.
 #[must_use]
 pub fn key_name(day: &str, public: &str) -> String {
     format!("{day}.{}", key_end(public))
 }
 
-/// Of which day a key is that is called so. Older ones are called as the day alone.
+/// Returns the day in a key name. Older key names consist of the day alone.
 #[must_use]
 pub fn day_of_key(name: &str) -> &str {
     name.split('.').next().unwrap_or(name)
 }
 
-/// Where the keys are that are sealed for whoever may recover them, in the store's folder.
+/// Directory of the escrowed backup keys, which are encrypted to the recovery recipient. Relative
+/// to the store's directory.
 pub const KEYS: &str = "keys/";
-/// Where those of workflows are whose ledger is in the store.
+/// Directory of the escrowed keys of workflows whose ledger is in the store.
 pub const WORKFLOW_KEYS: &str = "workflow-keys/";
 
-/// A day's private key.
+/// Returns the object name of a day's escrowed private key.
 #[must_use]
 pub fn key(day: &str, public: &str) -> String {
     format!("{KEYS}{}.age", key_name(day, public))
 }
 
-/// Of which day such an object is.
+/// Returns the day in an object name built by [`daily_key_path`].
 #[must_use]
 pub fn key_day(name: &str) -> Option<&str> {
     let name = name.strip_prefix(KEYS)?.strip_suffix(".age")?;
     Some(day_of_key(name))
 }
 
-/// A key of a workflow, by its name in the workflow's Secret. `set`: which Secret that was, since one that was lost has a successor with
-/// other keys of the same names.
+/// Returns the object name of an escrowed workflow key. `key` is its name in the workflow's Secret.
+/// `set` identifies the Secret, because the replacement of a lost Secret has different keys under
+/// the same names.
 #[must_use]
 pub fn workflow_key(workflow: &str, set: &str, key: &str) -> String {
     format!("{WORKFLOW_KEYS}{workflow}/{set}/{key}.age")
 }
 
-/// Workflow, set and name of such an object.
+/// Splits an object name built by [`workflow_key_path`] into workflow, key set and key name.
 #[must_use]
 pub fn workflow_key_parts(name: &str) -> Option<(&str, &str, &str)> {
     let name = name.strip_prefix(WORKFLOW_KEYS)?.strip_suffix(".age")?;
@@ -114,49 +124,50 @@ pub fn workflow_key_parts(name: &str) -> Option<(&str, &str, &str)> {
     Some((workflow, set, key))
 }
 
-/// What all of a line has in common.
+/// Properties shared by all backups and WAL of a lineage, stored in `line.json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Line {
-    /// PostgreSQL's identifier of the database cluster.
+    /// PostgreSQL's system identifier.
     pub system_identifier: String,
-    /// Bytes of a file of the log.
+    /// WAL segment size in bytes.
     pub segment_bytes: u64,
     /// PostgreSQL's major version.
     pub postgres: u32,
-    /// Name of the application's database.
+    /// Name of the application database.
     pub database: String,
-    /// The role that owns it. None: an earlier release didn't say.
+    /// The role that owns the database. Earlier releases did not record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// When the line began, by the clock of who began it: objects that were copied have the date of that.
+    /// When the lineage started, by the clock of the instance that started it. Object timestamps
+    /// are no substitute, because copying an object resets them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub begun_at: Option<Timestamp>,
-    /// By which restore its store was made.
+    /// The restore that created the store, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<Restored>,
 }
 
-/// A file of the log, as an object.
+/// The parsed object name of a WAL segment or timeline history file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogObject {
-    /// Who wrote it.
+    /// The term of the primary that archived the file.
     pub term: u64,
-    /// As PostgreSQL calls the file.
+    /// PostgreSQL's name of the file.
     pub file: String,
-    /// Up to where it is written, in bytes from its beginning; none: it is whole.
+    /// Length of a partial segment in bytes, or `None` if the file is complete.
     pub upto: Option<u64>,
 }
 
 impl LogObject {
-    /// Its name, in the line's folder.
+    /// Returns the object name, relative to the lineage's directory.
     #[must_use]
     pub fn name(&self) -> String {
         let upto = self.upto.map(|at| format!(".{at:08X}")).unwrap_or_default();
         format!("{}{}{upto}{PACKED}", log_folder(self.term), self.file)
     }
 
-    /// Reads one; none: it is another thing.
+    /// Parses an object name. Returns `None` if it is not a WAL object.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let (term, rest) = name.strip_prefix("wal/")?.split_once('/')?;
@@ -173,38 +184,38 @@ impl LogObject {
     }
 }
 
-/// The folder of what a term has written of the log.
+/// Returns the directory of the WAL that was archived in `term`.
 #[must_use]
 pub fn log_folder(term: u64) -> String {
     format!("wal/{term:08}/")
 }
 
-/// The folder of a base backup.
 #[must_use]
 pub fn base_folder(id: &str) -> String {
     format!("base/{id}/")
 }
 
-/// A piece of a base backup.
+/// Returns the object name of a base backup chunk.
 #[must_use]
 pub fn base_piece(id: &str, number: u64) -> String {
     format!("base/{id}/{number:06}.age")
 }
 
-/// Some of those who were erased. Numbers begin with 1 and leave none out, whichever terms they were given in.
+/// Returns the name of an erasure journal object. Sequence numbers start at 1 and have no gaps,
+/// even across terms.
 #[must_use]
 pub fn erased(term: u64, number: u64) -> String {
     format!("erased/{term:08}/{number:010}.json")
 }
 
-/// The number of such an object.
+/// Returns the sequence number in a name built by [`journal_object_path`].
 #[must_use]
 pub fn erased_number(name: &str) -> Option<u64> {
     let (_, number) = name.strip_prefix("erased/")?.split_once('/')?;
     number.strip_suffix(".json")?.parse().ok()
 }
 
-/// The name of a file of the log: its timeline, and which it is.
+/// Returns PostgreSQL's file name for a WAL segment.
 #[must_use]
 pub fn segment_name(timeline: u32, number: u64, segment_bytes: u64) -> String {
     let per_id = 0x1_0000_0000 / segment_bytes.max(1);
@@ -216,7 +227,7 @@ pub fn segment_name(timeline: u32, number: u64, segment_bytes: u64) -> String {
     )
 }
 
-/// Timeline and number of a file of the log; none: it isn't called as one.
+/// Parses a WAL segment's file name into its timeline and segment number.
 #[must_use]
 pub fn segment(file: &str, segment_bytes: u64) -> Option<(u32, u64)> {
     let hex = file.len() == 24 && file.bytes().all(|b| b.is_ascii_hexdigit());
@@ -227,13 +238,13 @@ pub fn segment(file: &str, segment_bytes: u64) -> Option<(u32, u64)> {
     hex.then_some((u32::try_from(timeline).ok()?, number))
 }
 
-/// A position as PostgreSQL writes it.
+/// Formats an LSN as PostgreSQL does, such as `1/3000028`.
 #[must_use]
 pub fn show_lsn(at: Lsn) -> String {
     format!("{:X}/{:X}", at >> 32, at & 0xFFFF_FFFF)
 }
 
-/// Reads a position that PostgreSQL wrote.
+/// Parses an LSN in PostgreSQL's format.
 #[must_use]
 pub fn parse_lsn(text: &str) -> Option<Lsn> {
     let (high, low) = text.split_once('/')?;

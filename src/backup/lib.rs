@@ -1,15 +1,18 @@
-//! What lies in a bucket of backups.
+//! The storage format of backups in an S3-compatible bucket.
 //!
-//! - [`layout`]: the names of objects
-//! - [`place`]: which bucket it is, as instances and restores are told; [`bucket`]: writing, reading, listing, deleting there
-//! - [`pack`]: how what is kept is compressed and sealed
-//! - [`log`], [`backups`]: what a list of objects amounts to; [`extent`]: the same of a long one, in little memory
-//! - [`erased`]: who was erased, and must be again in what is restored; [`order`]: what is to be restored
-//! - [`retention`]: what may go, and whose keys
-//! - [`whereabouts`]: where a bucket is, and who gets copies of it
+//! - [`layout`]: object names
+//! - [`mounted_secret`]: the bucket settings that instances and restores receive
+//! - [`bucket`]: reading, writing, listing and deleting objects
+//! - [`codec`]: compression and encryption
+//! - [`base_backup`]: base backup metadata and selection
+//! - [`wal_index`], [`wal_summary`]: the archived WAL, per segment and in compact form
+//! - [`erasure_journal`]: the erasures that a restore must replay
+//! - [`restore_request`]: the parameters of a restore
+//! - [`retention`]: which backups, WAL and keys have expired
+//! - [`bucket_location`]: a bucket's region and replication targets
 //!
-//! Owns the format. Never: knows Kubernetes or a running PostgreSQL; writes something that isn't sealed, but for the few
-//! lines that say how to read the rest.
+//! This crate talks to neither Kubernetes nor PostgreSQL. Everything that it writes is encrypted,
+//! except for the few metadata files that describe how to read the rest.
 
 pub mod backups;
 pub mod bucket;

@@ -1,6 +1,7 @@
-//! What a line has of PostgreSQL's log.
+//! Indexes the archived WAL of a backup lineage by segment.
 //!
-//! Owns which object stands for a file that several terms have written, and where the log has a gap. Pure.
+//! The index selects the object to use for a segment that was archived more than once, and finds
+//! gaps in the WAL.
 
 use std::collections::BTreeMap;
 
@@ -9,29 +10,29 @@ use jiff::Timestamp;
 use crate::bucket::BucketObject;
 use crate::layout::{LogObject, Lsn, segment};
 
-/// More files than any sender sends at once.
+/// Upper bound on the number of segments that an archiver uploads concurrently.
 pub(crate) const ON_THEIR_WAY: u64 = 8;
 
-/// The log that a line has.
+/// The archived WAL segments and timeline history files of one lineage.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
     segment_bytes: u64,
-    /// By number and timeline.
+    /// Keyed by segment number and timeline.
     files: BTreeMap<(u64, u32), KeptLogFile>,
     histories: BTreeMap<u32, LogObject>,
 }
 
-/// A file of the log that is in the bucket.
+/// A WAL segment in the bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeptLogFile {
-    /// Which object has the most of it.
+    /// The object that holds the most of the segment.
     pub object: LogObject,
-    /// When that was written.
+    /// When that object was written.
     pub written: Timestamp,
 }
 
 impl Log {
-    /// Of these objects; others among them are nobody's business here.
+    /// Builds the index from a listing, ignoring objects other than WAL files.
     #[must_use]
     pub fn new(objects: &[BucketObject], segment_bytes: u64) -> Self {
         let mut log = Self {
@@ -66,7 +67,7 @@ impl Log {
         log
     }
 
-    /// The object of a file, as PostgreSQL calls it.
+    /// Returns the object for a WAL file, given PostgreSQL's name of the file.
     #[must_use]
     pub fn find(&self, file: &str) -> Option<&LogObject> {
         if let Some(timeline) = file.strip_suffix(".history") {
@@ -76,7 +77,8 @@ impl Log {
         Some(&self.files.get(&(number, timeline))?.object)
     }
 
-    /// Up to where the log is there, and when that was written; none: there is nothing.
+    /// Returns the end LSN of the archived WAL and the time at which it was written, or `None` if
+    /// nothing is archived.
     #[must_use]
     pub fn end(&self) -> Option<(Lsn, Timestamp)> {
         let (number, _) = *self.files.last_key_value()?.0;
@@ -86,7 +88,8 @@ impl Log {
             .max()
     }
 
-    /// From where on it has to be sent: several files are on their way at once, and a sender that dies may leave one out.
+    /// Returns the LSN from which archiving must resume. Segments are uploaded concurrently, so an
+    /// archiver that crashed may have left a gap near the end.
     #[must_use]
     pub fn goes_on_at(&self) -> Option<Lsn> {
         let (end, _) = self.end()?;
@@ -96,13 +99,12 @@ impl Log {
         Some(gap.map_or(end, |(from, _)| from))
     }
 
-    /// The newest timeline that it has.
     #[must_use]
     pub fn timeline(&self) -> Option<u32> {
         self.files.keys().map(|(_, timeline)| *timeline).max()
     }
 
-    /// In which term the end of the newest timeline was written.
+    /// Returns the term in which the last segment of the latest timeline was archived.
     #[must_use]
     pub fn last_term(&self) -> Option<u64> {
         let newest = self.timeline()?;
@@ -111,13 +113,13 @@ impl Log {
         last.map(|(_, kept)| kept.object.term)
     }
 
-    /// When the first of what is there was written.
+    /// Returns the write time of the oldest segment.
     #[must_use]
     pub fn begun_at(&self) -> Option<Timestamp> {
         self.files.values().map(|kept| kept.written).min()
     }
 
-    /// When the last file was written that lies before this position.
+    /// Returns the write time of the last segment before the one that contains `lsn`.
     #[must_use]
     pub fn written_before(&self, at: Lsn) -> Option<Timestamp> {
         let number = at.checked_div(self.segment_bytes)?;
@@ -125,7 +127,7 @@ impl Log {
         last.map(|(_, kept)| kept.written)
     }
 
-    /// Where the first gap begins behind `from`, and where the log goes on; none: there is none.
+    /// Returns the start and end LSN of the first gap at or after `from`.
     #[must_use]
     pub fn gap(&self, from: Lsn) -> Option<(Lsn, Lsn)> {
         let bytes = self.segment_bytes.max(1);
@@ -134,7 +136,8 @@ impl Log {
             if number > next {
                 return Some((next * bytes, number * bytes));
             }
-            // A begun one that another file follows is a gap, unless another timeline has all of it.
+            // A partial segment that is followed by another segment is a gap, unless another
+            // timeline has the complete segment.
             let whole = self
                 .files
                 .range((number, 0)..=(number, u32::MAX))
@@ -145,7 +148,8 @@ impl Log {
         (end / bytes > next).then(|| (next * bytes, (end / bytes) * bytes))
     }
 
-    /// The objects of files that lie wholly before `upto`, and those that others have taken the place of.
+    /// Returns the segments that lie entirely before `cutoff`, and the objects that other objects
+    /// supersede.
     pub fn done_with<'o>(
         &'o self,
         objects: &'o [BucketObject],
@@ -166,7 +170,8 @@ impl Log {
     }
 }
 
-/// The more of a file an object has, the higher; of the same, the later term's.
+/// Orders the objects of one segment: the longer object ranks higher, and the later term breaks
+/// ties.
 pub(crate) fn rank(upto: Option<u64>, term: u64) -> (u64, u64) {
     (upto.unwrap_or(u64::MAX), term)
 }
@@ -184,7 +189,8 @@ pub(crate) mod tests {
 
     pub const BYTES: u64 = 4 << 20;
 
-    /// Written in the order of the log, some files a day.
+    /// Returns a WAL object whose write time grows with its segment number, at a few segments per
+    /// day.
     pub fn object(term: u64, timeline: u32, number: u64, upto: Option<u64>) -> BucketObject {
         let file = segment_name(timeline, number, BYTES);
         BucketObject {
@@ -224,7 +230,8 @@ pub(crate) mod tests {
         assert_eq!(last, Some(object(1, 1, 5, None).written));
         let half = log(&[object(1, 1, 5, Some(9)), object(2, 2, 6, None)]);
         assert_eq!(half.gap(5 * BYTES), Some((5 * BYTES, 6 * BYTES)));
-        // The next timeline has the whole file, with what the one before had of it.
+        // The next timeline has the complete segment, including the part from the previous
+        // timeline.
         let followed = log(&[
             object(1, 1, 5, Some(9)),
             object(2, 2, 5, None),
@@ -240,7 +247,7 @@ pub(crate) mod tests {
             lost_long_ago.goes_on_at(),
             lost_long_ago.end().map(|(end, _)| end)
         );
-        // Nothing of what a backup needs first.
+        // The first segment that a backup needs is missing.
         assert_eq!(followed.gap(4 * BYTES), Some((4 * BYTES, 5 * BYTES)));
     }
 }

@@ -1,6 +1,5 @@
-//! What is to be restored: `restore.json`, which the operator writes and a restore reads.
-//!
-//! Owns its content. Pure.
+//! Defines `restore.json`, in which the operator passes the parameters of a restore to the
+//! restoring pod.
 
 use std::collections::BTreeMap;
 
@@ -11,54 +10,52 @@ use serde::{Deserialize, Serialize};
 use crate::backups::Moment;
 use crate::layout::parse_lsn;
 
-/// The file's name, in the Secret `STORE-restore`.
+/// The file's key in the Secret `STORE-restore`.
 pub const ORDER: &str = "restore.json";
 
-/// What is to be restored.
+/// The parameters of a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Order {
-    /// The store whose backup it is: NAMESPACE/NAME.
+    /// The source store, as `NAMESPACE/NAME`.
     pub store: String,
-    /// Which moment.
     pub moment: Moment,
-    /// The new store: NAMESPACE/NAME. None: it is a test.
+    /// The new store, as `NAMESPACE/NAME`. `None` for a restore test.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub into: Option<String>,
-    /// Name of the application's database, as the new store has it.
+    /// Name of the application database in the new store.
     pub database: String,
-    /// The role that owns it there.
+    /// The role that owns the database in the new store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// Tables that people were erased from and that were not there yet.
+    /// Tables that were erased from later, but did not exist yet at the recovery target.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub absent_tables: Vec<String>,
-    /// What tables and columns were called, by today's names.
+    /// Former names of tables and columns, keyed by their current names.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub renamed: BTreeMap<String, String>,
-    /// Tables and columns that aren't one of [`Self::absent_tables`] under another name.
+    /// Tables and columns that are not one of [`Self::absent_tables`] under another name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unrelated: Vec<String>,
-    /// For a test restore: queries that return true in the application's database if the data is as it should be.
+    /// For a restore test: queries on the application database that return true if the data is
+    /// correct.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<String>,
 }
 
-/// Which restore it is, whatever else its order says: a store that was made by it remembers that, and so do its backups.
+/// Identifies a restore independently of its other parameters. The restored store and its backups
+/// record it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Restored {
-    /// The store whose backup it was: NAMESPACE/NAME.
+    /// The source store, as `NAMESPACE/NAME`.
     pub store: String,
-    /// Which moment.
     pub moment: Moment,
 }
 
 impl Order {
-    /// What a store asks for, by its namespace and name, and what it calls its database.
-    ///
-    /// # Errors
-    /// In words, if the moment can't be understood.
+    /// Builds the request from the restore spec, namespace, name and database of the new store.
+    /// Fails if the recovery target is invalid.
     pub fn new(
         restore: &Restore,
         (namespace, name): (&str, &str),
@@ -81,7 +78,6 @@ impl Order {
         })
     }
 
-    /// Which restore it is.
     #[must_use]
     pub fn restored(&self) -> Restored {
         Restored {
@@ -91,10 +87,8 @@ impl Order {
     }
 }
 
-/// A moment, as a store's specification has it.
-///
-/// # Errors
-/// In words, if it isn't whole.
+/// Converts `spec.restore.to` to a recovery target. Fails if the field that its type requires is
+/// missing or invalid.
 pub fn moment(point: &RestorePoint) -> Result<Moment, String> {
     match point.kind {
         RestorePointType::Latest => Ok(Moment::Latest),

@@ -1,28 +1,24 @@
-//! How what is kept is compressed and sealed: zstd within age.
+//! Compresses (zstd) and then encrypts (age) backup objects that fit in memory.
 //!
-//! Owns both in one go, for what fits into memory. Anybody undoes it with `age --decrypt` and `zstd --decompress`.
+//! The result can be decoded with the standard tools: `age --decrypt`, then `zstd --decompress`.
 
 use std::io::Read;
 
 use domicile_shared::sealing::{Keys, seal};
 
-/// Compression that no disk or line is faster than.
+/// A zstd level that is fast enough to keep up with the disk and the network.
 pub const LEVEL: i32 = 1;
 
-/// Compresses and seals.
-///
-/// # Errors
-/// If the public key is none.
+/// Compresses `plaintext` and encrypts it to `recipient`. Fails if `recipient` is not a valid
+/// public key.
 pub fn pack(recipient: &str, plain: &[u8]) -> Result<Vec<u8>, String> {
     let small = zstd::bulk::compress(plain, LEVEL)
         .map_err(|e| format!("failed to compress backup data: {e}"))?;
     seal(recipient, &small)
 }
 
-/// Undoes it.
-///
-/// # Errors
-/// If no key fits, something was changed, or it is larger than `most`.
+/// Reverses [`compress_and_encrypt`]. Fails if no key matches, the data is corrupt, or the result
+/// exceeds `max_bytes`.
 pub fn unpack(keys: &Keys, sealed: &[u8], most: usize) -> Result<Vec<u8>, String> {
     let small = keys.open(sealed)?;
     let reader = zstd::stream::read::Decoder::new(small);

@@ -1,6 +1,7 @@
-//! Which bucket it is, as instances and restores are told: the files of a mounted Secret.
+//! Defines the files of the mounted Secret that gives instances and restores their backup bucket,
+//! credentials and public keys.
 //!
-//! Owns these files' names and content. They are read whenever something is begun, so that changed credentials are taken up.
+//! The files are read at the start of each operation, so that rotated credentials take effect.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,39 +12,37 @@ use domicile_shared::files::read_bounded;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// The file with a [`BackupFolder`].
+/// The file that holds the [`BackupDestination`].
 pub const PLACE: &str = "place.json";
-/// The file with the public keys: a day and a key on each line.
+/// The file that holds the public keys, with a day and a key on each line.
 pub const RECIPIENTS: &str = "recipients";
 
-/// The file that is there instead of a [`BackupFolder`] while nothing may be written to a bucket: a [`Resting`].
+/// The file that holds a [`SuspendedBackups`]. It replaces the [`BackupDestination`] while writing
+/// to a bucket is not allowed.
 pub const RESTING: &str = "resting.json";
 
-/// What instances go by while there are backups, and no others may be made: workers note whom they erase all the same, and the notes
-/// go to the bucket as soon as that is permitted again.
+/// The settings of a store that has backups but must not make new ones. Workers still record
+/// erasures in the journal, which is uploaded as soon as that is allowed again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Resting {
-    /// For whom they seal it.
+    /// The public key to which workers encrypt journal rows.
     pub recipient: String,
-    /// As [`BackupFolder::gone_after_days`].
+    /// See [`BackupDestination::gone_after_days`].
     pub gone_after_days: Option<u32>,
-    /// Until then the log that the bucket hasn't yet is kept; none: nobody waits for it.
+    /// Unarchived WAL is retained until this time. If `None`, it is not retained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold_log: Option<Timestamp>,
 }
 
 impl Resting {
-    /// Whether the log is to be kept for the bucket.
+    /// Returns whether unarchived WAL must still be retained.
     #[must_use]
     pub fn holds_log(&self, now: Timestamp) -> bool {
         self.hold_log.is_some_and(|until| now < until)
     }
 
-    /// Reads it. None: there is none.
-    ///
-    /// # Errors
-    /// In words, if it can't be read or understood.
+    /// Reads the file from the mounted Secret. Returns `None` if the file does not exist.
     pub fn read(folder: &Path) -> Result<Option<Self>, String> {
         let bytes = read_bounded(&folder.join(RESTING), 1 << 16);
         let bytes = bytes.map_err(|e| format!("failed to read {RESTING}: {e}"))?;
@@ -52,8 +51,11 @@ impl Resting {
             .map_err(|e| format!("failed to parse {RESTING}: {e}"))
     }
 
-    /// What is left of a Secret's files when a store's backups are to rest; none: there were no backups. `hold_log`: until when the log
-    /// waits. It isn't put off while they go on resting.
+    /// Derives the settings from the Secret's current files when backups are suspended. Returns
+    /// `None` if the store had no backups.
+    ///
+    /// If backups are already suspended, the existing WAL retention deadline can be cleared but is
+    /// never extended.
     #[must_use]
     pub fn of(files: &BTreeMap<String, Vec<u8>>, hold_log: Option<Timestamp>) -> Option<Self> {
         if let Some(resting) = files.get(RESTING) {
@@ -72,34 +74,34 @@ impl Resting {
     }
 }
 
-/// Where a store's backups are.
+/// The bucket and prefix of a store's backups, with the settings for archiving.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupFolder {
-    /// The bucket.
     pub bucket: ObjectStore,
-    /// The store's folder in it, with a slash at its end.
+    /// The store's key prefix in the bucket, with a trailing slash.
     pub folder: String,
-    /// The store's uid, by which its lines are called.
+    /// The store's UID, which is part of the names of its lineage directories.
     pub store_uid: String,
-    /// After so many seconds commits are in the bucket.
+    /// Interval at which the partial WAL segment is uploaded (the RPO), in seconds.
     pub tail_seconds: u64,
-    /// After so many days nobody can read somebody in a backup who was erased before it.
+    /// Days after an erasure until no backup exposes the erased data any more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gone_after_days: Option<u32>,
-    /// The day of the oldest backup that is kept: who was erased before needn't be remembered.
+    /// Day of the oldest retained backup. Journal rows of earlier erasures are no longer needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_day: Option<String>,
 }
 
-/// By what one is let in.
+/// Credentials and trust settings for the bucket.
 #[derive(Clone, PartialEq, Eq)]
 pub struct BucketAccess {
-    /// The access key's id.
+    /// Access key ID.
     pub key_id: String,
-    /// Its secret.
+    /// Secret access key.
     pub secret: String,
-    /// Authorities (PEM) that the store's certificate is checked against; none: the public ones.
+    /// CA bundle (PEM) for verifying the object store's certificate. If `None`, the system roots
+    /// are used.
     pub ca: Option<Vec<u8>>,
 }
 
@@ -109,22 +111,18 @@ impl std::fmt::Debug for BucketAccess {
     }
 }
 
-/// What a mounted Secret says.
+/// The parsed contents of the mounted backup Secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mounted {
-    /// Where.
     pub place: BackupFolder,
-    /// By what.
     pub access: BucketAccess,
     /// Public keys by day.
     pub recipients: BTreeMap<String, String>,
 }
 
 impl Mounted {
-    /// Reads the files. None: there are to be no backups.
-    ///
-    /// # Errors
-    /// In words, if something of it is missing or can't be understood.
+    /// Reads the Secret's files. Returns `None` if backups are not configured, and fails if a
+    /// required file is missing or invalid.
     pub fn read(folder: &Path) -> Result<Option<Self>, String> {
         let read = |name: &str| {
             let found = read_bounded(&folder.join(name), 1 << 20);
@@ -152,7 +150,8 @@ impl Mounted {
         }))
     }
 
-    /// The public key for what is written on a day: the day's, or the newest there is if nobody has made that one.
+    /// Returns the public key for data written on `day`: that day's key, or else the newest earlier
+    /// key, or else the oldest key.
     #[must_use]
     pub fn recipient(&self, day: &str) -> Option<&str> {
         let upto = self.recipients.range(..=day.to_owned()).next_back();
@@ -161,7 +160,7 @@ impl Mounted {
     }
 }
 
-/// The content of [`RECIPIENTS`].
+/// Renders the content of [`RECIPIENTS_FILE`].
 #[must_use]
 pub fn show_recipients(recipients: &BTreeMap<String, String>) -> String {
     let lines = recipients.iter().map(|(day, key)| format!("{day} {key}\n"));

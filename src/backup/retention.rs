@@ -1,6 +1,7 @@
-//! What may go: backups and log that no permitted restore needs, and the keys with them.
+//! Decides which base backups, WAL and encryption keys are no longer needed for a restore within
+//! the retention window.
 //!
-//! Owns the decision. Never: lets the newest finished backup go, or what it needs. Pure.
+//! The newest completed backup, and everything that it depends on, is always retained.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,50 +12,54 @@ use crate::bucket::BucketObject;
 use crate::extent::Extent;
 use crate::layout::{self, Lsn};
 
-/// A begun backup that nobody has ended for so long never will be.
+/// An incomplete backup that has received no chunk for this long is considered abandoned.
 const GIVEN_UP_AFTER: SignedDuration = SignedDuration::from_hours(48);
-/// By so much the clocks of instances and of the object store may differ, and more.
+/// A generous bound on the clock skew between the instances and the object store.
 const MARGIN: SignedDuration = SignedDuration::from_hours(24);
-/// How the history of a timeline ends.
+/// Suffix of a timeline history object.
 const HISTORY: &str = ".history.zst.age";
 
-/// The backups of a line that a restore to any moment of the last days needs, the newest first.
+/// Returns the backups of a lineage that are needed to recover to any point in the last `keep_days`
+/// days, newest first.
 #[must_use]
 pub fn kept(backups: &[Done], keep_days: i64, now: Timestamp) -> Vec<&Done> {
     let since = days_before(now, keep_days);
     let mut all: Vec<&Done> = backups.iter().collect();
     all.sort_by_key(|done| std::cmp::Reverse(done.end));
-    // The first moment of these days is reached from the backup before it.
+    // Recovery to the start of the window needs the last backup before it.
     let first = all.iter().position(|done| done.finished_at <= since);
     all.truncate(first.map_or(all.len(), |first| first + 1));
     all
 }
 
-/// The pieces of a base backup that are there.
+/// Summary of the chunks of one base backup that are in the bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BasePieces {
-    /// How many.
     pub count: u64,
-    /// When the first was written.
+    /// When the first chunk was written.
     pub first: Timestamp,
-    /// And the last.
+    /// When the last chunk was written.
     pub last: Timestamp,
 }
 
-/// What may go of a line that is still needed.
+/// What to delete from a lineage that is itself still needed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cut {
-    /// These base backups. The finished ones stop counting before they lose a piece: that is for whoever deletes.
+    /// IDs of the base backups to delete. The caller must invalidate a completed backup before
+    /// deleting any of its chunks.
     pub bases: BTreeSet<String>,
-    /// The log that lies wholly before.
+    /// WAL segments that lie entirely before this LSN are deleted.
     pub log: Lsn,
-    /// Who was erased, and histories of timelines, as far as written before: only backups of earlier ones need them.
+    /// Erasure journal objects and timeline history files written before this time are deleted.
+    /// Only earlier backups need them.
     pub lists: Timestamp,
 }
 
 impl Cut {
-    /// Decides. `pieces`: of each base backup; `finished`: those that can be restored. `oldest`: when the oldest backup was begun that is
-    /// kept, of all lines: who was erased since must be erased again after a restore of it.
+    /// Computes the plan from the chunks of each base backup and the list of restorable backups.
+    ///
+    /// `oldest` is the start time of the oldest retained backup across all lineages. A restore of
+    /// that backup must replay every erasure since then.
     #[must_use]
     pub fn new(
         pieces: &BTreeMap<String, BasePieces>,
@@ -67,7 +72,8 @@ impl Cut {
         let done: BTreeSet<&str> = finished.iter().map(|done| done.id.as_str()).collect();
         let stays: BTreeSet<&str> = kept.iter().map(|done| done.id.as_str()).collect();
         let goes = |(id, pieces): &(&String, &BasePieces)| {
-            // A large one takes days, and its first pieces are as old.
+            // Use the last chunk: a large backup takes days, so its first chunks are old while it
+            // is still running.
             let given_up = now.duration_since(pieces.last) > GIVEN_UP_AFTER;
             !stays.contains(id.as_str()) && (done.contains(id.as_str()) || given_up)
         };
@@ -81,7 +87,7 @@ impl Cut {
         }
     }
 
-    /// Whether an object may go. `log`: the line's.
+    /// Returns whether the plan deletes `object`. `wal` summarizes the lineage's WAL.
     #[must_use]
     pub fn takes(&self, object: &BucketObject, log: &Extent) -> bool {
         if let Some((id, _)) = base(&object.name) {
@@ -94,27 +100,33 @@ impl Cut {
     }
 }
 
-/// The base backup that an object is of, and its name in that folder.
+/// Splits the name of a base backup object into the backup ID and the file name.
 #[must_use]
 pub fn base(name: &str) -> Option<(&str, &str)> {
     name.strip_prefix("base/")?.split_once('/')
 }
 
-/// Whether an object is one of those that go by their age: who was erased, or the history of a timeline.
+/// Returns whether an object is an erasure journal object or a timeline history file, both of which
+/// are pruned by age.
 #[must_use]
 pub fn is_list(name: &str) -> bool {
     layout::erased_number(name).is_some() || name.ends_with(HISTORY)
 }
 
-/// After how many days nobody can read somebody in a backup who was erased before it: the oldest one that is kept was made a pause
-/// before the first moment that is promised, a key lasts for a day, and two more are kept for what is older than its backup.
+/// Returns the number of days after an erasure until no backup exposes the erased data.
+///
+/// The oldest retained backup can precede the retention window by the longest interval between
+/// backups. Three days are added: a key is used for one day, and two more are kept for objects that
+/// are older than their backup.
 #[must_use]
 pub fn gone_after_days(keep_days: u32, longest_pause: u32) -> u32 {
     keep_days.saturating_add(longest_pause).saturating_add(3)
 }
 
-/// The days whose keys nobody needs any more: nothing that stays was sealed with them. `oldest`: when the oldest object was written that
-/// stays. Where a day has no key of its own, the one before it was taken: so one more is kept.
+/// Returns the days whose keys encrypt no retained object. `oldest` is the write time of the oldest
+/// retained object.
+///
+/// A day without a key of its own uses the previous key, so one additional key is kept.
 #[must_use]
 pub fn expired<'a>(days: impl Iterator<Item = &'a str>, oldest: Timestamp) -> Vec<&'a str> {
     let first = day(oldest);
@@ -124,13 +136,12 @@ pub fn expired<'a>(days: impl Iterator<Item = &'a str>, oldest: Timestamp) -> Ve
     before
 }
 
-/// A day's name, in UTC.
+/// Formats the UTC date as `YYYY-MM-DD`.
 #[must_use]
 pub fn day(at: Timestamp) -> String {
     at.strftime("%Y-%m-%d").to_string()
 }
 
-/// So many days earlier.
 #[must_use]
 pub fn days_before(now: Timestamp, days: i64) -> Timestamp {
     let days = SignedDuration::from_hours(days.saturating_mul(24));
@@ -198,7 +209,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is deleted, every moment of the days that are kept can still be restored; and nothing older.
+        /// After pruning, every point in the retention window can still be restored, and no older
+        /// backup is retained.
         #[test]
         fn every_moment_that_is_promised_stays(days in 1i64..40, keep in 1i64..40, missing in proptest::collection::btree_set(1i64..40, 0..20)) {
             let backups: Vec<Done> = (1..=days).filter(|d| !missing.contains(d)).map(of_day).collect();
@@ -217,7 +229,7 @@ mod tests {
                 }
             }
             if let Some(oldest) = stays.last() {
-                // One that is as old as what is kept is enough.
+                // One backup from before the window is enough.
                 prop_assert!(stays.iter().filter(|d| d.finished_at <= since).count() <= 1);
                 for object in objects.iter().filter(|o| o.name.starts_with("wal/")) {
                     let parsed = LogObject::parse(&object.name).unwrap();
@@ -252,7 +264,7 @@ mod tests {
         let days = ["2026-11-05", "2026-11-07", "2026-11-08", "2026-11-12"];
         let gone = |at: &str| expired(days.into_iter(), at.parse().unwrap());
         assert_eq!(gone("2026-11-08T01:00:00Z"), ["2026-11-05"]);
-        // The 10th was sealed with the key of the 8th.
+        // Objects of the 10th were encrypted with the key of the 8th.
         assert_eq!(gone("2026-11-10T01:00:00Z"), ["2026-11-05", "2026-11-07"]);
         assert!(gone("2026-11-05T01:00:00Z").is_empty());
     }

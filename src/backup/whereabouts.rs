@@ -1,19 +1,20 @@
-//! Where a bucket is, and who gets copies of it.
+//! Reads a bucket's configuration, and checks its location and replication against the Region in
+//! which the bucket must be.
 //!
-//! Owns the questions to the bucket, and what they come to beside the Region that it is to be in. Never: takes what isn't told for
-//! "here" or for "nobody".
+//! Missing information is never taken to mean that the bucket is in the Region or is not
+//! replicated.
 
 use domicile_api::backup_location::BucketSeen;
 use domicile_api::region::BucketWitnesses;
 use domicile_buckets::{Element, Question, Store, location};
 use domicile_ledger::failure::{Failure, Reason};
 
-/// What a bucket says; of what it doesn't say, why.
+/// The result of inspecting a bucket's configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Told {
-    /// What it says.
+    /// The settings that could be read.
     pub seen: BucketSeen,
-    /// What it doesn't let the access key know, with the permission for it.
+    /// The operations that the access key was denied, each with the permission that it requires.
     pub denied: Vec<&'static str>,
 }
 
@@ -22,13 +23,13 @@ const REPLICATION: &str = "read the replication configuration (s3:GetReplication
 const VERSIONING: &str = "read the versioning configuration (s3:GetBucketVersioning)";
 const LOCK: &str = "read the Object Lock configuration (s3:GetBucketObjectLockConfiguration)";
 const LIFECYCLE: &str = "read the lifecycle configuration (s3:GetLifecycleConfiguration)";
-/// Where objects lie that must be asked for hours before they can be read.
+/// Storage classes whose objects must be restored hours before they can be read.
 const ARCHIVES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
 
-/// Asks a bucket. `folder`: where backups are in it.
+/// Reads a bucket's configuration. `backup_prefix` selects the relevant lifecycle rules.
 ///
-/// # Errors
-/// If it doesn't answer, isn't there, or doesn't know the access key.
+/// Fails if the object store is unreachable, the bucket does not exist, or the credentials are
+/// rejected.
 pub async fn ask(store: &Store, folder: &str) -> Result<Told, Failure> {
     let mut told = Told::default();
     let region = setting(store, "location", LOCATION, &mut told.denied).await?;
@@ -44,7 +45,7 @@ pub async fn ask(store: &Store, folder: &str) -> Result<Told, Failure> {
     let lock = setting(store, "object-lock", LOCK, &mut told.denied).await?;
     told.seen.lock_days = lock.as_ref().and_then(lock_days);
     let rules = match setting(store, "lifecycle", LIFECYCLE, &mut told.denied).await {
-        // Some stores know of no such rules, and answer something else.
+        // Some object stores do not support lifecycle rules, and return an unrelated response.
         Err(failure) if failure.reason == Reason::Protocol => None,
         rules => rules?,
     };
@@ -59,7 +60,8 @@ pub async fn ask(store: &Store, folder: &str) -> Result<Told, Failure> {
     Ok(told)
 }
 
-/// One setting; none: there is none, or it isn't told, which is noted.
+/// Reads one bucket subresource. Returns `None` if it is not set or access is denied, and records a
+/// denial in `denied`.
 async fn setting(
     store: &Store,
     what: &str,
@@ -72,7 +74,7 @@ async fn setting(
             denied.push(doing);
             Ok(None)
         }
-        // There is no such setting, or the store knows of no such thing.
+        // The setting is not configured, or the object store does not support it.
         Err(fault) if fault.failure.reason == Reason::Refused => Ok(None),
         Err(fault) => Err(fault.failure),
     }
@@ -108,7 +110,8 @@ fn lock_days(lock: &Element) -> Option<i32> {
     days.or_else(|| years.map(|years| years.saturating_mul(366)))
 }
 
-/// Whether a lifecycle rule is for anything in a folder. Backups have no tags.
+/// Returns whether a lifecycle rule applies to any object under `backup_prefix`. Backup objects
+/// have no tags.
 fn concerns(rule: &Element, folder: &str) -> bool {
     let filter = rule.child("Filter");
     let both = filter.and_then(|filter| filter.child("And"));
@@ -128,23 +131,24 @@ fn archives(rule: &Element) -> Option<i32> {
     moves.filter_map(after).min()
 }
 
-/// After how many days a rule does something. From a date on it does so at once.
+/// Returns the object age in days at which a lifecycle action applies. An action with a fixed date
+/// counts as immediate.
 fn after(what: &Element) -> Option<i32> {
     let days = what.child("Days").and_then(|days| days.text.parse().ok());
     days.or_else(|| what.child("Date").map(|_| 0))
 }
 
-/// Why a bucket can't count as being in a Region.
+/// Why a bucket cannot be accepted as being in a Region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Doubt {
-    /// It, or a copy of it, is somewhere else; in words.
+    /// The bucket is outside the Region, or replicates to another bucket.
     Outside(String),
-    /// Nobody says where it is, or who gets copies; in words.
+    /// The bucket's location or replication cannot be determined.
     Unknown(String),
 }
 
 impl Doubt {
-    /// What is wrong, and what to do.
+    /// Returns the problem and its remedy.
     #[must_use]
     pub fn words(&self) -> &str {
         match self {
@@ -153,11 +157,11 @@ impl Doubt {
     }
 }
 
-/// Whether it can be known at all where the buckets of an object store are. Amazon's own (no `endpoint`) say so themselves. Anybody
-/// can set up another, which says whatever he likes: its place is known by an administrator's word alone.
+/// Checks that the location of an object store's buckets can be trusted. If this fails, the object
+/// store must not be contacted.
 ///
-/// # Errors
-/// A [`Doubt`]: then it isn't even asked.
+/// Amazon S3 (no `endpoint`) reports locations reliably. Any other endpoint can report anything, so
+/// an administrator must list it in the Region.
 pub fn vouched(
     endpoint: Option<&str>,
     region: &str,
@@ -176,10 +180,8 @@ pub fn vouched(
     )))
 }
 
-/// Holds what a bucket says against the Region that it is to be in. `endpoint`: the object store's; none: Amazon's.
-///
-/// # Errors
-/// A [`Doubt`].
+/// Checks a bucket's configuration against the Region in which it must be. `endpoint` is `None` for
+/// Amazon S3.
 pub fn judge(
     told: &Told,
     endpoint: Option<&str>,
@@ -238,7 +240,7 @@ mod tests {
         let judged = |told: &Told, endpoint| judge(told, endpoint, "west", Some(&west));
         assert_eq!(judged(&told(Some("us-west-2"), &[], &[]), None), Ok(()));
         assert_eq!(judged(&told(None, &[], &[]), own), Ok(()));
-        // Many say this of themselves, wherever they are.
+        // Many object stores report us-east-1 regardless of their location.
         assert_eq!(judged(&told(Some("us-east-1"), &[], &[]), own), Ok(()));
         for outside in [
             judged(&told(Some("us-east-1"), &[], &[]), None),
@@ -250,7 +252,7 @@ mod tests {
         }
         for unknown in [
             judged(&told(None, &[], &[LOCATION]), None),
-            // Who runs it can have it say anything.
+            // An unlisted endpoint can report any region.
             judged(
                 &told(Some("us-west-2"), &[], &[]),
                 Some("https://another.example"),
