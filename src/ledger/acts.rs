@@ -1,7 +1,8 @@
-//! What people do with requests, and what the record says of it.
+//! User actions on requests, such as approving, refusing and extending, and their audit log
+//! entries.
 //!
-//! Owns the acts, and how they are written. Never: decides whether one is possible; `functions/acts.sql` does, and writes the record in
-//! the same transaction.
+//! This module only encodes actions and decodes their outcomes. `functions/acts.sql` decides
+//! whether an action is allowed, and writes the audit entry in the same transaction.
 
 use std::time::Duration;
 
@@ -39,84 +40,90 @@ const ACT_ON_SEVERAL: Call = Call {
     limit: Duration::from_secs(10),
 };
 
-/// What somebody does with a request.
+/// An action that a user performs on a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "act", content = "details", rename_all = "kebab-case")]
 pub enum Act {
-    /// The person is who they say they are: it is carried out. Too late once it has ended in another way.
+    /// Confirms the data subject's identity, so that the request is executed. Too late once the
+    /// request is withdrawn, refused, unreadable or expired.
     Approve,
-    /// It isn't carried out. Possible for as long as [`Act::Withdraw`] is.
+    /// Refuses the request. Allowed for as long as [`RequestAction::Withdraw`] is.
     Refuse(Refusal),
-    /// The person takes it back. Too late once one of its steps is done, settles, or is in a worker's hands: what is erased can't be
-    /// taken back, and the record must not say that it was.
+    /// Withdraws the request on behalf of the data subject. Too late once a step may have erased
+    /// data, is settling or is leased: an erasure cannot be undone, and the audit log must not
+    /// suggest otherwise.
     Withdraw,
-    /// Extends the legal deadline, once. An error if it isn't later than that (`DR002`), or why is no word (`23514`).
+    /// Extends the legal deadline. Allowed once. Fails with `DR002` if the new deadline is not
+    /// later, and with `23514` if the reason is malformed.
     Extend {
-        /// Until when.
+        /// The new deadline.
         to: Timestamp,
-        /// Why: a word, not a text, which could be about the person. At most 64 lower-case letters, digits and `-`.
+        /// A reason code of at most 64 lowercase letters, digits and `-`. Free text is not
+        /// accepted, because it could contain personal data.
         reason: String,
     },
-    /// Tries at once what has failed; a request under which nobody was found is carried out anew. [`Changed::Already`]: nothing waits for
-    /// another try. Too late once it has ended, and too early before its approval.
+    /// Retries failed steps immediately, or re-executes a request that is in review. Returns
+    /// [`ActionOutcome::AlreadyApplied`] if no step is waiting for a retry. Not allowed before
+    /// approval or after the request has closed.
     Retry,
-    /// Ends what waits for a person, who has done it: looked for somebody who was found nowhere; handed an archive over; or carried out
-    /// what no worker does. Too late if it waits for nobody, or the outcome is missing.
+    /// Closes a request after its manual task is done: a request without a match was reviewed, an
+    /// export was delivered, or a correction or opt-out was executed. Too late if no manual task is
+    /// pending, or if a required outcome is missing.
     Close {
-        /// What came of what no worker does: `done`, `refused` or `nobody-found`. Anything else is an error (`DR006`).
+        /// The outcome of a correction or opt-out: `done`, `refused` or `nobody-found`. Any other
+        /// value fails with `DR006`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         outcome: Option<String>,
     },
-    /// Ends the steps that fail for want of an identifier: the person was filed anew with it. Too late if none fails for that.
+    /// Retires the steps that fail because an identifier is missing, after the request was
+    /// resubmitted with that identifier. Too late if no step fails for that reason.
     Supersede,
-    /// Has the copy of a person's data. To be said before it is given to anybody.
+    /// Records a download of the export. Must be applied before any export data is sent.
     Fetch,
-    /// Has written to the person. Also once the request has ended.
+    /// Records that a letter was sent to the data subject. Also allowed on closed requests.
     Letter {
-        /// What.
         letter: Letter,
     },
 }
 
-/// What people are written.
+/// The type of a letter to the data subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Letter {
-    /// That their request has arrived.
+    /// Acknowledges receipt of the request.
     Receipt,
-    /// That it takes longer.
+    /// Announces a deadline extension.
     Extension,
-    /// That it is refused.
+    /// Announces that the request is refused.
     Refusal,
-    /// What came of it.
+    /// Reports the outcome of the request.
     Answer,
 }
 
-/// Why a request isn't carried out.
+/// The grounds for refusing a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
-    /// In a word that is counted.
     pub reason: RefusalReason,
-    /// Which section of a law permits it.
+    /// The section of the law that permits the refusal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub section: Option<String>,
 }
 
-/// Why a request isn't carried out, as yearly reports count it.
+/// The category under which yearly reports count a refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RefusalReason {
-    /// Nobody can make sure that the person is who they say they are.
+    /// The requester's identity cannot be verified.
     NotVerifiable,
-    /// They aren't.
+    /// The requester is not the data subject.
     NotThePerson,
-    /// A law permits it.
+    /// A legal exemption applies.
     Exempt,
-    /// Something else.
     Other,
 }
 
-/// Whether this can be a section of a law, such as `Civ. Code 1798.105(d)(8)`. A sentence, which could be about a person, is none.
+/// Returns whether `text` looks like a legal citation, such as `Civ. Code 1798.105(d)(8)`. Rejects
+/// sentences, which could contain personal data.
 #[must_use]
 pub fn is_section(text: &str) -> bool {
     let usual = |c: char| c.is_alphanumeric() || " .,()§-:/".contains(c);
@@ -125,65 +132,64 @@ pub fn is_section(text: &str) -> bool {
         && text.chars().any(|c| c.is_ascii_digit())
 }
 
-/// An entry of the record, as far as it is shown.
+/// The fields of an audit log entry that are displayed to users.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Deed {
-    /// When, by the ledger's clock.
+    /// The time of the action, by the ledger's clock.
     pub at: Timestamp,
-    /// Who. None: a program of an earlier release, which didn't say.
+    /// The acting user. `None` if the client did not record one, as in earlier releases.
     #[serde(default)]
     pub by: Option<String>,
-    /// What, in a word: that of an [`Act`], or one that this version doesn't know.
+    /// The serialized name of a [`RequestAction`], or of an action that this release does not know.
     pub act: String,
-    /// What belongs to it.
+    /// The action's parameters.
     #[serde(default)]
     pub details: Value,
 }
 
-/// How somebody saw a request who does something with it.
+/// The version of a request that a user saw, for optimistic concurrency control.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// In this state.
     pub state: State,
-    /// After this entry of the record; 0: none.
+    /// The ID of the last audit entry that changed the request, or 0 if there is none.
     pub entry: i64,
 }
 
-/// What came of an act on a request that was seen.
+/// The outcome of an action that is conditional on a [`RequestVersion`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Acted {
-    /// As without having seen it.
+    /// The version matched, and the action was attempted with this outcome.
     Changed(Changed),
-    /// Nothing was done, since the request isn't as it was seen: somebody did this last; or nobody, and it went on by itself.
+    /// The request has changed, so nothing was done. Holds the latest user action, or `None` if the
+    /// state changed without one.
     Moved(Option<Deed>),
 }
 
-/// What came of an act on several requests.
+/// The outcome of a bulk action.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Several {
-    /// With how many it is done.
+    /// The number of requests to which the action was applied.
     pub changed: u32,
-    /// How many somebody else must approve, since who asks has filed them.
+    /// The number of requests that the acting user submitted, and that another user must therefore
+    /// approve.
     #[serde(default)]
     pub own: u32,
-    /// How many were left alone, since they aren't any more as they were seen.
+    /// The number of remaining requests, which were left unchanged, for example because their state
+    /// had changed.
     pub others: u32,
 }
 
 impl Ledger {
-    /// Does something with a request, for somebody who may. It is in the record, and on the quorum, when this returns.
-    ///
-    /// # Errors
-    /// See [`LedgerError`], and the act.
+    /// Applies an action on behalf of `actor`, whom the caller has authorized. On return, the
+    /// change and its audit entry are replicated to the quorum. See [`RequestAction`] for
+    /// action-specific errors.
     pub async fn act(&self, id: Uuid, who: &str, act: &Act) -> Result<Changed, LedgerError> {
         let answer = self.answer(&ACT, &[&id, &who, &deed(act)?]).await?;
         changed(answer.as_str())
     }
 
-    /// Like [`Self::act`], at the gateway of a workflow with a desk. Enables response tracking first.
-    ///
-    /// # Errors
-    /// As [`Self::act`].
+    /// Like [`Self::apply_action`], for the gateway of a workflow with a desk. Enables response
+    /// tracking first.
     pub async fn act_tracked(
         &self,
         id: Uuid,
@@ -194,10 +200,8 @@ impl Ledger {
         changed(answer.as_str())
     }
 
-    /// The same at a desk, where it is done only if the request is as somebody saw it. What is sent twice is done once.
-    ///
-    /// # Errors
-    /// As [`Self::act`].
+    /// Applies an action from the desk, only if the request still has the `expected` version. A
+    /// repeated call applies the action only once.
     pub async fn act_on_seen(
         &self,
         id: Uuid,
@@ -217,10 +221,8 @@ impl Ledger {
         }
     }
 
-    /// The same with several requests that were seen in one state, all or none.
-    ///
-    /// # Errors
-    /// As [`Self::act`].
+    /// Applies an action from the desk to those requests that are still in `expected_state`, in one
+    /// transaction.
     pub async fn act_on_several(
         &self,
         ids: &[Uuid],

@@ -1,9 +1,11 @@
-//! Finding the primary, and connections to it.
+//! Discovers the ledger's primary and opens connections to it.
 //!
-//! Owns: connection attempts to every host at once, of which the first that reaches a primary wins. tokio-postgres would
-//! try them one after the other, and the address of a dead node doesn't answer: each failover would cost a
-//! `connect_timeout`. One search serves all who wait for a connection. Certificates are read for every attempt, so that renewed ones are used without further ado.
-//! Never: speaks without TLS, or to a host whose certificate doesn't name it; waits without a limit.
+//! All hosts are tried concurrently, and the first connection to a primary wins. tokio-postgres
+//! would try them sequentially, and a dead node does not respond, so each failover would cost a
+//! `connect_timeout`. Concurrent callers share the result of a search.
+//!
+//! Connections always use TLS with host name verification. Certificates are reloaded for every
+//! connection, so that renewals need no restart. Every wait has a timeout.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -24,36 +26,38 @@ use domicile_shared::postgres::Database;
 use domicile_shared::postgres::client_config;
 use domicile_shared::tls::Certificate;
 
-/// How long one attempt may take, TLS and authentication included.
+/// The timeout of one connection attempt, including TLS and authentication.
 const ATTEMPT: Duration = Duration::from_secs(2);
-/// How long the primary is searched for. Then whoever waits, and waits for longer, knows why, and decides whether to go on.
+/// How long to search for the primary. The caller then gets the cause of the failure, and decides
+/// whether to retry.
 const SEARCH: Duration = Duration::from_secs(2);
-/// Between two attempts at a host that isn't the primary yet: the first, and the longest. Each costs it a process and a
-/// handshake, at a moment when all are busy.
+/// The initial delay between attempts on a host that is not the primary yet. Each attempt costs the
+/// host a backend process and a handshake while it is busy with a failover.
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
-/// Sent and not acknowledged for so long, the other side is gone. Also what a frozen host costs those who wait on it.
+/// How long sent data may remain unacknowledged before the peer counts as dead. Also the delay that
+/// a frozen host causes its clients.
 const UNACKNOWLEDGED: Duration = Duration::from_secs(3);
-/// Silence after which the other side is asked whether it is there; and how often.
+/// The idle time before the first TCP keepalive probe, and the interval between probes.
 const SILENCE: Duration = Duration::from_secs(1);
-/// How long a connection that nobody uses any more waits at least for the answer to its last statement.
+/// The minimum time for which an abandoned connection waits for the response to its last statement.
 const LINGER: Duration = Duration::from_secs(60);
 
-/// Settings of every session. They stand in the startup packet, so that nothing precedes them. The statement's limit
-/// is for what was abandoned on this side; callers wait for less.
+/// Session settings, sent in the startup packet so that they precede every statement.
+/// `statement_timeout` is a backstop for statements that the client has abandoned.
 const OPTIONS: &str = "-c search_path=pg_catalog -c client_min_messages=warning -c statement_timeout=30s \
     -c lock_timeout=10s -c idle_in_transaction_session_timeout=10s -c default_transaction_isolation=read\\ committed \
     -c default_transaction_read_only=off -c TimeZone=UTC -c DateStyle=ISO -c jit=off";
 
-/// How the ledger is reached.
+/// Opens connections to the ledger's primary, and caches which host that is.
 #[derive(Debug)]
 pub(super) struct Route {
     hosts: Vec<String>,
     config: tokio_postgres::Config,
     tls: PathBuf,
-    /// What was last wrong with the certificate: said once, not at every attempt.
+    /// The last error from loading the certificate, so that it is logged only once.
     complaint: Mutex<Option<String>>,
-    /// Which of the hosts was the primary.
+    /// The index in `hosts` of the last known primary.
     found: Arc<Mutex<Option<usize>>>,
     searching: tokio::sync::Mutex<()>,
 }
@@ -61,11 +65,11 @@ pub(super) struct Route {
 /// A connection to the primary.
 pub(super) struct Link {
     pub(super) client: Client,
-    /// Warnings that came so far.
+    /// The number of warnings received so far.
     warnings: Arc<AtomicU64>,
-    /// Channels on which something was notified, if the connection listens.
+    /// Signaled when a `NOTIFY` arrives or the connection closes.
     pub(super) notified: Arc<tokio::sync::Notify>,
-    /// Which generation of connections it is of.
+    /// The pool generation in which the connection was opened.
     pub(super) generation: u64,
     _gone: tokio::sync::oneshot::Sender<()>,
 }
@@ -98,8 +102,9 @@ impl Link {
         }
     }
 
-    /// How many warnings came so far. During the wait for the quorum, a cancelled statement is one of these, *and a
-    /// success*: "the transaction has already committed locally, but might not have been replicated".
+    /// Returns the number of warnings received so far. A statement that is canceled while it waits
+    /// for the quorum *succeeds* with a warning: "the transaction has already committed locally,
+    /// but might not have been replicated".
     pub(super) fn warnings(&self) -> u64 {
         self.warnings.load(Ordering::Acquire)
     }
@@ -140,13 +145,14 @@ impl Route {
         })
     }
 
-    /// The same to whatever answers there, also a standby.
+    /// Also accepts connections to standbys.
     pub(super) fn or_standby(mut self) -> Self {
         self.config.target_session_attrs(TargetSessionAttrs::Any);
         self
     }
 
-    /// A connection to the primary: where it was found last, or wherever it is found within [`SEARCH`].
+    /// Connects to the last known primary, or else searches for the primary for up to
+    /// [`SEARCH_TIMEOUT`].
     pub(super) async fn connect(
         &self,
         generation: u64,
@@ -171,7 +177,7 @@ impl Route {
         if let Some((host, connected)) = self.revisit(&tls).await {
             return Ok(Link::new(connected, at(host), generation, permit));
         }
-        // One search is enough for all; its end is what the others wait for.
+        // Only one caller searches at a time. The others wait, and then reuse its result.
         let search = self.searching.lock().await;
         if let Some((host, connected)) = self.revisit(&tls).await {
             return Ok(Link::new(connected, at(host), generation, permit));
@@ -182,7 +188,7 @@ impl Route {
         Ok(Link::new(connected, at(host), generation, permit))
     }
 
-    /// A connection to where the primary was last found, if it is there.
+    /// Connects to the last known primary. Clears the cached host if that fails.
     async fn revisit(&self, tls: &MakeRustlsConnect) -> Option<(usize, Connected)> {
         let host = (*self.found())?;
         let connected = Box::pin(self.attempt(host, tls)).await.ok();
@@ -192,7 +198,8 @@ impl Route {
         Some((host, connected?))
     }
 
-    /// A connection failed: the primary may be elsewhere, and where it was may not even refuse.
+    /// Clears the cached primary after a connection failure. The primary may have moved, and the
+    /// old host may hang instead of refusing connections.
     pub(super) fn leave(&self) {
         *self.found() = None;
     }
@@ -201,8 +208,8 @@ impl Route {
         self.found.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks all hosts, and each again as soon as it has said that it isn't the primary: one that is gone without a word must
-    /// not keep the others from being asked once more.
+    /// Tries all hosts concurrently and retries each one independently, so that an unresponsive
+    /// host does not delay the retries on the others.
     async fn search(&self, tls: &MakeRustlsConnect) -> Result<(usize, Connected), LedgerError> {
         let deadline = Instant::now() + SEARCH;
         let ask = |host, pause| async move {
@@ -217,7 +224,8 @@ impl Route {
             unheard.remove(&host);
             match attempt {
                 Ok(connected) => return Ok((host, connected)),
-                // What the primary says weighs more than that a standby isn't one.
+                // An error from the primary is more informative than a standby's refusal of a
+                // read-write session.
                 Err(e @ (LedgerError::Full(_) | LedgerError::Refused(_))) => worst = e,
                 Err(LedgerError::Unavailable(why)) => {
                     if matches!(worst, LedgerError::Unavailable(_)) && why != CONNECTION {
@@ -260,7 +268,7 @@ impl Route {
         let pair = (certificate.cert(), certificate.key());
         let mut config =
             client_config(Some(certificate.ca()), Some(pair)).map_err(anyhow::Error::msg)?;
-        // A resumed session would go on with a certificate that was good once.
+        // A resumed TLS session would keep using a certificate that may no longer be valid.
         config.resumption = rustls::client::Resumption::disabled();
         Ok(MakeRustlsConnect::new(config))
     }
@@ -273,24 +281,26 @@ type Connection = tokio_postgres::Connection<
 
 type Connected = (Client, Connection);
 
-/// Where a connection leads, and where the primary was found last.
+/// The host of a connection, with a handle to the cached primary.
 struct Host {
     number: usize,
     found: Arc<Mutex<Option<usize>>>,
 }
 
 impl Host {
-    /// Whether the primary is known to be another by now.
+    /// Returns whether another host is now known to be the primary.
     fn is_former(&self) -> bool {
         let found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
         found.is_some_and(|found| found != self.number)
     }
 }
 
-/// Moves a connection on until it ends. When its client is dropped, PostgreSQL's answer to the last statement is still
-/// waited for: closing wouldn't end a backend that waits for the quorum, and the next connection, and the one after it,
-/// would pile up beside it until nobody else was let in. The permit, one of a bounded number, is held until it is over, or
-/// another host is the primary.
+/// Drives a connection until it closes.
+///
+/// After the client is dropped, this still waits for the response to the last statement. Closing
+/// the socket would not terminate a backend that is waiting for the quorum, so such backends would
+/// pile up until the server ran out of connections. `permit` bounds their number. It is held until
+/// the connection closes, or until [`MIN_LINGER`] has passed and another host is the primary.
 async fn drive(
     mut connection: Connection,
     at: Host,
@@ -316,7 +326,7 @@ async fn drive(
                 }
                 Some(Ok(AsyncMessage::Notification(_))) => notified.notify_one(),
                 Some(Ok(_)) => {}
-                // The end of the connection shows as an error of the next statement.
+                // The caller sees the closed connection as an error on its next statement.
                 Some(Err(_)) | None => break,
             },
             () = &mut limit => break,
@@ -324,6 +334,6 @@ async fn drive(
     }
     drop(connection);
     drop(permit);
-    // Who listens must learn that nothing will come this way any more.
+    // Wake the listener, so that it notices the closed connection.
     notified.notify_one();
 }

@@ -1,6 +1,7 @@
-//! Contact addresses of closed requests whose final response is pending.
+//! Re-encrypts the contact addresses of closed requests whose final response is pending.
 //!
-//! `functions/responses.sql` decides which addresses are kept and for how long. This module re-encrypts them for the workers.
+//! `functions/responses.sql` decides which addresses are kept and for how long. Workers run the
+//! re-encryption.
 
 use std::time::Duration;
 
@@ -38,22 +39,16 @@ const REPLACE_CONTACTS: Call = Call {
 };
 
 impl Ledger {
-    /// Sets whether the workflow has a desk, and so whether requests that close from now on keep a contact address. Ignored if the
-    /// ledger knows a later revision of the workflow.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Sets whether the workflow has a desk, and therefore whether requests that close from now on
+    /// keep a contact address. Ignored if the ledger has a later revision of the workflow.
     pub async fn track_responses(&self, revision: i64, has_desk: bool) -> Result<(), LedgerError> {
         let params: [&(dyn ToSql + Sync); 2] = [&revision, &has_desk];
         self.pool.rows(&TRACK_RESPONSES, &params).await?;
         Ok(())
     }
 
-    /// Deletes expired contacts and re-encrypts one batch of those that are due. Returns the number of contacts claimed, including
-    /// unreadable ones; call it again until that is 0.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Deletes expired contacts and re-encrypts one batch of those that are due. Returns the number
+    /// of contacts claimed, including unreadable ones. Call it again until that is 0.
     pub async fn rotate_contacts(&self, keyring: &Keyring) -> Result<usize, LedgerError> {
         let rows = self.pool.rows(&CLAIM_CONTACTS, &[&BATCH_SIZE]).await?;
         let (mut requests, mut epochs) = (Vec::new(), Vec::new());

@@ -1,7 +1,8 @@
-//! What the number of workers is reckoned from: how much is due by when and where, how long it takes, who is at it.
+//! Reads the autoscaler's inputs from the ledger: backlog by deadline and region, time per step,
+//! and active workers.
 //!
-//! Owns the session with one ledger, the question, and how its answer is understood. Never: waits without a limit, passes on what a
-//! database said in its own words, or takes an answer that isn't whole for one that says less.
+//! Every read has a timeout, and PostgreSQL's error messages are never propagated. An incomplete
+//! response is an error, so that it cannot be mistaken for a smaller backlog.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -11,31 +12,29 @@ use serde::Deserialize;
 use domicile_rules::scaling::{Doubt, Due, Lane, Pace, Reading};
 use domicile_shared::postgres::{Session, code};
 
-/// What an observer asks.
 const DEMAND: &str = "SELECT observer.demand()";
-/// The longest that connecting and asking may take.
+/// The timeout for connecting and querying together.
 const LIMIT: Duration = Duration::from_secs(6);
-/// The cause that is reported when a read exceeds [`LIMIT`].
+/// The cause that is reported when a read exceeds [`QUERY_TIMEOUT`].
 const TIMED_OUT: &str = "timed out after 6s";
-/// Why nothing is known of a ledger with so much to do that it can't be counted in time: to ask again soon would only add to that.
+/// The cause that is reported when the backlog is too large to count in time. A quick retry would
+/// only add load.
 pub const TOO_SLOW: &str = "the backlog query exceeded its statement timeout";
-/// No database holds more steps.
+/// An upper bound on the number of steps that any database can hold.
 const MOST: u64 = 1 << 40;
 
-/// Asks one ledger again and again, and hears when something is filed there. The session stays open: to connect takes longer than
-/// to ask.
+/// Polls one ledger for its backlog, and listens for new submissions. The session stays open,
+/// because connecting takes longer than the query.
 #[derive(Default)]
 pub struct Asker {
     session: Option<Session>,
-    /// How long the last answer took, without connecting.
+    /// The duration of the last query, excluding connection setup.
     pub took: Duration,
 }
 
 impl Asker {
-    /// Asks now. `reach` makes a session as an observer, and is used if there is none.
-    ///
-    /// # Errors
-    /// Why nothing is known.
+    /// Reads the current demand. `connect` opens an observer session, and is awaited only if no
+    /// session is open.
     pub async fn read(
         &mut self,
         reach: impl Future<Output = Result<Session, &'static str>>,
@@ -43,7 +42,7 @@ impl Asker {
         let asked = tokio::time::timeout(LIMIT, self.ask(reach)).await;
         let answer = asked.unwrap_or(Err(Doubt::Unread(TIMED_OUT)));
         if matches!(answer, Err(Doubt::Unread(_))) {
-            // By another connection next time: the primary may be elsewhere.
+            // Reconnect on the next read, because the primary may have moved.
             self.session = None;
         }
         answer
@@ -81,7 +80,8 @@ impl Asker {
         understand(answer.ok_or(Doubt::Impossible("the backlog query returned NULL"))?)
     }
 
-    /// Returns when something was filed since the last call, or the connection has ended. Without one, never.
+    /// Waits until a request has been submitted since the last call, or the connection closes.
+    /// Never returns if no session is open.
     pub async fn called(&self) {
         match &self.session {
             Some(session) => session.called().await,
@@ -90,16 +90,21 @@ impl Asker {
     }
 }
 
-/// The answer as it comes. Nothing has a default that could be missing: a part that is gone must not look like nothing to do.
+/// The result of `observer.demand()`. The fields have no defaults, so that a missing field cannot
+/// look like an empty backlog.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Answer {
+    /// The ledger's clock, in seconds since the Unix epoch.
     at: f64,
+    /// Identifies the database. Changes when the ledger is recreated.
     ledger: String,
     timeline: u32,
     steps: u64,
     lanes: Vec<LaneAnswer>,
+    /// The workers that hold a lease.
     busy: BTreeSet<String>,
+    /// The number of connections that are available to workers.
     room: u32,
 }
 
@@ -108,11 +113,14 @@ struct Answer {
 struct LaneAnswer {
     target: String,
     regions: BTreeSet<String>,
+    /// Pairs of a deadline (Unix time) and a number of steps.
     due: Vec<(f64, u64)>,
     leased: u64,
+    /// The number of steps submitted within the last minute.
     fresh: u64,
+    /// Whether the whole target is failing.
     held_up: bool,
-    /// Only of a target at which somebody has done something.
+    /// Present only after a worker has reported batch durations for the target.
     #[serde(default)]
     pace: Option<PaceAnswer>,
 }
@@ -120,14 +128,13 @@ struct LaneAnswer {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct PaceAnswer {
+    /// Seconds per step.
     step: f64,
+    /// The duration of the longest recent batch, in seconds.
     longest: f64,
 }
 
-/// What a ledger said.
-///
-/// # Errors
-/// If it isn't understood.
+/// Parses and validates the result of `observer.demand()`.
 pub fn understand(answer: serde_json::Value) -> Result<Reading, Doubt> {
     let answer: Answer = serde_json::from_value(answer).map_err(|_| {
         Doubt::Impossible("the result of the backlog query has a format that this release of Domicile cannot parse")

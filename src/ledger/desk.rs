@@ -1,6 +1,8 @@
-//! What those who answer requests see: what waits for them, lists, one request. Nothing of the people who asked.
+//! Read queries for the desk (web console): the task list, request lists, the overview and request
+//! details.
 //!
-//! Owns the calls and their answers. Never: decides what there is to do; `functions/desk.sql` does.
+//! The results contain no personal data of data subjects. `functions/desk.sql` decides which tasks
+//! exist.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,9 +22,10 @@ use super::pool::Call;
 use super::types::{Cursor, RequestView};
 use crate::model::{Channel, Kind, State};
 
-/// What is counted is counted so far.
+/// The number at which the counts of the task list stop.
 pub const ENOUGH: u32 = 1_000;
-/// A step that failed so often needs somebody: before, it may yet end by itself. `functions/desk.sql` has the same.
+/// The number of failures after which a step needs attention. With fewer, it may still recover on
+/// its own. Must match `functions/desk.sql`.
 pub const STUBBORN: u32 = 5;
 /// The number at which each count of the [`Overview`] stops, so that its cost does not grow with the ledger.
 pub const OVERVIEW_LIMIT: u32 = 10_000;
@@ -79,28 +82,28 @@ const ONE: Call = Call {
     limit: Duration::from_secs(3),
 };
 
-/// What a person has to do for a request.
+/// A manual task that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Work {
-    /// Make sure that the person is who they say they are.
+    /// Verify the data subject's identity.
     Approve,
-    /// Look why no target had anything of them.
+    /// Check why no target had data for the data subject.
     NobodyFound,
-    /// Carry out a correction or an opt-out.
+    /// Execute a correction or an opt-out.
     CarryOut,
-    /// Give them the copy of their data.
+    /// Deliver the export to the data subject.
     HandOver,
-    /// File them again, with an identifier that a target needs.
+    /// Resubmit the request with an identifier that a target needs.
     FileAgain,
-    /// Send the acknowledgment that a law requires. A request can have other work at the same time.
+    /// Send the acknowledgment that a law requires. A request can have another task at the same
+    /// time.
     Acknowledge,
     /// Send the final response to a closed request.
     Respond,
 }
 
 impl Work {
-    /// All that there may be to do.
     pub const ALL: [Self; 7] = [
         Self::Approve,
         Self::NobodyFound,
@@ -112,59 +115,53 @@ impl Work {
     ];
 }
 
-/// A request in a list.
+/// A request in one of the desk's lists.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Entry {
-    /// Its id.
     pub id: Uuid,
-    /// What is asked for.
     pub kind: Kind,
-    /// Under which laws: as text, since a newer gateway may have filed it under one that this version doesn't know.
+    /// The applicable laws. Kept as strings, because a newer gateway may use a regime that this
+    /// release does not know.
     pub regimes: Vec<String>,
-    /// How it came.
     pub channel: Channel,
-    /// Where it stands.
     pub state: State,
-    /// It is done at every target, and waits since the rules leave something out.
+    /// Whether the request is done at every target, but held because of an unaccepted omission.
     #[serde(default)]
     pub held: bool,
-    /// When the clocks began.
+    /// The time of receipt, from which the deadlines are computed.
     pub received_at: Timestamp,
-    /// The legal deadline as it stands.
+    /// The legal deadline, including any extension.
     pub deadline: Timestamp,
-    /// Whether it was extended.
     pub extended: bool,
-    /// What there is to do for it. Only of what waits for a person.
+    /// The pending manual task. Set only in the task list.
     #[serde(default)]
     pub work: Option<Work>,
-    /// When that work is due. Can be earlier than the response deadline.
+    /// When the task is due. Can be earlier than the response deadline.
     #[serde(default)]
     pub work_due: Option<Timestamp>,
     /// Targets that need another identifier.
     #[serde(default)]
     pub targets: Vec<String>,
-    /// Until when the copy can be fetched.
+    /// When the export expires.
     #[serde(default)]
     pub fetch_by: Option<Timestamp>,
-    /// How many steps it has. Only in the list of those that are open.
+    /// The number of steps. The step counts are set only in the list of open requests.
     #[serde(default)]
     pub steps: u32,
-    /// How many of them are done.
     #[serde(default)]
     pub steps_done: u32,
-    /// How many of the others have failed.
+    /// The number of unfinished steps that have failed.
     #[serde(default)]
     pub steps_failing: u32,
-    /// When it ended.
     #[serde(default)]
     pub closed_at: Option<Timestamp>,
-    /// What a person said came of it.
+    /// The outcome that a user recorded when closing the request.
     #[serde(default)]
     pub outcome: Option<String>,
 }
 
 impl Entry {
-    /// The place after this entry.
+    /// Returns the pagination cursor that continues after this row.
     #[must_use]
     pub fn cursor(&self) -> Cursor {
         Cursor {
@@ -174,47 +171,46 @@ impl Entry {
     }
 }
 
-/// What keeps requests from ending that only an administrator can mend.
+/// A problem that blocks requests and that only an administrator can fix.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct TargetTrouble {
-    /// Where. None: it is the workflow's rules.
+    /// The affected target. `None` if the cause is an omission in the workflow's rules.
     #[serde(default)]
     pub target: Option<String>,
-    /// Why, in one word.
+    /// A reason code.
     pub reason: String,
-    /// What is wrong, where, and what to do, for an administrator. Names of objects, never a value.
+    /// The problem and its remedy, for an administrator. May name objects, but never contains data
+    /// values.
     #[serde(default)]
     pub detail: Option<String>,
-    /// How many requests wait; [`ENOUGH`]: at least so many.
+    /// The number of blocked requests, capped at [`TASK_COUNT_LIMIT`].
     pub waiting: u32,
-    /// The earliest deadline of these. None: they are too many to look at.
+    /// The earliest deadline of the blocked requests. `None` if the count reached the cap.
     #[serde(default)]
     pub nearest: Option<Timestamp>,
 }
 
-/// What waits for a person, the nearest deadline first.
+/// One page of manual tasks, earliest deadline first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct ToDo {
-    /// Requests.
     pub entries: Vec<Entry>,
-    /// How much there is of each work; [`ENOUGH`]: at least so much.
+    /// The number of tasks of each kind, capped at [`TASK_COUNT_LIMIT`].
     pub counts: BTreeMap<Work, u32>,
-    /// What waits for an administrator.
+    /// Problems that need an administrator.
     pub troubles: Vec<TargetTrouble>,
 }
 
-/// A request, and what people did with it.
+/// A request with its audit history.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Case {
-    /// The request.
     #[serde(flatten)]
     pub view: RequestView,
-    /// What people did, the last first.
+    /// User actions on the request, newest first.
     pub deeds: Vec<Deed>,
     /// The state of the final response. Set only for a closed request that requires one.
     #[serde(default)]
     pub response: Option<FinalResponse>,
-    /// The last entry of the record that changed it; 0: none.
+    /// The ID of the last audit entry that changed the request, or 0 if there is none.
     last_entry: i64,
 }
 
@@ -228,14 +224,14 @@ pub struct FinalResponse {
 }
 
 impl Case {
-    /// Whether the request is closed and still on the to-do list for its final response.
+    /// Returns whether the request is closed and still on the task list for its final response.
     #[must_use]
     pub fn is_response_pending(&self) -> bool {
         self.response
             .is_some_and(|r| r.contact_expires_at.is_some())
     }
 
-    /// How it was seen, for who acts on it.
+    /// Returns the version to pass to [`Ledger::apply_action_if_unchanged`].
     #[must_use]
     pub fn seen(&self) -> Seen {
         Seen {
@@ -245,14 +241,14 @@ impl Case {
     }
 }
 
-/// Which open requests to list.
+/// A filter for the list of open requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OpenFilter {
-    /// Only of these states.
+    /// The states to include.
     pub states: Vec<State>,
-    /// Only what asks for this.
+    /// If set, only requests of this kind.
     pub kind: Option<Kind>,
-    /// Only what is due before.
+    /// If set, only requests whose deadline is before this time.
     pub due_before: Option<Timestamp>,
 }
 
@@ -287,10 +283,8 @@ pub struct WeekCounts {
 }
 
 impl Ledger {
-    /// Returns up to `limit` requests whose ID ends in `suffix` (12 hexadecimal digits), newest first.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Returns up to `limit` requests whose ID ends in `suffix` (12 hexadecimal digits), newest
+    /// first.
     pub async fn find_by_id_suffix(
         &self,
         suffix: &str,
@@ -305,20 +299,14 @@ impl Ledger {
 }
 
 impl Instances {
-    /// Returns the overview, with a trend over this many weeks.
-    ///
-    /// # Errors
-    /// If no instance answers.
+    /// Returns the overview, with a trend over the last `weeks` weeks.
     pub async fn overview(&self, weeks: u8) -> Result<Answer<Overview>, LedgerError> {
         let limit = i32::try_from(OVERVIEW_LIMIT).unwrap_or(i32::MAX);
         let parameters = vec![boxed(i32::from(weeks)), boxed(limit)];
         self.ask(&OVERVIEW, parameters).await?.read(view)
     }
 
-    /// What waits for a person: work of these sorts, after that place, at most so many.
-    ///
-    /// # Errors
-    /// If no instance answers.
+    /// Returns up to `limit` tasks of the given kinds, starting after the cursor.
     pub async fn to_do(
         &self,
         work: &[Work],
@@ -338,10 +326,7 @@ impl Instances {
         self.ask(&TO_DO, of).await?.read(view)
     }
 
-    /// Open requests by deadline, after that place, at most so many.
-    ///
-    /// # Errors
-    /// If no instance answers.
+    /// Returns up to `limit` open requests in deadline order, starting after the cursor.
     pub async fn open(
         &self,
         filter: &OpenFilter,
@@ -361,10 +346,8 @@ impl Instances {
         self.ask(&OPEN, of).await?.read(view)
     }
 
-    /// Requests that have ended in one of these ways, the last first, before that place, at most so many.
-    ///
-    /// # Errors
-    /// If no instance answers.
+    /// Returns up to `limit` closed requests in the given states, most recently closed first,
+    /// starting before the cursor.
     pub async fn ended(
         &self,
         states: &[State],
@@ -384,10 +367,7 @@ impl Instances {
         self.ask(&ENDED, of).await?.read(view)
     }
 
-    /// One request, if there is one of this id.
-    ///
-    /// # Errors
-    /// If no instance answers.
+    /// Returns the details of a request, or `None` if it does not exist.
     pub async fn request(&self, id: Uuid) -> Result<Answer<Option<Case>>, LedgerError> {
         let read = |found: Value| {
             let found = (!found.is_null()).then(|| view(found));

@@ -1,8 +1,9 @@
-//! Who was erased from a store, as a restore of its backups needs to know it: these people, by which rules.
+//! Defines the entries of the erasure journal, from which a restore replays erasures.
 //!
-//! Owns the format, JSON within age. Only the keys of the backups open it, which open the same people's rows in the backups, too, and
-//! are destroyed with them. So what identifies them is written as it is, and a restore erases them by every spelling, as it was done
-//! the first time. Never: shows an identifier.
+//! An entry is JSON, encrypted with age. Only the backup keys decrypt it. Those keys also decrypt
+//! the same data subjects' rows in the backups, and are destroyed with the backups. Identifiers are
+//! therefore stored unhashed, so that a restore can match every spelling as the original erasure
+//! did. Errors and `Debug` output never contain an identifier.
 
 use crate::model::Identifiers;
 use domicile_api::rights_targets::TableErasure;
@@ -10,36 +11,30 @@ use domicile_shared::sealing::{self, Keys};
 use serde::{Deserialize, Serialize};
 use std::io::Read as _;
 
-/// People that were erased by one transaction.
+/// The data subjects that one transaction erased, and the rules that it applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Erased {
-    /// Also those who were not found: an older backup may have them.
+    /// Includes data subjects without a match, because an older backup may contain their data.
     pub people: Vec<Identifiers>,
-    /// Which rows were theirs.
+    /// The rules that select the data subjects' rows.
     pub rules: Vec<TableErasure>,
 }
 
 impl Erased {
-    /// For whoever has the private half of this key.
-    ///
-    /// # Errors
-    /// If the public key is none.
+    /// Encrypts the entry for an age recipient. Fails if `recipient` is not a valid public key.
     pub fn seal(&self, recipient: &str) -> Result<Vec<u8>, String> {
         let plain = serde_json::to_vec(self)
             .map_err(|_| "failed to serialize the entry as JSON".to_owned())?;
         sealing::seal(recipient, &plain)
     }
 
-    /// Undoes it.
-    ///
-    /// # Errors
-    /// If no key fits, or it is something else.
+    /// Decrypts and parses an entry. Fails if no key matches or the content is invalid.
     pub fn open(keys: &Keys, sealed: &[u8]) -> Result<Self, String> {
         let mut plain = Vec::new();
         let read = keys.open(sealed)?.read_to_end(&mut plain);
         read.map_err(|e| format!("is corrupt: {e}"))?;
-        // The parser's own words could quote an identifier.
+        // Discard the parser's error, which could quote an identifier.
         serde_json::from_slice(&plain)
             .map_err(|_| "does not contain a valid list of data subjects and rules".to_owned())
     }

@@ -1,20 +1,22 @@
-//! What can go wrong at the ledger, told apart by what the caller should do.
+//! Ledger errors, classified by how the caller should react.
 //!
-//! Never: carries PostgreSQL's message, which can quote a row's values. What PostgreSQL said is its code, five letters.
+//! Errors are derived from the SQLSTATE alone. They never include PostgreSQL's message, which can
+//! quote row values.
 
 use tokio_postgres::error::{Severity, SqlState};
 
-/// Why the ledger didn't do it.
+/// A failed ledger operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LedgerError {
-    /// It can't be reached, or didn't answer in time, or its answer isn't certain. What was asked may have happened or
-    /// not. To be asked again: every call can be repeated.
+    /// The ledger is unreachable, timed out, or did not confirm the commit. The operation may or
+    /// may not have taken effect. Every operation is safe to retry.
     #[error("the ledger is unavailable: {0}")]
     Unavailable(&'static str),
-    /// It has no room: its disk is full, or it has too many connections. Nothing was done.
+    /// The ledger is out of resources, such as disk space or connections. Nothing was changed.
     #[error("the ledger is out of resources: {0}")]
     Full(&'static str),
-    /// It refused, and would again. Nothing was done. The code is PostgreSQL's, or begins with `DR` and is the ledger's.
+    /// The ledger rejected the operation, and a retry would fail too. Nothing was changed. Holds
+    /// the SQLSTATE; codes that start with `DR` are defined by the ledger.
     #[error("the ledger rejected the operation (SQLSTATE {0})")]
     Refused(String),
 }
@@ -27,13 +29,13 @@ pub(super) const ENDED: &str = "PostgreSQL terminated the session";
 pub(super) const UNCONFIRMED: &str = "the synchronous standbys did not confirm the commit";
 
 impl LedgerError {
-    /// Whether the connection it came by should no longer be used.
+    /// Returns whether the connection that produced this error must be discarded.
     pub(super) fn spoils_connection(&self) -> bool {
         matches!(self, Self::Unavailable(why) if [CONNECTION, SLOW, STOPS, ENDED, NO_PRIMARY].contains(why))
     }
 }
 
-/// By PostgreSQL's code; without one, the connection failed.
+/// Classifies an error by its SQLSTATE. An error without one is a connection failure.
 impl From<&tokio_postgres::Error> for LedgerError {
     fn from(error: &tokio_postgres::Error) -> Self {
         let Some(error) = error.as_db_error() else {
@@ -53,14 +55,14 @@ impl From<tokio_postgres::Error> for LedgerError {
     }
 }
 
-/// `ended`: the session, too.
+/// Maps a SQLSTATE to an error. `is_fatal` means that the error also terminated the session.
 fn by_code(code: &SqlState, ended: bool) -> LedgerError {
     match code.code() {
         "53100" => LedgerError::Full("its disk is full"),
         "53200" => LedgerError::Full("its memory is exhausted"),
         "53300" => LedgerError::Full("its connection limit is reached"),
         "53000" | "53400" => LedgerError::Full("its resource limits are exceeded"),
-        // Stops, starts, is no primary any more.
+        // The server is shutting down, starting up, or no longer the primary.
         "57P01" | "57P02" | "57P03" | "57P04" | "57P05" => LedgerError::Unavailable(STOPS),
         "25006" => LedgerError::Unavailable(NO_PRIMARY),
         "57014" | "55P03" | "25P03" | "25P04" => {
@@ -69,15 +71,16 @@ fn by_code(code: &SqlState, ended: bool) -> LedgerError {
         "40001" | "40P01" => {
             LedgerError::Unavailable("the transaction conflicted with a concurrent transaction")
         }
-        // The instance manager has yet to make database, role, schema or functions.
+        // The instance manager has not created the database, role, schema or functions yet.
         "3D000" | "28000" | "3F000" | "42883" | "42P01" => LedgerError::Unavailable(
             "the primary's instance manager has not created the ledger's database, roles or schema yet",
         ),
-        // A file couldn't be written or read, perhaps for the moment.
+        // An I/O error, which may be transient.
         "58000" | "58030" => LedgerError::Unavailable("PostgreSQL reported an I/O or system error"),
         other if other.starts_with("08") => LedgerError::Unavailable(CONNECTION),
-        // Not what was asked, but where: a session that begins while the disk is full ends so ("could not write init file"),
-        // and whoever files would be told that his request can't be taken.
+        // A fatal internal error is a problem of the server, not of the statement. For example, a
+        // session that starts while the disk is full fails with "could not write init file".
+        // Treating that as a rejection would tell clients that their request is invalid.
         other if ended && other.starts_with("XX") => LedgerError::Unavailable(ENDED),
         other => LedgerError::Refused(other.to_owned()),
     }
@@ -97,7 +100,7 @@ mod tests {
         }
         assert_eq!(of("23514"), LedgerError::Refused("23514".to_owned()));
         assert_eq!(of("DR001"), LedgerError::Refused("DR001".to_owned()));
-        // PostgreSQL's own errors: of a statement, and of a session.
+        // An internal error, first at statement level and then at session level.
         assert_eq!(of("XX000"), LedgerError::Refused("XX000".to_owned()));
         let ended = by_code(&SqlState::INTERNAL_ERROR, true);
         assert_eq!(ended, LedgerError::Unavailable(ENDED));

@@ -133,7 +133,8 @@ pub fn sorted(fields: &Map<String, Value>) -> Vec<(&String, &Value)> {
 /// Returns the label of an entry. An unknown key is split into words: `nextCheck` becomes `next check`.
 #[must_use]
 pub fn label(key: &str, value: &Value) -> String {
-    // Some keys mean different things in different connectors, which the type of the value tells apart.
+    // Some keys have different meanings in different connectors. The type of the value
+    // distinguishes them.
     let known = match (key, value) {
         ("position", Value::Array(_)) => Some("oplog timestamp"),
         ("bytes", Value::Number(_)) => Some("bytes exported"),

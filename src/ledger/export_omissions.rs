@@ -20,7 +20,7 @@ pub fn withheld_marker() -> Value {
     json!({"withheld": true})
 }
 
-/// Whether a value is the [`withheld_marker`].
+/// Returns whether a value is the [`withheld_marker`].
 #[must_use]
 pub fn is_withheld_marker(value: &Value) -> bool {
     let object = value.as_object();
@@ -57,7 +57,6 @@ pub enum OmissionCause {
     },
     /// The export may contain only part of the data.
     Partial {
-        /// The reason.
         reason: String,
     },
 }

@@ -1,7 +1,7 @@
-//! Copies of people's data, on their way from a worker to whoever hands them over.
+//! Stores exports in the ledger in chunks (for workers), and reads them back (for gateways).
 //!
-//! Owns the calls by which a worker keeps pieces and a gateway gets them. Never: sees what is in a piece: they are encrypted
-//! [before](crate::sealing::PieceKey::seal) and [after](crate::sealing::PieceKey::open).
+//! This module handles only ciphertext. Callers [encrypt](crate::encryption::ChunkKey::encrypt) and
+//! [decrypt](crate::encryption::ChunkKey::decrypt) the chunks.
 
 use std::error::Error;
 use std::fmt;
@@ -19,7 +19,7 @@ use super::types::{Archive, Claimed, Kept, Lease, StepId};
 use super::work::{at_once, claimed};
 use crate::model::Evidence;
 
-/// Pieces that are fetched together.
+/// The maximum number of chunks that one query returns.
 pub const PIECES_AT_ONCE: u32 = 4;
 
 const CLAIM: Call = Call {
@@ -60,7 +60,8 @@ const PIECES: Call = Call {
     limit: Duration::from_secs(5),
 };
 
-/// A parameter that isn't written out: the client of PostgreSQL logs them all when it is asked to say much.
+/// A `bytea` parameter whose `Debug` output shows only its length. tokio-postgres logs all
+/// parameters at verbose log levels.
 struct Piece<'a>(&'a [u8]);
 
 impl fmt::Debug for Piece<'_> {
@@ -83,10 +84,7 @@ impl ToSql for Piece<'_> {
 }
 
 impl Ledger {
-    /// Claims the export of one person from a target, as [`Ledger::claim`] claims erasures.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Claims one export step at a target, like [`Ledger::claim_erasures`].
     pub async fn claim_export(
         &self,
         target: &str,
@@ -99,10 +97,8 @@ impl Ledger {
         rows.first().map(claimed).transpose()
     }
 
-    /// Keeps a piece of an export, the next one or the last one again. The first replaces all that an earlier claim left.
-    ///
-    /// # Errors
-    /// See [`LedgerError`]. Then it may be there, and is to be given again.
+    /// Stores the next chunk of an export. Storing the last chunk again is harmless, so the call
+    /// can be retried after an error. Chunk 0 replaces all chunks from earlier claims.
     pub async fn keep(
         &self,
         step: StepId,
@@ -122,12 +118,11 @@ impl Ledger {
         }
     }
 
-    /// Says that an export has ended, with so many pieces; on the quorum when this returns, and the pieces with it. Whether it counts: it
-    /// doesn't if the step is another's by now, if not all pieces are there, or if this is a repetition. A request whose last step is done
-    /// is ready thereby.
+    /// Marks an export step as done. On return, the step and its chunks are replicated to the
+    /// quorum. If this was the request's last step, the request becomes ready for download.
     ///
-    /// # Errors
-    /// See [`LedgerError`]. Then nothing is certain, and the same may be said again.
+    /// Returns false if the lease was lost, if chunks are missing, or if the call is a repetition.
+    /// After an error the outcome is unknown, and the call can be retried.
     pub async fn deliver(
         &self,
         step: StepId,
@@ -149,18 +144,14 @@ impl Ledger {
         Ok(rows.first().ok_or_else(not_understood)?.try_get(0)?)
     }
 
-    /// Ends requests whose archive nobody has fetched in time. How many; to be called again while there are any.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Closes one batch of requests whose export was not downloaded in time, and returns their
+    /// number. Call it again until that is 0.
     pub async fn expire(&self) -> Result<u64, LedgerError> {
         self.number(&EXPIRE, &[&at_once()]).await
     }
 
-    /// What is needed to read an archive. None: the request isn't ready.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Returns the metadata that is needed to read an export, or `None` if the request is not
+    /// ready.
     pub async fn archive(&self, id: Uuid) -> Result<Option<Archive>, LedgerError> {
         self.archive_by(&ARCHIVE, &id).await
     }
@@ -182,10 +173,8 @@ impl Ledger {
         }))
     }
 
-    /// Up to [`PIECES_AT_ONCE`] pieces of a part of an archive, from this number on. None: there are no more, or the archive is gone.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Returns up to [`CHUNKS_PER_READ`] chunks of one part of an export, starting at
+    /// `first_index`. The result is empty if there are no more chunks or the export was deleted.
     pub async fn pieces(
         &self,
         id: Uuid,

@@ -1,6 +1,7 @@
-//! Until when a request may be extended, by its laws.
+//! Computes the deadline to which a request may be extended under its laws.
 //!
-//! Owns which clocks count: those that the person was promised. Never: extends anything.
+//! The computation uses the deadline that was recorded at submission. It does not modify the
+//! request.
 
 use domicile_api::rights_workflow::Regime;
 use domicile_rules::deadlines::{Clocks, clocks, extend};
@@ -10,10 +11,9 @@ use serde::de::value::{Error, StrDeserializer};
 
 use crate::types::RequestView;
 
-/// The deadline of a request that wasn't extended so far, if the person was told of it then.
-///
-/// # Errors
-/// Why its laws don't permit that.
+/// Returns the extended deadline of a request that has not been extended yet, given that the data
+/// subject was notified at `notified_at`. Fails with the reason if the request's laws do not permit
+/// the extension.
 pub fn extendable_to(
     view: &RequestView,
     told: Timestamp,
@@ -28,7 +28,8 @@ pub fn extendable_to(
     let regimes: Vec<Regime> = regimes.collect::<Result<_, _>>()?;
     let first = clocks(&regimes, view.kind, view.received_at).map_err(|e| e.to_string())?;
     let as_filed = Clocks {
-        // What the person was promised counts, also if this version counts otherwise.
+        // The deadline that was promised to the data subject applies, even if this release would
+        // compute another one.
         answer_by: view.answer_by,
         extended_to: None,
         ..first

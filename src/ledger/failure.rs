@@ -1,35 +1,36 @@
-//! What an erasure or a probe failed of.
+//! The error that a connector returns when an operation on a target fails.
 //!
-//! Owns the reasons, which are also the labels of metrics. Never: carries an identifier or a value that a target sent.
-//! Errors of databases quote keys and values, so nothing of their text is passed on: only codes, and names of objects.
+//! Errors never contain an identifier or a value from the target. Database error messages quote
+//! keys and values, so only error codes and object names are passed on.
 
 use std::fmt;
 
-/// Why.
+/// The category of a [`TargetError`]. Also used as a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Reason {
-    /// Nobody answers, or it isn't ready to serve.
+    /// The target does not respond, or is not ready to serve.
     Unreachable,
-    /// The target refuses who we say we are, or there are no credentials.
+    /// The target rejected the credentials, or none are configured.
     Credentials,
-    /// An object that the workflow names isn't there: a table, a column.
+    /// An object that the workflow names, such as a table or column, does not exist.
     Missing,
-    /// The person lacks an identifier that the target is keyed by, or has one that can't be used.
+    /// The request lacks an identifier that the target needs, or has an unusable one.
     Identifier,
-    /// No answer in time; what was asked may have been done.
+    /// The target did not respond in time. The operation may have been applied.
     Timeout,
-    /// The target refuses what was asked: a privilege, a constraint, a kind of object. A person must look at it.
+    /// The target rejected the operation, for example because of a privilege, a constraint or an
+    /// object type. Needs an administrator.
     Refused,
-    /// Somebody else holds a lock.
+    /// Another session holds a lock.
     Locked,
-    /// The probe found what was to be erased.
+    /// The probe found data that should have been erased.
     StillThere,
-    /// The target answered what it never should, such as a standby that says it is the primary.
+    /// The target sent an invalid response, such as a standby that claims to be the primary.
     Protocol,
 }
 
 impl Reason {
-    /// In metrics and in the ledger.
+    /// Returns the reason code that is used in metrics and stored in the ledger.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -45,7 +46,8 @@ impl Reason {
         }
     }
 
-    /// Whether it is the target that is in trouble, rather than one person's request: it counts for a circuit breaker.
+    /// Returns whether the failure affects the whole target rather than one request. Such failures
+    /// count toward the circuit breaker.
     #[must_use]
     pub fn is_of_target(self) -> bool {
         match self {
@@ -59,16 +61,15 @@ impl Reason {
     }
 }
 
-/// A failure: a reason, and words for a person.
+/// A failed operation on a target.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}: {detail}")]
 pub struct Failure {
-    /// Why.
     pub reason: Reason,
-    /// What is wrong, where, and what to do. No identifier, no value.
+    /// The problem, its location and its remedy. Contains no identifiers or data values.
     pub detail: String,
-    /// Something may have been erased all the same: the answer was lost, not the question. Whoever erases again may find
-    /// nothing, and mustn't say that there never was anything.
+    /// Whether data may have been erased despite the error, because only the response was lost. A
+    /// retry may then find nothing, and must not report that there never was any data.
     pub perhaps_done: bool,
 }
 
@@ -79,7 +80,6 @@ impl fmt::Display for Reason {
 }
 
 impl Failure {
-    /// A failure.
     #[must_use]
     pub fn new(reason: Reason, detail: impl Into<String>) -> Self {
         Self {
@@ -89,7 +89,7 @@ impl Failure {
         }
     }
 
-    /// The same, of an erasure that may have been done.
+    /// Marks the error as one after which the erasure may have been applied.
     #[must_use]
     pub fn perhaps_done(self) -> Self {
         Self {

@@ -1,6 +1,8 @@
-//! What yearly reports and auditors ask for: numbers of a year, and each of its requests. Nothing of the people who asked.
+//! Queries the yearly request statistics and the request register, for statutory reports and
+//! auditors.
 //!
-//! Owns the calls and their answers. Never: decides what came of a request; `functions/figures.sql` does.
+//! The results contain no personal data of data subjects. `functions/figures.sql` determines each
+//! request's disposition.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -20,7 +22,7 @@ use super::filing::{not_understood, view};
 use super::pool::Call;
 use crate::model::{Channel, Kind};
 
-/// All that ended within the year is read, and a busy ledger has many.
+/// Has a long timeout because it reads every request of the year.
 const FIGURES: Call = Call {
     sql: "SELECT desk.figures($1, $2, $3)",
     types: &[
@@ -41,17 +43,18 @@ const SAMPLE: Call = Call {
     limit: Duration::from_secs(60),
 };
 
-/// A calendar year, which begins at another moment under another law.
+/// A calendar year. Its start and end depend on the time zone of the law.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Year {
-    /// For requests under whichever laws.
+    /// The range for the totals across all laws.
     all: Range<Timestamp>,
-    /// For those under one law.
+    /// The range under each law, by law ID.
     each: Vec<(&'static str, Range<Timestamp>)>,
 }
 
 impl Year {
-    /// A year of a workflow with these laws. For all requests together, it is that of the first one. None: there is no such year.
+    /// Creates the year `number` for a workflow with these regimes. The totals use the range of the
+    /// first regime. Returns `None` if the year is out of range.
     #[must_use]
     pub fn new(of: i16, regimes: &[Regime]) -> Option<Self> {
         let first = first(regimes);
@@ -63,7 +66,7 @@ impl Year {
     }
 }
 
-/// Which year it is for a workflow with these laws.
+/// Returns the current year under the workflow's first regime.
 #[must_use]
 pub fn this_year(regimes: &[Regime], now: Timestamp) -> i16 {
     year_of(first(regimes), now)
@@ -73,49 +76,45 @@ fn first(regimes: &[Regime]) -> &'static Rules {
     regimes.first().map_or(ALL[0], |first| rules(*first))
 }
 
-/// What came of a request, as yearly reports count it.
+/// The outcome of a request, as yearly reports count it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Answered {
-    /// It was complied with in whole.
+    /// The request was complied with in full.
     Whole,
-    /// Some of it is kept: a law asks for that, or the workflow's rules leave it out knowingly.
+    /// Some data was retained, because a law requires it or the workflow deliberately keeps it.
     Part,
-    /// There was nothing of the person.
+    /// No target had data for the data subject.
     Nothing,
-    /// It was refused.
     Refused,
-    /// The person took it back.
     Withdrawn,
-    /// Its key was lost, or nobody fetched the copy: it has ended without an answer.
+    /// The request closed without a response, because its key was lost or the export was not
+    /// downloaded.
     Lapsed,
-    /// The person was filed anew, and that request counts.
+    /// The request was resubmitted, and the new request counts instead.
     Again,
-    /// It is open, or its final response is pending.
+    /// The request is open, or its final response is pending.
     Open,
 }
 
-/// So many requests that have everything in common that reports tell apart.
+/// The number of requests that share all attributes by which reports group.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Tally {
-    /// Under this law; empty: under whichever.
+    /// The ID of the law, or empty for the totals across all laws.
     pub law: String,
-    /// What was asked for.
     pub kind: Kind,
-    /// What came of it.
     pub answer: Answered,
-    /// Why it was refused: a word of [`RefusalReason`](crate::acts::RefusalReason).
+    /// For refused requests, the serialized [`RefusalReason`](crate::actions::RefusalReason).
     #[serde(default)]
     pub reason: Option<String>,
-    /// By which sections it was refused, or why something is kept.
+    /// The legal sections that were cited for a refusal, or the reasons for retaining data.
     #[serde(default)]
     pub grounds: Vec<String>,
-    /// Within how many days it ended.
+    /// The number of days from receipt to response, rounded up.
     #[serde(default)]
     pub days: Option<u32>,
-    /// Whether that was after its legal date; or that is over, and it is still open.
+    /// Whether the response was late, or is still outstanding after the deadline.
     pub late: bool,
-    /// How many.
     #[serde(rename = "n")]
     pub requests: u64,
 }
@@ -156,59 +155,50 @@ impl TallyRow {
 /// A request in the register.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Registered {
-    /// Its id.
     pub id: Uuid,
-    /// What is asked for.
     pub kind: Kind,
-    /// Under which laws.
+    /// The applicable laws.
     pub regimes: Vec<String>,
-    /// How it came.
     pub channel: Channel,
-    /// When the clocks began.
+    /// The time of receipt, from which the deadlines are computed.
     pub received_at: Timestamp,
-    /// The legal deadline as it stands.
+    /// The legal deadline, including any extension.
     pub deadline: Timestamp,
-    /// Why it was extended.
     #[serde(default)]
     pub extension_reason: Option<String>,
-    /// When it ended.
     #[serde(default)]
     pub closed_at: Option<Timestamp>,
     /// When the final letter was recorded or the export was delivered.
     #[serde(default)]
     pub responded_at: Option<Timestamp>,
-    /// What came of it.
     pub answer: Answered,
-    /// As in [`Tally`], and so are these three.
+    /// See [`RequestTally::reason`].
     #[serde(default)]
     pub reason: Option<String>,
-    /// By which sections it was refused, or why something is kept.
+    /// See [`RequestTally::grounds`].
     #[serde(default)]
     pub grounds: Vec<String>,
-    /// Within how many days it ended.
+    /// See [`RequestTally::days`].
     #[serde(default)]
     pub days: Option<u32>,
-    /// Whether that was after its legal date; or that is over, and it is still open.
+    /// See [`RequestTally::late`].
     pub late: bool,
-    /// Which targets were searched.
+    /// The targets that were searched.
     pub systems: Vec<String>,
 }
 
-/// A part of the register.
+/// One page of the request register.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct RegisterPart {
-    /// The requests of it; none says nothing about whether there are more.
+    /// Can be empty even if more pages follow.
     pub entries: Vec<Registered>,
-    /// Where the next part begins. None: that was all.
+    /// The cursor for the next page, or `None` on the last page.
     #[serde(default)]
     pub next: Option<Uuid>,
 }
 
 impl Ledger {
-    /// How many requests of a year there are, and what came of them. Those count, too, whose records are deleted.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Returns the request counts of a year, including requests that have since been purged.
     pub async fn figures(&self, year: &Year) -> Result<Vec<Tally>, LedgerError> {
         let (mut laws, mut begins, mut ends) = (vec![""], vec![year.all.start], vec![year.all.end]);
         for (law, span) in &year.each {
@@ -221,11 +211,9 @@ impl Ledger {
         Ok(rows.into_iter().map(TallyRow::into_tally).collect())
     }
 
-    /// The requests of a year whose records are there, after this one, from so many that are looked at. Whoever reads part after part has
-    /// each of them once.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Scans up to `limit` requests after the ID `after`, and returns those that were received in
+    /// the year. Purged requests are not included. Reading all pages yields each request exactly
+    /// once.
     pub async fn register(
         &self,
         year: &Year,
@@ -238,10 +226,8 @@ impl Ledger {
         self.reported(&REGISTER, &of).await
     }
 
-    /// So many of them at random: the same ones for the same number.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Returns a pseudorandom sample of up to `limit` requests of the year. The same seed selects
+    /// the same requests.
     pub async fn sample(
         &self,
         year: &Year,

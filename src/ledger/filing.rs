@@ -1,7 +1,8 @@
-//! What a gateway reads, one request and lists; and how it ends what waits for a target that is gone.
+//! Gateway queries that read and list requests and retire removed targets, and the JSON helpers
+//! that all queries share.
 //!
-//! Owns the calls and how their parameters and rows are written. Never: decides anything; the decisions are the
-//! functions' in `migrations/`, which see all there is in one transaction.
+//! This module only encodes parameters and decodes rows. The logic is in `functions/gateway.sql`,
+//! where it runs in one transaction.
 
 use std::time::Duration;
 
@@ -18,9 +19,9 @@ use super::types::{Cursor, ListFilter, Listed, RequestView};
 use crate::model::State;
 use crate::workflow_file::Target;
 
-/// Requests whose wait for a retired target ends in one transaction.
+/// The maximum number of requests whose steps are retired in one transaction.
 const RETIRED_AT_ONCE: i32 = 1_000;
-/// The most entries of one list.
+/// The maximum number of requests in one page of a list.
 pub const MOST_LISTED: u32 = 1_000;
 
 const READ: Call = Call {
@@ -51,10 +52,7 @@ const LIST_ENDED: Call = Call {
 };
 
 impl Ledger {
-    /// A request, if there is one of this id.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Returns a request, or `None` if it does not exist.
     pub async fn read(&self, id: Uuid) -> Result<Option<RequestView>, LedgerError> {
         let rows = self.pool.rows(&READ, &[&id]).await?;
         let found: Option<serde_json::Value> = match rows.first() {
@@ -64,12 +62,11 @@ impl Ledger {
         found.map(view).transpose()
     }
 
-    /// Ends what waits for a target that the workflow doesn't have any more, since `who` says so, for a reason (a word).
-    /// How many requests waited, as many as one transaction should take: to be called again while there are any. `None`: the
-    /// workflow has the target, or no worker has told yet which it has.
+    /// Retires one batch of the steps that wait for a target that was removed from the workflow.
+    /// `actor` and the `reason` code are recorded.
     ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Returns the number of affected requests. Call it again until that is 0. Returns `None` if
+    /// the workflow still has the target, or if no worker has published the target list yet.
     pub async fn retire(
         &self,
         target: &str,
@@ -85,10 +82,8 @@ impl Ledger {
         Ok(u64::try_from(ended).ok())
     }
 
-    /// Requests by deadline, those that are ended in the order in which they ended; after that place, at most so many.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Returns up to `limit` requests after the cursor. Open requests are ordered by deadline, and
+    /// closed requests by closing time.
     pub async fn list(
         &self,
         filter: &ListFilter,
@@ -133,7 +128,8 @@ impl Ledger {
     }
 }
 
-/// Targets and their regions, each in one order: the ledger takes another order for another set.
+/// Returns the target names and their comma-separated regions. The regions are sorted, because the
+/// ledger treats a different order as a different set.
 pub(super) fn steps(targets: &[Target]) -> (Vec<&str>, Vec<String>) {
     targets
         .iter()
@@ -178,11 +174,11 @@ fn listed(row: &Row, ended: bool) -> Result<Listed, LedgerError> {
     })
 }
 
-/// The word that stands for it, as in JSON.
+/// Returns the serde name of a unit enum variant.
 pub(crate) fn word<T: Serialize>(value: &T) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(word)) => word,
-        // The ledger's own checks refuse it.
+        // The ledger's constraints reject an empty string.
         _ => String::new(),
     }
 }
@@ -191,13 +187,14 @@ fn from_word<T: DeserializeOwned>(word: String) -> Result<T, LedgerError> {
     view(serde_json::Value::String(word))
 }
 
-/// What the ledger says as JSON.
+/// Deserializes a JSON value that the ledger returned.
 pub(super) fn view<T: DeserializeOwned>(value: serde_json::Value) -> Result<T, LedgerError> {
-    // The error isn't passed on: it quotes the value.
+    // Discard the parser's error, because it quotes the value.
     serde_json::from_value(value).map_err(|_| not_understood())
 }
 
-/// A newer gateway may have written what this one doesn't know, a kind of request say.
+/// Returns the error for a result that cannot be decoded, for example a request kind that only a
+/// newer gateway knows.
 pub(super) fn not_understood() -> LedgerError {
     LedgerError::Refused("DR005".to_owned())
 }

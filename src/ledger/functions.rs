@@ -1,16 +1,17 @@
-//! The functions that decide everything in a ledger: `functions/*.sql`, each of them once, as it is today.
+//! Installs the ledger's SQL functions (`functions/*.sql`), which implement all state transitions.
 //!
-//! Owns how they take the place of an earlier version's while gateways and workers call those.
-//! Never: changes what is stored; says when it is time, which [`mod@super::migrate`] does.
+//! Each function has a single, current definition. The functions of an earlier schema version are
+//! replaced while gateways and workers are calling them. This module changes no stored data, and
+//! [`mod@super::migrate`] decides when it runs.
 
 use std::collections::BTreeSet;
 
 use tokio_postgres::{Error, Transaction};
 
-/// Those that the definitions of tables name. Migrations find them there already.
+/// Functions that table definitions reference. They are created before the migrations run.
 pub(super) const OF_TABLES: &str = include_str!("functions/of_tables.sql");
 
-/// All others. They may name any table, and each other in any order.
+/// All other functions. They may reference any table, and each other in any order.
 const OTHERS: [&str; 14] = [
     include_str!("functions/shared.sql"),
     include_str!("functions/steps.sql"),
@@ -28,7 +29,8 @@ const OTHERS: [&str; 14] = [
     include_str!("functions/former.sql"),
 ];
 
-/// Which of the others are there: each by its name for `DROP FUNCTION`, and with its parameters and result.
+/// Lists the installed functions on which no other object depends: the name for `DROP FUNCTION`,
+/// and the parameters and result type.
 const THERE: &str = "\
     SELECT p.oid::regprocedure::text, concat_ws(' ', pg_get_function_arguments(p.oid), pg_get_function_result(p.oid)) \
     FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
@@ -37,13 +39,14 @@ const THERE: &str = "\
 
 type Headers = BTreeSet<(String, String)>;
 
-/// Puts this program's functions in the place of those that are there, and drops what no longer exists.
+/// Replaces the installed functions with those of this release, and drops obsolete ones.
 pub(super) async fn replace(transaction: &mut Transaction<'_>) -> Result<(), Error> {
     let all = OTHERS.concat();
     let there = headers(transaction).await?;
-    // A call that is under way doesn't mind that its function is replaced, but may fail if it is dropped. So only those are
-    // dropped that PostgreSQL can't replace, since their parameters or result are others, and those that are gone. Which
-    // these are it says itself: all are made anew, and that is taken back.
+    // A running call survives the replacement of its function, but may fail if the function is
+    // dropped. So drop only the functions that were removed, or whose parameters or result type
+    // changed. To find them, recreate all functions in a savepoint, compare the signatures and roll
+    // back.
     let trial = transaction.savepoint("trial").await?;
     trial.batch_execute(&(dropped(&there) + &all)).await?;
     let wanted = headers(&trial).await?;
@@ -73,7 +76,7 @@ mod tests {
     use super::*;
     use crate::migrate::KNOWN;
 
-    /// The version that ledgers have these functions with, and a digest of them.
+    /// The current schema version and the digest of its functions.
     const PRESENT: (i32, &str) = (26, "9fc1e9c2d0ca7e5d");
 
     fn lines() -> impl Iterator<Item = &'static str> {
@@ -89,7 +92,7 @@ mod tests {
                 .strip_prefix("CREATE OR REPLACE FUNCTION ")
                 .expect(line);
             let (name, _) = rest.split_once('(').unwrap();
-            assert!(names.insert(name), "{name} stands twice");
+            assert!(names.insert(name), "{name} is defined twice");
         }
         assert!(names.contains("worker.conclude"));
     }
@@ -105,8 +108,8 @@ mod tests {
         assert_eq!(
             (KNOWN, &*digest),
             PRESENT,
-            "a function has changed, and ledgers take it with a new version only: add one to MIGRATIONS, with an empty \
-             `sql` if no table changes, and write what is on the left into PRESENT"
+            "a function changed, and ledgers install functions only with a new schema version: add one to MIGRATIONS, with an empty \
+             `sql` if no table changes, and copy the left value into VERSION_AND_DIGEST"
         );
     }
 }

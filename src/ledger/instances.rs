@@ -1,9 +1,12 @@
-//! Reads from whichever instance answers, and says how old an answer may be.
+//! Runs read queries on the primary, falls back to standbys, and bounds the staleness of each
+//! result.
 //!
-//! Owns which instance is asked: the primary, and all others once it hasn't answered for a moment. How old a standby's answer is
-//! nobody there can say: its clock goes on while it hears nothing. So each second it is noted where the primary's log stands. A standby
-//! that has replayed as much as a note says has everything that was done until then.
-//! Never: writes; passes an old answer on while a new one may come in time.
+//! The primary is queried first, and all other instances if it does not respond promptly. A standby
+//! cannot measure its own staleness, because its clock advances even while it receives no WAL. The
+//! client therefore samples the primary's LSN every second. A standby that has replayed up to a
+//! sampled LSN has every commit from before that sample.
+//!
+//! A stale result is returned only if no fresh one arrives in time. This module never writes.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -22,20 +25,20 @@ use super::error::LedgerError;
 use super::pool::{Call, Pool};
 use domicile_shared::postgres::Database;
 
-/// An answer that is no older counts as one of now.
+/// The maximum age at which a result counts as current.
 pub const FRESH: Duration = Duration::from_secs(5);
-/// How long the primary is waited for before others are asked, too.
+/// How long to wait for the primary before also querying the other instances.
 const PATIENCE: Duration = Duration::from_millis(150);
-/// How long a new answer is waited for while there is an old one.
+/// How long to wait for a fresh result once a stale one is available.
 const GRACE: Duration = Duration::from_secs(1);
-/// How long any is waited for.
+/// How long to wait for any result.
 const LIMIT: Duration = Duration::from_secs(3);
-/// How often the primary's log is looked at; and for how long the notes are kept.
+/// The interval at which the primary's LSN is sampled.
 const NOTED: Duration = Duration::from_secs(1);
 const KEPT: usize = 1_200;
 
-/// What every statement begins with: whether a standby answers, and how far its log goes. In the same statement, so that both are of one
-/// moment, but for milliseconds.
+/// Builds a query that returns the instance's recovery state and LSN before the given expression.
+/// Using one statement keeps the LSN and the result within milliseconds of each other.
 macro_rules! from_any {
     ($sql:literal) => {
         concat!(
@@ -47,39 +50,35 @@ macro_rules! from_any {
 }
 pub(super) use from_any;
 
-/// Where the log stands, and nothing else.
+/// Returns only the recovery state and the LSN.
 const PLACE: Call = Call {
     sql: from_any!("NULL::jsonb"),
     types: &[],
     limit: Duration::from_secs(2),
 };
 
-/// An answer, and until when it has everything.
+/// A query result and the time up to which it is known to be complete.
 #[derive(Clone, Debug)]
 pub struct Answer<T> {
-    /// The answer.
     pub what: T,
-    /// Everything that was done before is in it. None: nobody knows how old it is.
+    /// The result includes every commit from before this time. `None` if its age is unknown.
     pub as_of: Option<Instant>,
 }
 
 impl<T> Answer<T> {
-    /// How old it may be.
+    /// Returns an upper bound on the result's age, if one is known.
     #[must_use]
     pub fn age(&self) -> Option<Duration> {
         self.as_of.map(|at| at.elapsed())
     }
 
-    /// Whether it may pass for what is true now.
+    /// Returns whether the result is at most [`MAX_FRESH_AGE`] old.
     #[must_use]
     pub fn is_fresh(&self) -> bool {
         self.age().is_some_and(|age| age <= FRESH)
     }
 
-    /// The same answer, understood.
-    ///
-    /// # Errors
-    /// If it isn't.
+    /// Converts the value and keeps `as_of`.
     pub fn read<R, E>(self, how: impl FnOnce(T) -> Result<R, E>) -> Result<Answer<R>, E> {
         Ok(Answer {
             what: how(self.what)?,
@@ -88,11 +87,11 @@ impl<T> Answer<T> {
     }
 }
 
-/// Parameters that outlive who asks: an instance that is slow is asked to the end, since a connection that is left in the middle can't be
-/// used again.
+/// Query parameters that can outlive the caller. A query on a slow instance runs to completion,
+/// because a connection that is abandoned mid-query cannot be reused.
 pub(super) type Parameters = Vec<Box<dyn ToSql + Sync + Send>>;
 
-/// All instances of the ledger's store.
+/// A read-only client with a connection pool for each instance of the ledger's store.
 #[derive(Clone)]
 pub struct Instances(Arc<Shared>);
 
@@ -103,17 +102,17 @@ struct Shared {
 
 #[derive(Default)]
 struct Known {
-    /// Which instance said last that it is the primary.
+    /// The index of the instance that last reported being the primary.
     primary: Option<usize>,
     notes: Notes,
 }
 
-/// Where the primary's log stood at which times, the last one last.
+/// Samples of the primary's LSN, oldest first.
 #[derive(Default)]
 struct Notes(VecDeque<(i64, Instant)>);
 
 impl Notes {
-    /// The log was there, or further, at this time.
+    /// Records that the primary had reached `lsn` at time `at`.
     fn note(&mut self, place: i64, at: Instant) {
         let last = self.0.back().map(|(_, at)| *at);
         if last.is_some_and(|last| at < last + NOTED / 2) {
@@ -125,7 +124,7 @@ impl Notes {
         self.0.push_back((place, at));
     }
 
-    /// Until when somebody has everything who has the log up to this place.
+    /// Returns the time up to which an instance that has replayed to `lsn` is complete.
     fn as_of(&self, place: i64) -> Option<Instant> {
         let reached = self.0.iter().rev().find(|(noted, _)| *noted <= place);
         reached.map(|(_, at)| *at)
@@ -133,10 +132,10 @@ impl Notes {
 }
 
 impl Instances {
-    /// Connects to nothing yet. Certificates are read from `tls` for every connection; there are so many to each instance at most.
+    /// Creates a client that opens up to `max_connections` connections per instance on demand.
+    /// Certificates are read from `tls_dir` for every new connection.
     ///
-    /// # Errors
-    /// If there are no hosts.
+    /// Fails if `database` lists no hosts.
     pub fn new(
         database: &Database,
         user: &str,
@@ -166,16 +165,17 @@ impl Instances {
         })))
     }
 
-    /// Notes each second where the primary's log stands. For ever.
+    /// Samples the primary's LSN every second. Never returns.
     pub async fn follow(&self) {
         loop {
-            // Whoever answers: if it isn't the primary, all others are asked as well, and it will be heard.
+            // If the cached host is no longer the primary, the query fans out to all instances and
+            // finds the new one.
             let _ = self.ask(&PLACE, Vec::new()).await;
             sleep(NOTED).await;
         }
     }
 
-    /// The newest answer that comes in time.
+    /// Returns the freshest result that arrives within the timeout.
     pub(super) async fn ask(
         &self,
         call: &'static Call,
@@ -217,7 +217,7 @@ impl Instances {
         best.ok_or(trouble)
     }
 
-    /// Asks one instance, also if nobody waits for the answer any more.
+    /// Queries one instance in a separate task, which completes even if the caller stops waiting.
     fn begin(
         self,
         host: usize,
@@ -283,13 +283,13 @@ mod tests {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
         let mut notes = Notes::default();
-        assert_eq!(notes.as_of(i64::MAX), None, "nobody knows");
+        assert_eq!(notes.as_of(i64::MAX), None, "the age is unknown without samples");
         for (place, seconds) in [(100, 0), (200, 1), (200, 2), (300, 3)] {
             notes.note(place, at(seconds));
         }
         assert_eq!(notes.as_of(99), None);
         assert_eq!(notes.as_of(199), Some(at(0)));
-        // While nothing was written, whoever has the last of it has everything.
+        // While the primary is idle, a caught-up standby stays current.
         assert_eq!(notes.as_of(200), Some(at(2)));
         assert_eq!(notes.as_of(5_000), Some(at(3)));
     }

@@ -1,33 +1,44 @@
-//! The ledger: requests and their steps, in a database of the store that `ledgerRef` names.
+//! Client and schema of the ledger: the database of privacy requests and their steps, in the store
+//! that `ledgerRef` names.
 //!
-//! - [`model`]: what a request, a step and an outcome are
-//! - [`evidence_labels`]: how the CLI and the desk display evidence
-//! - [`workflow_file`]: what the operator made of a workflow, as gateways and workers read it
-//! - [`sealing`]: keys: identifiers encrypted per request, keyed hashes
-//! - [`spelling`]: the ways in which one identifier is written
-//! - [`types`]: what goes in and comes out
-//! - [`error`]: what can go wrong, by what to do about it
-//! - [`failure`]: what a step failed of
-//! - [`erased`]: what a store remembers of whom was erased, for restores of its backups
-//! - `connect`, `pool`, `patience`: finding the primary; one way to run a statement; asking again
-//! - `taking_in`: filing, at a gateway and at a desk; `filing`: what else a gateway does
-//! - [`acts`]: what people do with requests, and the record of it; [`extension`]: until when a deadline may be extended
-//! - [`looks`]: who made a request
-//! - `contacts`: contact addresses that are kept for the final response
-//! - [`record`]: the record of all that as a chain, for auditors and for the operator, who signs it
-//! - `work`: what a worker and an observer do
-//! - `exports`: copies of people's data, from workers to gateways
+//! All state transitions are SQL functions (`functions/*.sql`) that run in one transaction and use
+//! the database's clock. The gateway, worker, observer and desk roles can execute only the
+//! functions granted to them, and have no table privileges.
+//!
+//! A submission, an action or a step result is reported as successful only after the synchronous
+//! standbys have confirmed the commit. The client never re-executes a statement on its own, and
+//! every wait has a timeout. PostgreSQL's error messages are never propagated, because they can
+//! quote personal data.
+//!
+//! Types and formats:
+//!
+//! - [`model`], [`types`]: requests, steps and outcomes; parameters and results of queries
+//! - [`error`], [`failure`]: errors from the ledger and from targets
+//! - [`workflow_file`]: the resolved workflow that gateways and workers read
+//! - [`encryption`]: per-request encryption and keyed hashes of identifiers
+//! - [`identifier_variants`]: equivalent spellings of an identifier
+//! - [`erasure_journal`]: the entries from which a restore replays erasures
+//! - [`evidence_labels`]: display labels for evidence in the CLI and the desk
 //! - [`export_omissions`]: the data that an export does not contain, and why
-//! - [`desk`]: what those who answer requests see; [`instances`]: from whichever instance answers, and how old that may be
-//! - [`figures`]: a year's numbers, and the register of its requests
-//! - [`demand`]: what the number of workers is reckoned from
-//! - [`wake`]: telling workers that there is something to do
-//! - [`roles`], [`mod@migrate`]: run by the primary's instance manager: roles, database, schema
 //!
-//! What is decided is decided by functions inside the database, in one transaction, by its clock: `functions/`. Four
-//! roles call them, each its own and none a table.
-//! Never: says that something is filed, changed or finished before it is on the quorum; runs a statement twice;
-//! waits without a limit; passes PostgreSQL's messages on.
+//! Queries:
+//!
+//! - `submission`, `requests`: submitting, reading and listing requests
+//! - [`actions`], [`deadline_extension`]: user actions on requests
+//! - `worker`, `exports`: claiming and finishing steps; storing and reading exports
+//! - `contacts`: contact addresses that are kept for the final response
+//! - [`desk`], [`data_access`]: the web console's lists; audited access to personal data
+//! - [`audit_log`]: reading and signing the hash-chained audit log
+//! - [`compliance_metrics`]: yearly statistics and the request register
+//! - [`demand`]: the autoscaler's inputs
+//!
+//! Connections and setup:
+//!
+//! - `connect`, `pool`, `retry`: primary discovery, connection pooling and retries
+//! - [`standby_reads`]: reads that fall back to standbys, with a staleness bound
+//! - [`notify`]: `LISTEN`/`NOTIFY` wake-ups for workers
+//! - [`roles`], [`mod@migrate`]: roles, database and schema, set up by the primary's instance
+//!   manager
 
 pub mod acts;
 pub mod demand;
@@ -79,7 +90,8 @@ pub use work::CHANGED_AT_ONCE;
 
 use domicile_shared::postgres::Database;
 
-/// The ledger, as the role whose certificate is in the directory. Cheap to clone; all clones share its connections.
+/// A ledger client that authenticates with a role's client certificate. Clones share one connection
+/// pool.
 #[derive(Clone)]
 pub struct Ledger {
     pool: pool::Pool,
@@ -87,11 +99,10 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Connects to nothing yet: connections are made when they are needed, and made anew for ever. Certificates are
-    /// read from `tls` (ca.crt, tls.crt, tls.key) for every connection.
+    /// Creates a client. Connections are opened on demand and reopened after failures. `ca.crt`,
+    /// `tls.crt` and `tls.key` are read from `tls_dir` for every new connection.
     ///
-    /// # Errors
-    /// If there are no hosts.
+    /// Fails if `database` lists no hosts.
     pub fn new(
         database: &Database,
         user: &str,
@@ -106,19 +117,19 @@ impl Ledger {
         })
     }
 
-    /// How many calls wait for a connection: a measure of load.
+    /// Returns the number of queries that are waiting for a connection, as a measure of load.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.pool.waiting()
     }
 
-    /// Tells workers that there is something to do, by a connection of its own.
+    /// Starts a notifier that wakes workers over a dedicated connection.
     #[must_use]
     pub fn waker(&self) -> Waker {
         Waker::new(self.route.clone())
     }
 
-    /// Hears that there is something to do, by a connection of its own.
+    /// Starts listening for work notifications on a dedicated connection.
     #[must_use]
     pub fn listener(&self) -> Listener {
         Listener::new(self.route.clone())

@@ -1,6 +1,7 @@
-//! Who made a request, and what there is of them: for whoever is on record for having looked.
+//! Gives desk users audited access to data subjects' identifiers and exports.
 //!
-//! Owns the order: first the entry in the record, on the quorum, and only then the person or the copy. Never: opens what is encrypted.
+//! The audit entry is committed to the quorum first. Its ID then serves as a ticket for reading the
+//! data. This module returns only ciphertext and decrypts nothing.
 
 use std::fmt;
 use std::time::Duration;
@@ -64,16 +65,17 @@ const PIECES: Call = Call {
     limit: Duration::from_secs(5),
 };
 
-/// Who made a request, as [`Keyring::open`](crate::sealing::Keyring::open) needs it.
+/// A request's encrypted personal data, as input for
+/// [`Keyring::decrypt_identifiers`](crate::encryption::Keyring::decrypt_identifiers).
 #[derive(Clone, PartialEq, Eq)]
 pub struct SealedPerson {
-    /// The day whose key wraps the request's.
+    /// The day whose key wraps the request key.
     pub key_epoch: Date,
-    /// The request's key, wrapped.
+    /// The wrapped request key.
     pub wrapped_key: Vec<u8>,
-    /// The identifiers, encrypted.
+    /// The encrypted identifiers.
     pub sealed: Vec<u8>,
-    /// What they wrote, encrypted.
+    /// The data subject's encrypted message.
     pub message: Option<Vec<u8>>,
 }
 
@@ -83,22 +85,19 @@ impl fmt::Debug for SealedPerson {
     }
 }
 
-/// What came of a look.
+/// The result of an attempt to view a request's personal data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Looked {
-    /// It is this person.
     At(SealedPerson),
-    /// Nobody knows any more: the request has ended, or there is none.
+    /// The request does not exist, or it has closed and its identifiers were deleted.
     Gone,
-    /// Whoever asks has seen so many people within an hour that they are to wait.
+    /// The user has reached the hourly limit on data subjects.
     TooMany,
 }
 
 impl Ledger {
-    /// Who made a request. That `who` has looked is on record by then.
-    ///
-    /// # Errors
-    /// See [`LedgerError`]. The look may be on record then, though nobody was seen.
+    /// Logs the access by `actor`, and then returns the request's encrypted personal data. After an
+    /// error, the access may have been logged although no data was returned.
     pub async fn look(&self, id: Uuid, who: &str) -> Result<Looked, LedgerError> {
         let ticket = match self.ticket(&LOOK, id, who).await? {
             None => return Ok(Looked::Gone),
@@ -117,50 +116,44 @@ impl Ledger {
         }))
     }
 
-    /// Looks for the requests of whoever is known by one of these [keyed hashes](crate::sealing::Keyring::hash); that of the
-    /// [plain](crate::spelling::plain) value finds them however it was written. It counts as a look, by whose number `who` is told what was
-    /// [found](Self::found). None: they have looked at so many people within an hour that they are to wait.
+    /// Searches for requests with an identifier that matches one of these [keyed
+    /// hashes](crate::encryption::Keyring::hash). The hash of the
+    /// [normalized](crate::identifier_variants::normalize) value matches regardless of case and
+    /// spacing.
     ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// The search is logged as a data access. Returns a ticket for [`Self::search_results`], or
+    /// `None` if `actor` has reached the hourly limit.
     pub async fn search(&self, hashes: &[Hash], who: &str) -> Result<Option<i64>, LedgerError> {
         let hashes: Vec<&[u8]> = hashes.iter().map(<[u8; 32]>::as_slice).collect();
         let rows = self.pool.rows(&SEARCH, &[&hashes, &who]).await?;
         Ok(rows.first().ok_or_else(not_understood)?.try_get(0)?)
     }
 
-    /// What `who` has found by this look, as it is now; the last hundred requests. None: that is more than an hour ago, or was somebody else.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Returns the current state of the requests that a search found (at most the latest 100).
+    /// Returns `None` if the ticket is more than an hour old or belongs to another user.
     pub async fn found(&self, look: i64, who: &str) -> Result<Option<Vec<Entry>>, LedgerError> {
         let rows = self.pool.rows(&FOUND, &[&look, &who]).await?;
         let found: Option<Value> = rows.first().ok_or_else(not_understood)?.try_get(0)?;
         found.map(view).transpose()
     }
 
-    /// Who has looked at so many people within an hour that they are to wait, unless somebody [permits](Self::permit) them more.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Returns the users who have reached the hourly limit on data subjects. See
+    /// [`Self::reset_access_limit`].
     pub async fn stopped(&self) -> Result<Vec<String>, LedgerError> {
         let rows = self.pool.rows(&STOPPED, &[]).await?;
         Ok(rows.first().ok_or_else(not_understood)?.try_get(0)?)
     }
 
-    /// `who` permits somebody who is to wait as many people again. False: they needn't wait, or are `who`.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Resets the hourly limit of `user` on behalf of `actor`. Returns false if `user` is not
+    /// rate-limited or is `actor`.
     pub async fn permit(&self, user: &str, who: &str) -> Result<bool, LedgerError> {
         let rows = self.pool.rows(&PERMIT, &[&user, &who]).await?;
         Ok(rows.first().ok_or_else(not_understood)?.try_get(0)?)
     }
 
-    /// What is needed to read the copy of a person's data at a desk. That `who` has it is on record by then. None: it isn't ready.
-    ///
-    /// # Errors
-    /// As [`Self::look`].
+    /// Logs a download by `actor`, and then returns the metadata that is needed to read the export.
+    /// Returns `None` if the export is not ready. After an error, the download may have been
+    /// logged.
     pub async fn copy(&self, id: Uuid, who: &str) -> Result<Option<Archive>, LedgerError> {
         match self.ticket(&FETCH, id, who).await? {
             Some(ticket) => self.archive_by(&ARCHIVE, &ticket).await,
@@ -168,10 +161,7 @@ impl Ledger {
         }
     }
 
-    /// As [`Self::pieces`], at a desk.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Like [`Self::read_chunks`], for the desk's role.
     pub async fn copy_pieces(
         &self,
         id: Uuid,
@@ -181,6 +171,7 @@ impl Ledger {
         self.pieces_by(&PIECES, id, lane, first).await
     }
 
+    /// Writes an audit entry and returns its ID, which is the ticket for the subsequent read.
     async fn ticket(&self, call: &Call, id: Uuid, who: &str) -> Result<Option<i64>, LedgerError> {
         let rows = self.pool.rows(call, &[&id, &who]).await?;
         Ok(rows.first().ok_or_else(not_understood)?.try_get(0)?)

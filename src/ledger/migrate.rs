@@ -1,11 +1,13 @@
-//! The ledger's schema, and how it gets from one version to the next.
+//! Migrates the ledger's schema.
 //!
-//! Owns the order of migrations and who may begin one. Forward only, one process at a time, and in one transaction: the
-//! migrations that are missing, which change what is stored, then the functions as they are today. An old worker must go on
-//! while a new schema is put in place, so a change comes in two releases: one that adds (columns with defaults, functions
-//! under new names) and leaves `compatible_since` where it was, and, once nobody runs the older program any more, one that
-//! takes away and raises it. docs/dev/ledger.md has the rule.
-//! Never: goes back, or changes a schema that is newer than this program.
+//! Migrations run forward only, in one process at a time and in one transaction: first the pending
+//! table migrations, then the current function definitions. A schema that is newer than this
+//! release is never changed.
+//!
+//! Old workers must keep running during a migration, so an incompatible change takes two releases.
+//! The first only adds (columns with defaults, functions with new names) and leaves
+//! `compatible_since` unchanged. Once no old clients remain, the second removes the old objects and
+//! raises `compatible_since`. See docs/dev/ledger.md.
 
 use anyhow::{Context as _, bail};
 use postgres_protocol::escape::escape_identifier;
@@ -15,14 +17,15 @@ use super::error::{LedgerError, SLOW};
 use super::functions;
 use domicile_api::names::rights::{Role, owner, role};
 
-/// A step from one version to the next.
+/// A migration from the previous schema version to `version`.
 struct Migration {
     version: i32,
     name: &'static str,
-    /// The oldest version that a program may know and still work with this one.
+    /// The oldest [`SCHEMA_VERSION`] with which a client can still use this schema.
     compatible_since: i32,
-    /// What it changes in tables and their data; empty if only functions changed. It can call no function but those of
-    /// [`functions::OF_TABLES`]: the others come after the last migration.
+    /// The changes to tables and data, or empty if only functions changed. May call only the
+    /// functions in [`functions::TABLE_FUNCTIONS_SQL`], because the others are installed after the
+    /// last migration.
     sql: &'static str,
 }
 
@@ -185,14 +188,16 @@ const MIGRATIONS: &[Migration] = &[
     },
 ];
 
-/// The version that this program knows, and the least that it needs.
+/// The schema version of this release, which is also the oldest that it can use.
 pub const KNOWN: i32 = 26;
 
-/// Any number; all that migrate a ledger use this one.
+/// The advisory lock that serializes migrations. The value is arbitrary, but must be the same in
+/// all releases.
 const LOCK: i64 = 0x0064_6f6d_6963_696c;
 
-/// What everything else rests on. PostgreSQL lets everybody call a new function, unless it is told otherwise before. Functions
-/// may name each other in any order.
+/// Creates the version table and revokes PostgreSQL's default `EXECUTE` grant to `PUBLIC`, before
+/// any function is created. Function bodies are not checked, so that functions can reference each
+/// other in any order.
 const FOUNDATION: &str = "\
     ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC; SET LOCAL check_function_bodies = off; \
     CREATE SCHEMA IF NOT EXISTS ledger; \
@@ -200,30 +205,31 @@ const FOUNDATION: &str = "\
         version integer PRIMARY KEY, name text NOT NULL, compatible_since integer NOT NULL, \
         applied_at timestamptz NOT NULL DEFAULT now(), CHECK (compatible_since <= version))";
 
-/// What came of it.
+/// The result of [`migrate`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Migrated {
-    /// It was at this program's version already.
+    /// The schema already had this release's version.
     Current,
-    /// From one version to another; 0: there was none.
+    /// The schema was migrated from this version. 0 means that it was created.
     From(i32),
-    /// It is newer, by this version, and this program can work with it.
+    /// The schema has this newer version, and is compatible with this release.
     Newer(i32),
 }
 
-/// Brings the schema of a workflow's ledger to this program's version. By the superuser, in the workflow's database,
-/// which [`roles`](super::roles) made; everything will belong to the ledger's owner.
+/// Migrates a workflow's ledger to this release's schema version.
 ///
-/// # Errors
-/// If a statement fails, with PostgreSQL's code; or if the schema is so new that this program can't work with it.
+/// `client` must be a superuser connection to the database that [`roles`](super::roles) created.
+/// All objects will belong to the ledger's owner role. Fails if a statement fails, or if the schema
+/// is too new for this release.
 pub async fn migrate(client: &mut Client, workflow: &str) -> anyhow::Result<Migrated> {
-    // Without the lock first: quiet costs nothing.
+    // Check without the lock first, so that the common case is cheap.
     if let Some(done) = settled(version(client).await?, KNOWN)? {
         return Ok(done);
     }
     let mut transaction = client.transaction().await.map_err(|e| words(&e))?;
     let owner = escape_identifier(&owner(workflow));
-    // If a gateway and this wait for each other, this gives way, long before the gateway would: it is tried again.
+    // The short deadlock timeout makes the migration, which is retried, lose any deadlock with a
+    // gateway.
     let begin = format!(
         "SET LOCAL lock_timeout = '5s'; SET LOCAL statement_timeout = '60s'; SET LOCAL deadlock_timeout = '100ms'; \
          SELECT pg_advisory_xact_lock({LOCK}); SET LOCAL ROLE {owner}; SET LOCAL search_path = pg_catalog"
@@ -231,7 +237,7 @@ pub async fn migrate(client: &mut Client, workflow: &str) -> anyhow::Result<Migr
     run(&transaction, &begin)
         .await
         .context("failed to start the schema migration")?;
-    // Another may have been here before the lock was ours.
+    // Another process may have migrated the schema before the lock was acquired.
     let found = version(&transaction).await?;
     if let Some(done) = settled(found, KNOWN)? {
         return Ok(done);
@@ -274,13 +280,12 @@ async fn apply(transaction: &Transaction<'_>, migration: &Migration) -> anyhow::
     Ok(())
 }
 
-/// Runs statements that return nothing.
 async fn run(transaction: &Transaction<'_>, sql: &str) -> anyhow::Result<()> {
     transaction.batch_execute(sql).await.map_err(|e| words(&e))
 }
 
-/// Each role gets the functions of its own schema, and what all may call. A gateway may also count: it tells who asks how
-/// many requests there are. Can be said again at any time.
+/// Returns idempotent SQL that grants each role the functions of its own schema and of `shared`.
+/// The gateway also gets the observer's functions, because it serves request counts.
 #[must_use]
 pub fn grants(workflow: &str) -> String {
     let mut sql = "REVOKE ALL ON SCHEMA ledger FROM PUBLIC;".to_owned();
@@ -300,7 +305,7 @@ pub fn grants(workflow: &str) -> String {
     sql
 }
 
-/// The schema's version and what it is compatible with; `None`: there is none.
+/// Returns the schema's `version` and `compatible_since`, or `None` if the schema does not exist.
 async fn version(client: &impl GenericClient) -> anyhow::Result<Option<(i32, i32)>> {
     let made: bool = client
         .query_one(
@@ -329,7 +334,8 @@ async fn version(client: &impl GenericClient) -> anyhow::Result<Option<(i32, i32
     })
 }
 
-/// What there is to do for a program that knows version `known`: nothing, or `None`: migrate.
+/// Returns the outcome if a release with version `supported` has nothing to migrate, or `None` if
+/// it must migrate. Fails if the schema is too new.
 fn settled(found: Option<(i32, i32)>, known: i32) -> anyhow::Result<Option<Migrated>> {
     match found {
         Some((version, _)) if version == known => Ok(Some(Migrated::Current)),
@@ -346,7 +352,7 @@ fn settled(found: Option<(i32, i32)>, known: i32) -> anyhow::Result<Option<Migra
     }
 }
 
-/// Whether this program can work with the schema that a gateway, worker or observer finds.
+/// Checks that this release can use the schema. Runs on every new pooled connection.
 pub(super) async fn check(client: &Client) -> Result<(), LedgerError> {
     let query = client.query_one(
         "SELECT version, compatible_since FROM shared.version()",
@@ -371,7 +377,7 @@ pub(super) async fn check(client: &Client) -> Result<(), LedgerError> {
     }
 }
 
-/// An error without PostgreSQL's message.
+/// Converts an error and drops PostgreSQL's message, which can quote data.
 pub(super) fn words(error: &tokio_postgres::Error) -> anyhow::Error {
     anyhow::Error::msg(domicile_shared::postgres::refusal(error))
 }

@@ -1,7 +1,8 @@
-//! What a request, a step and an outcome are.
+//! The domain types that the gateway, the ledger and the workers share: requests, step outcomes,
+//! evidence and findings.
 //!
-//! Owns the types that gateway, ledger and worker share. Never: does I/O; shows an identifier ([`Identifiers`] has a
-//! `Debug` of its own, and no `Display`).
+//! This module does no I/O. To keep identifiers out of logs, [`Identifiers`] has a redacting
+//! `Debug` and no `Display`.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -13,13 +14,14 @@ use uuid::Uuid;
 use domicile_api::rights_workflow::Regime;
 pub use domicile_rules::deadlines::Kind;
 
-/// What identifies a person in a request: names of identifiers to their values, at least one of each and none twice. Most
-/// people have one customer number; some have two addresses.
+/// The identifiers of a data subject, as a map from name to values. Each name has at least one
+/// value and no duplicates. For example, a data subject can have one customer number and two email
+/// addresses.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Identifiers(BTreeMap<String, Values>);
 
-/// One value is written as a text, as all were once; several as a list.
+/// A single value is serialized as a string, as in earlier releases, and several values as a list.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(untagged)]
 enum Values {
@@ -37,7 +39,7 @@ impl Values {
 }
 
 impl Identifiers {
-    /// Another value of an identifier.
+    /// Adds a value to an identifier, unless it is already present.
     pub fn add(&mut self, name: impl Into<String>, value: impl Into<String>) {
         let value = value.into();
         match self.0.entry(name.into()) {
@@ -54,15 +56,17 @@ impl Identifiers {
         }
     }
 
-    /// The values of an identifier; none: the request doesn't have it.
+    /// Returns the values of an identifier, or an empty slice if the request lacks it.
     #[must_use]
     pub fn values(&self, name: &str) -> &[String] {
         self.0.get(name).map_or(&[], Values::as_slice)
     }
 
-    /// The values that are needed to send a response: the e-mail addresses, or all values if there is no e-mail address.
+    /// Returns the values that are needed to send a response: the email addresses, or all values if
+    /// there is no email address.
     ///
-    /// Addresses are recognized by their form, because each workflow chooses its own identifier names.
+    /// Addresses are recognized by their form, because each workflow chooses its own identifier
+    /// names.
     #[must_use]
     pub fn contact(&self) -> Self {
         let is_address = |value: &str| {
@@ -77,13 +81,13 @@ impl Identifiers {
         }
     }
 
-    /// Whether the request carries this identifier.
+    /// Returns whether the request has this identifier.
     #[must_use]
     pub fn has(&self, name: &str) -> bool {
         !self.values(name).is_empty()
     }
 
-    /// Every value with its identifier's name, in the order of names.
+    /// Iterates over all name-value pairs, ordered by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         let all = self.0.iter();
         all.flat_map(|(name, values)| {
@@ -110,47 +114,50 @@ impl fmt::Debug for Identifiers {
     }
 }
 
-/// How a request came.
+/// The channel through which a request was received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Channel {
-    /// A program of the controller's own: a web form, an app.
+    /// One of the data controller's own applications, such as a web form or an app.
     Api,
-    /// A person on behalf of the subject: mail, telephone, counter.
+    /// A staff member on behalf of the data subject, for example after a letter, a call or a visit.
     Operator,
-    /// An authorised agent.
+    /// An authorized agent.
     Agent,
-    /// A list of a public body, such as California's DROP.
+    /// A government registry, such as California's DROP.
     Registry,
 }
 
-/// Where a request stands.
+/// The lifecycle state of a request. Deadlines run in every state that is not terminal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
-    /// Waits for a person to say that the subject is who they say they are. Its clocks run.
+    /// Waiting for a user to verify the data subject's identity.
     AwaitingApproval,
-    /// Is being carried out.
+    /// Workers are executing the steps.
     Open,
-    /// Carried out, and nobody was found at any target: a person looks whether it was asked for somebody else, or written
-    /// otherwise. Or it is for a person to carry out, as a correction is. Its clocks run.
+    /// Waiting for a user, because no target had a match (the identifiers may be wrong or
+    /// misspelled), or because the request must be executed manually, like a correction. Requests
+    /// that are held by an omission are also in this state.
     InReview,
-    /// A copy of the person's data waits for whoever hands it over. Its clocks run.
+    /// The export is waiting to be delivered.
     Ready,
-    /// Every step ended with proof, and somebody was erased; or somebody has the copy; or a person has done what was asked for.
+    /// Completed: all steps finished with evidence and data was erased, or the export was
+    /// delivered, or a user executed the request manually.
     Closed,
-    /// Every target was read, and none had anything of the person.
+    /// Every target was searched, and none had data for the data subject.
     NobodyFound,
-    /// Taken back by the subject before it was carried out.
+    /// Withdrawn by the data subject, or refused, before it was executed.
     Withdrawn,
-    /// The keys were lost that it was sealed with: whom it was about can't be known any more, so they must ask again.
+    /// The request's encryption key was lost, so its data subject is unknown and must submit a new
+    /// request.
     Unreadable,
-    /// Nobody has fetched the copy in time: the person must ask again.
+    /// The export was not downloaded in time, so the data subject must submit a new request.
     Expired,
 }
 
 impl State {
-    /// Whether nothing more happens to it.
+    /// Returns whether the state is final.
     #[must_use]
     pub fn has_ended(self) -> bool {
         match self {
@@ -164,32 +171,31 @@ impl State {
     }
 }
 
-/// A request as it comes in.
+/// A submitted request, before encryption.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Filing {
-    /// UUIDv7, given by the gateway.
+    /// A UUIDv7, assigned by the gateway.
     pub id: Uuid,
-    /// What is asked for.
     pub kind: Kind,
-    /// Under which laws; at least one.
+    /// The applicable laws. Must not be empty.
     pub regimes: Vec<Regime>,
-    /// Who the person is.
     pub identifiers: Identifiers,
-    /// How it came.
     pub channel: Channel,
-    /// When the clocks begin.
+    /// The time of receipt, from which the deadlines are computed.
     pub received_at: Timestamp,
-    /// Whether a person must approve it before it is carried out.
+    /// Whether a user must approve the request before it is executed.
     pub needs_approval: bool,
-    /// The same key with the same content is the same request; with another content it is refused.
+    /// A submission with the same key and content is a duplicate. One with the same key and
+    /// different content is rejected.
     pub idempotency_key: Option<String>,
-    /// Whether a person looks at it if nobody is found anywhere; otherwise it ends as [`State::NobodyFound`].
+    /// Whether the request goes to review if no target has a match. Otherwise it closes as
+    /// [`RequestState::NobodyFound`].
     pub reviewed: bool,
-    /// What the person wrote, for whoever carries it out.
+    /// The data subject's message to the user who executes the request.
     pub message: Option<Message>,
 }
 
-/// What a person wrote with their request. It may say anything of them.
+/// Free text from the data subject. May contain any personal data, so `Debug` redacts it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Message(pub String);
 
@@ -199,39 +205,40 @@ impl fmt::Debug for Message {
     }
 }
 
-/// How a step ended.
+/// The outcome that the ledger records for a finished step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "kebab-case")]
 pub enum Outcome {
-    /// Read back by another connection, and not there.
+    /// A read on a separate connection confirmed that the data is gone.
     Absent,
-    /// Logically gone; bytes leave by then.
+    /// The data is logically deleted, but residue remains for a bounded time.
     Bounded {
-        /// The latest.
+        /// The time by which the residue is gone.
         until: Timestamp,
     },
-    /// The law keeps it.
+    /// A legal exception requires the data to be retained.
     Excepted {
-        /// Which section of which law.
+        /// The law and section that apply.
         section: String,
     },
-    /// The workflow has no such target any more, and a person ended what still waited for it: who, when and why is in the
-    /// evidence.
+    /// A user ended the step, because its target was removed from the workflow or the request was
+    /// resubmitted. The evidence records the user, time and reason.
     Retired,
-    /// All that the target has of the person was copied for them. Nothing was erased.
+    /// The target's data on the data subject was exported. Nothing was erased.
     Exported,
 }
 
-/// What was seen of an erasure, for the proof. Numbers, times, names of objects; nothing of a person.
+/// What a connector observed during a step: counts, times and object names, but no personal data.
 ///
-/// An erasure says under [`Evidence::FOUND`] whether it had anything to erase.
+/// An erasure records under [`Evidence::FOUND`] whether there was anything to erase.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Evidence(pub serde_json::Map<String, serde_json::Value>);
 
 impl Evidence {
-    /// Whether something of the person was there: true or false. Absent, and so unknown, where an answer was lost or an
-    /// earlier release wrote it.
+    /// The key of a boolean that tells whether the target had data for the data subject. It is
+    /// missing if that is unknown, because a response was lost or an earlier release wrote the
+    /// evidence.
     pub const FOUND: &'static str = "found";
 
     /// The key of an export's `withhold` entries that matched, each with the number of withheld values.
@@ -247,23 +254,22 @@ impl Evidence {
     /// The key of the collections with rules that did not apply, each with the identifiers that the request lacks.
     pub const NOT_SEARCHED_BY: &'static str = "notSearchedBy";
 
-    /// What it says of that.
+    /// Returns the value under [`Self::FOUND`].
     #[must_use]
     pub fn found(&self) -> Option<bool> {
         self.0.get(Self::FOUND)?.as_bool()
     }
 }
 
-/// What is wrong with the rules of a target, as the target itself shows it.
+/// A problem with a target's rules, found by inspecting the target.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Finding {
-    /// How bad it is.
     pub weight: Weight,
-    /// The object that the rules leave out, by the name that stays the same however `detail` is worded: by it somebody accepts
-    /// the omission. Earlier releases wrote none.
+    /// The name of the object that the rules omit. Users accept the omission by this name, which
+    /// stays the same when `detail` is reworded. Earlier releases did not set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub about: Option<String>,
-    /// What is wrong, where, and what to do. Names of objects, never a value.
+    /// The problem, its location and its remedy. May name objects, but never contains data values.
     pub detail: String,
     /// The text that earlier releases gave this omission. `spec.acceptedOmissions` can name an omission by its whole text, so that text
     /// must keep matching. It is never displayed.
@@ -288,7 +294,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// A finding about nothing that has a name of its own.
+    /// Creates a finding that does not refer to a named object.
     #[must_use]
     pub fn new(weight: Weight, detail: impl Into<String>) -> Self {
         Self {
@@ -301,15 +307,15 @@ impl Finding {
         }
     }
 
-    /// The same finding, marked as [deferrable](Self#structfield.deferrable).
+    /// Marks the finding as [deferrable](Self#structfield.deferrable).
     #[must_use]
     pub fn deferrable(mut self) -> Self {
         self.deferrable = true;
         self
     }
 
-    /// The name by which somebody accepts that the rules leave this out: that of its object, or else its words, as far as there is
-    /// room for them.
+    /// Returns the name by which the omission is accepted: the object's name, or else `detail`,
+    /// truncated to 500 characters.
     #[must_use]
     pub fn name(&self) -> &str {
         match &self.about {
@@ -318,14 +324,16 @@ impl Finding {
         }
     }
 
-    /// The same finding, which earlier releases reported with this [text](Self#structfield.legacy_detail).
+    /// Sets the [text](Self#structfield.legacy_detail) with which earlier releases reported this
+    /// finding.
     #[must_use]
     pub fn legacy_detail(mut self, text: impl AsRef<str>) -> Self {
         self.legacy_detail = Some(beginning(text.as_ref()).to_owned());
         self
     }
 
-    /// Whether an entry of `spec.acceptedOmissions` refers to this finding: by its name, its text or its text in earlier releases.
+    /// Returns whether an entry of `spec.acceptedOmissions` refers to this finding: by its name,
+    /// its text or its text in earlier releases.
     #[must_use]
     pub fn is_called(&self, omission: &str) -> bool {
         omission == self.name()
@@ -333,7 +341,7 @@ impl Finding {
             || self.legacy_detail.as_deref() == Some(omission)
     }
 
-    /// The same, about this object.
+    /// Sets the object that the finding refers to.
     #[must_use]
     pub fn about(mut self, object: impl Into<String>) -> Self {
         self.about = Some(object.into());
@@ -341,7 +349,7 @@ impl Finding {
     }
 }
 
-/// The longest name of something that is left out, in characters: of longer words the beginning. The ledger counts the same.
+/// The length to which omission names are truncated. Must match `ledger.name_of`.
 const LONGEST_NAME: usize = 500;
 
 fn beginning(text: &str) -> &str {
@@ -349,25 +357,26 @@ fn beginning(text: &str) -> &str {
     end.map_or(text, |(end, _)| text.split_at(end).0)
 }
 
-/// Something that the rules of a target leave out, as a proof names it.
+/// Data that a target's rules do not cover, as listed in a request's evidence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Omission {
-    /// What: the name by which it is accepted.
+    /// The name by which the omission is accepted.
     pub about: String,
-    /// What is wrong and what to do; only while nobody has accepted it.
+    /// The problem and its remedy. Set only while the omission is not accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
-    /// Why somebody has accepted it.
+    /// Set if the omission is accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accepted: Option<Acceptance>,
 }
 
-/// Why somebody has accepted that the rules leave something out.
+/// The justification for accepting an omission.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acceptance {
-    /// One word: as text, since a newer workflow may have one that this version doesn't know.
+    /// A reason code. Kept as a string, because a newer release may use a code that this one does
+    /// not know.
     pub reason: String,
-    /// The same in a person's words.
+    /// A free-text explanation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub because: Option<String>,
 }
@@ -378,15 +387,15 @@ impl Acceptance {
     pub const PENDING_REVIEW: &'static str = "PendingReview";
 }
 
-/// How bad a finding is, the worst first.
+/// The severity of a finding, from most to least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Weight {
-    /// Requests of some people, or of all, can't end at the target.
+    /// Some or all requests cannot complete at the target.
     Fails,
-    /// Something of the person may stay that no rule names.
+    /// The target may hold personal data that no rule covers.
     LeavesOut,
-    /// It works, and could work better: an index is missing, say.
+    /// The rules work, but could be improved, for example with an index.
     Advice,
 }
 

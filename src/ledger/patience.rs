@@ -1,6 +1,7 @@
-//! Asking again while the ledger can't be reached, as during a failover.
+//! Retries ledger operations with jittered exponential backoff while the ledger is unavailable,
+//! such as during a failover.
 //!
-//! Owns how often. Never: repeats what was refused.
+//! Only [`LedgerError::Unavailable`] is retried.
 
 use std::future::Future;
 use std::time::Duration;
@@ -10,14 +11,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::error::{LedgerError, SLOW};
 
-/// The first pause, and the longest.
 const PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
-/// The answer, if one comes within the limit. What is asked must be possible to repeat: an answer may have been lost.
+/// Retries `operation` until `max_wait` has elapsed, and then returns the last error. Each attempt
+/// also times out after `max_wait`.
 ///
-/// # Errors
-/// The last one, if none came.
+/// The operation must be idempotent, because a failed attempt may have taken effect.
 pub async fn patiently<T, F>(limit: Duration, ask: impl Fn() -> F) -> Result<T, LedgerError>
 where
     F: Future<Output = Result<T, LedgerError>>,

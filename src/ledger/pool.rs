@@ -1,7 +1,7 @@
-//! A few connections to the primary, and one way to run a statement on one.
+//! A bounded pool of connections to the primary, through which queries run with a timeout.
 //!
-//! Owns: how long anything may wait, when a connection is no longer used, and that an answer counts only if it is
-//! certain. Never: runs a statement twice, or lets the connections of one process grow without a limit.
+//! A result counts as a success only if the commit was confirmed. After a connection fails, all
+//! connections of its generation are discarded. The pool never executes a statement twice.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use tokio_postgres::{Row, Statement};
 use super::connect::{Link, Route};
 use super::error::{LedgerError, SLOW, UNCONFIRMED};
 
-/// How long a call may wait for a connection: a failover, with some room.
+/// How long a query may wait for a connection. Covers a failover with some margin.
 const CONNECTION: Duration = Duration::from_secs(4);
-/// Between two attempts to find a primary.
+/// The delay between attempts to find a primary.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A statement, its parameters' types and its limit.
+/// A SQL statement with its parameter types and timeout.
 #[derive(Debug)]
 pub(super) struct Call {
     pub(super) sql: &'static str,
@@ -31,19 +31,20 @@ pub(super) struct Call {
     pub(super) limit: Duration,
 }
 
-/// Makes connections.
+/// Creates and recycles the pool's connections.
 #[derive(Debug)]
 pub(super) struct Maker {
     route: Arc<Route>,
-    /// Connections of an older generation are no longer used: one of them failed, so the others may lead to the same
-    /// dead host.
+    /// Incremented when a connection fails. Connections of older generations are discarded, because
+    /// they may lead to the same dead host.
     generation: AtomicU64,
-    /// Bounds connections, those included that only wait for an answer which nobody awaits any more.
+    /// Limits the number of backends, including those of abandoned connections that are still
+    /// waiting for a response.
     backends: Arc<Semaphore>,
 }
 
 impl Maker {
-    /// No connection of this generation is used again, and the primary is searched for anew.
+    /// Invalidates all connections of this generation, and forces a new search for the primary.
     fn leave(&self, generation: u64) {
         let left = self.generation.compare_exchange(
             generation,
@@ -57,11 +58,10 @@ impl Maker {
     }
 }
 
-/// A pooled connection.
 pub(super) struct Pooled {
     link: Link,
     prepared: Mutex<HashMap<&'static str, Statement>>,
-    /// Its last answer wasn't certain.
+    /// Set while the outcome of the last statement is unknown. A poisoned connection is not reused.
     spoilt: bool,
 }
 
@@ -96,7 +96,6 @@ impl managed::Manager for Maker {
     }
 }
 
-/// The connections.
 #[derive(Clone)]
 pub(super) struct Pool(managed::Pool<Maker>);
 
@@ -118,15 +117,14 @@ impl Pool {
         Ok(Self(pool))
     }
 
-    /// How many calls wait for a connection.
+    /// Returns the number of queries that are waiting for a connection.
     pub(super) fn waiting(&self) -> usize {
         self.0.status().waiting
     }
 
-    /// The rows of a call, once they are certain: what it wrote is then as durable as the call says.
-    ///
-    /// # Errors
-    /// If it couldn't be done, or couldn't be known to be done, within the limits.
+    /// Runs a query and returns its rows. On success, its writes are as durable as the SQL function
+    /// promises. Fails if the query failed, or if its success could not be confirmed within the
+    /// timeouts.
     pub(super) async fn rows(
         &self,
         call: &Call,
@@ -134,20 +132,22 @@ impl Pool {
     ) -> Result<Vec<Row>, LedgerError> {
         let mut pooled = self.connection().await?;
         let warned = pooled.link.warnings();
-        // Until the answer is here: whoever gives up waiting leaves a connection that isn't to be used again.
+        // If this future is dropped before the response arrives, the connection must not be reused.
         pooled.spoilt = true;
         let answer = match tokio::time::timeout(call.limit, pooled.query(call, parameters)).await {
             Ok(answer) => answer,
             Err(_) => Err(LedgerError::Unavailable(SLOW)),
         };
         let answer = match answer {
-            // The commit is visible here, but the wait for the quorum was cut short: nothing that may be promised.
+            // A warning means that the wait for the quorum was interrupted. The commit is visible
+            // locally, but may not be durable.
             Ok(_) if pooled.link.warnings() != warned => Err(LedgerError::Unavailable(UNCONFIRMED)),
             other => other,
         };
         match &answer {
             Err(e) if e.spoils_connection() => {
-                // The other connections may lead to the same dead host; each would cost its first user a timeout.
+                // The other connections may lead to the same dead host, and each would cost its
+                // next user a timeout.
                 self.0.manager().leave(pooled.link.generation);
             }
             _ => pooled.spoilt = false,
@@ -155,7 +155,8 @@ impl Pool {
         answer
     }
 
-    /// A connection, at a failover after some attempts. Nothing was sent before, so attempts cost nothing.
+    /// Acquires a connection, retrying during a failover. Retries are safe because no statement has
+    /// been sent yet.
     async fn connection(&self) -> Result<Object<Maker>, LedgerError> {
         let deadline = Instant::now() + CONNECTION;
         loop {

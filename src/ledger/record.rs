@@ -1,7 +1,7 @@
-//! The record as a chain: its entries for whoever audits, and its end for the operator, who signs it.
+//! Reads the hash-chained audit log for auditors, and stores the operator's signatures of its head.
 //!
-//! Owns the calls; by the superuser, that of a restore. What holds is [`domicile_rules::record`]'s business, and hashes are made by `functions/record.sql`. Never: tells the operator
-//! what an entry says.
+//! `functions/record.sql` computes the hashes, and the `domicile_rules` crate verifies them. The
+//! operator's queries never return the content of an entry.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use super::filing::{not_understood, view};
 use super::migrate::words;
 use super::pool::Call;
 
-/// Entries that are read together.
+/// The number of entries that one query returns at most.
 const TOGETHER: i32 = 1_000;
 
 const AT_GATEWAY: Call = Call {
@@ -33,18 +33,13 @@ const AT_DESK: Call = Call {
 };
 
 impl Ledger {
-    /// The next entries of the record after this number. None: there are no more.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Returns the next page of entries after the sequence number `after`. An empty page marks the
+    /// end.
     pub async fn record(&self, after: u64) -> Result<Vec<Entry>, LedgerError> {
         self.record_by(&AT_GATEWAY, after).await
     }
 
-    /// As [`Self::record`], at a desk.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Like [`Self::read_audit_log`], for the desk's role.
     pub async fn record_at_desk(&self, after: u64) -> Result<Vec<Entry>, LedgerError> {
         self.record_by(&AT_DESK, after).await
     }
@@ -56,10 +51,8 @@ impl Ledger {
     }
 }
 
-/// The record's end, and what there is where the operator signed last (0: nowhere). By an observer's session.
-///
-/// # Errors
-/// Why nothing is known.
+/// Returns the head of the chain, and the hash and signature of the entry `last_signed` (0 if
+/// nothing was signed yet). Requires an observer session.
 pub async fn head(session: &Session, signed: u64) -> Result<Head, &'static str> {
     let signed = i64::try_from(signed).unwrap_or(i64::MAX);
     let _ = session.take_unreplicated();
@@ -71,10 +64,8 @@ pub async fn head(session: &Session, signed: u64) -> Result<Head, &'static str> 
     serde_json::from_value(said).map_err(|_| STRANGE)
 }
 
-/// Keeps a signature with the entry of this number. By an observer's session.
-///
-/// # Errors
-/// Why it may not be kept. It can be said again.
+/// Stores a signature with the entry `number`. Requires an observer session. After an error, the
+/// signature may or may not be stored, and the call can be retried.
 pub async fn sign(
     session: &Session,
     number: u64,
@@ -100,17 +91,16 @@ fn refused(error: &tokio_postgres::Error) -> &'static str {
     }
 }
 
-/// Says in the record of a ledger that came from a dump that it did. By the superuser, in its database. One of an earlier release has no record.
-///
-/// # Errors
-/// PostgreSQL's code.
+/// Appends a `restored` entry to the audit log of a ledger that was restored from a dump. Requires
+/// a superuser connection to the ledger's database. Does nothing if the ledger predates the audit
+/// log.
 pub async fn note_restore(client: &Client) -> anyhow::Result<()> {
     let note = "DO $$ BEGIN IF to_regprocedure('ledger.write_down(uuid, text, jsonb)') IS NOT NULL \
          THEN PERFORM ledger.write_down(NULL, NULL, '{\"act\": \"restored\"}'); END IF; END $$";
     client.batch_execute(note).await.map_err(|e| words(&e))
 }
 
-/// Whether the quorum has what was written.
+/// Fails if the synchronous standbys did not confirm the session's last commit.
 fn certain(session: &Session) -> Result<(), &'static str> {
     if session.take_unreplicated() {
         return Err("the synchronous standbys did not confirm the commit");

@@ -1,7 +1,7 @@
-//! Roles and database of a ledger, by the superuser.
+//! Creates a ledger's roles and database, and restricts who can connect.
 //!
-//! Owns who exists and who may connect. Everything can be said again and changes nothing then.
-//! Never: gives a role a password, or a right on a table.
+//! The SQL runs as the superuser, and [`ensure_roles_and_database`] is idempotent. This module
+//! never gives a role a password or a table privilege.
 
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use tokio_postgres::Client;
@@ -9,10 +9,11 @@ use tokio_postgres::Client;
 use super::migrate::words;
 use domicile_api::names::rights::{GROUP_ROLE, Role, database, owner, role};
 
-/// What a role of ours is, and nothing more.
+/// The attributes that every ledger role has.
 const NOTHING_MORE: &str = "NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION PASSWORD NULL";
 
-/// Makes the roles of a workflow, and the group that says they come by certificate. In any database.
+/// Returns SQL that creates a workflow's roles and the group role that selects certificate
+/// authentication. Can run in any database.
 #[must_use]
 pub fn roles(workflow: &str) -> String {
     let mut body = "BEGIN ".to_owned();
@@ -31,7 +32,8 @@ pub fn roles(workflow: &str) -> String {
             quoted = escape_literal(&escape_identifier(&name)),
         ));
     }
-    // Sessions that an application has abandoned may have every other place. Since PostgreSQL 16.
+    // An application's abandoned sessions may occupy all unreserved connection slots. The
+    // predefined role exists since PostgreSQL 16.
     body.push_str(&format!(
         "IF EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = 'pg_use_reserved_connections' \
             AND NOT pg_catalog.pg_has_role({}, oid, 'MEMBER')) \
@@ -43,7 +45,8 @@ pub fn roles(workflow: &str) -> String {
     format!("DO {}", escape_literal(&body))
 }
 
-/// Makes one role, or takes from it what it shouldn't have. `client` is the program that logs in with it, if any.
+/// Appends SQL that creates a role or resets its attributes. `client` is the component that logs in
+/// with the role, if any.
 fn ensure(body: &mut String, name: &str, client: Option<Role>) {
     let (word, sign) = if client.is_some() {
         ("LOGIN", "")
@@ -72,7 +75,7 @@ fn ensure(body: &mut String, name: &str, client: Option<Role>) {
     ));
 }
 
-/// Whether the database is there: a query that returns a row then.
+/// Returns a query that yields a row if the ledger's database exists.
 #[must_use]
 pub fn database_is_there(workflow: &str) -> String {
     format!(
@@ -81,7 +84,8 @@ pub fn database_is_there(workflow: &str) -> String {
     )
 }
 
-/// Makes the database. Not in a transaction; it copies files, which can take seconds.
+/// Returns SQL that creates the database. It cannot run in a transaction, and can take seconds
+/// because it copies files.
 #[must_use]
 pub fn create_database(workflow: &str) -> String {
     format!(
@@ -91,12 +95,13 @@ pub fn create_database(workflow: &str) -> String {
     )
 }
 
-/// Who may connect to the database: the workflow's roles and nobody else. In any database.
+/// Returns SQL that allows only the workflow's roles to connect to the database. Can run in any
+/// database.
 #[must_use]
 pub fn connections(workflow: &str) -> String {
     let name = database(workflow);
     let (literal, quoted) = (escape_literal(&name), escape_identifier(&name));
-    // A right that is granted again is written again, so it is looked at first.
+    // Repeating a grant would rewrite the catalog row, so check the privileges first.
     let mut body = format!(
         "BEGIN IF EXISTS (SELECT FROM pg_catalog.pg_database d \
             LEFT JOIN LATERAL pg_catalog.aclexplode(d.datacl) a ON true \
@@ -116,11 +121,9 @@ pub fn connections(workflow: &str) -> String {
     format!("DO {}", escape_literal(&body))
 }
 
-/// Makes all of that which isn't there. By the superuser, in any database but the ledger's own; then
-/// [`migrate`](super::migrate()) in the ledger's.
-///
-/// # Errors
-/// PostgreSQL's code.
+/// Creates any missing roles, the database and its privileges. Requires a superuser connection to a
+/// database other than the ledger's. Afterward, run [`migrate`](super::migrate()) in the ledger's
+/// database.
 pub async fn prepare(client: &Client, workflow: &str) -> anyhow::Result<()> {
     let run = async |sql: &str| client.batch_execute(sql).await.map_err(|e| words(&e));
     run(&roles(workflow)).await?;

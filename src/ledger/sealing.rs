@@ -1,11 +1,13 @@
-//! Keys of a workflow: identifiers encrypted per request, keyed hashes.
+//! Encrypts each request's personal data, and computes keyed hashes of identifiers.
 //!
-//! Each request has a key of its own, which encrypts its identifiers, and lies beside them wrapped by the key of the
-//! day it was filed on (its epoch). Both are bound to the request's id. Once a request ends, both are removed; what
-//! remains of them in logs, standbys and backups is unreadable once the day's key is destroyed. The same key encrypts the copy of a
-//! person's data that an access request is answered with.
-//! Never: shows a key or an identifier, in an error or otherwise. `ring` doesn't overwrite the keys that it holds when
-//! they are dropped; what passes through here by itself is overwritten.
+//! This is envelope encryption. Each request has its own key, which encrypts its identifiers, its
+//! message and its export. The request key is stored next to the ciphertext, wrapped by the key of
+//! the day of submission (the epoch key). Both ciphertexts are bound to the request ID, and are
+//! deleted when the request closes. Remnants in the WAL, on standbys and in backups become
+//! unreadable when the epoch key is destroyed.
+//!
+//! Errors and `Debug` output never contain a key or an identifier. This module zeroizes its own
+//! buffers, but `ring` does not zeroize the keys that it holds.
 
 mod pieces;
 mod texts;
@@ -30,44 +32,45 @@ use super::spelling::plain;
 use super::types::{Hash, SealedFiling};
 pub use pieces::PieceKey;
 
-/// Bytes of every key.
+/// The length of every key, in bytes.
 const KEY: usize = 32;
-/// How long the files are taken for unchanged.
+/// How long loaded keys are used before the key files are read again.
 const FRESH: Duration = Duration::from_secs(1);
-/// Plaintexts are padded to a multiple of this, so that a ciphertext's length says little.
+/// Plaintexts are padded to a multiple of this many bytes, so that a ciphertext's length reveals
+/// little.
 const BLOCK: usize = 64;
-/// First byte of everything encrypted: how it was.
+/// The first byte of every ciphertext.
 const FORM: u8 = 1;
-/// Name of the file with the key of the hashes.
+/// The name of the file that holds the HMAC key.
 const HASH: &str = "hash";
-/// What precedes the day in the name of an epoch's file.
+/// The prefix of an epoch key's file name, which the date follows.
 const EPOCH: &str = "epoch-";
 
-/// Why something can't be encrypted or decrypted.
+/// A failure to encrypt or decrypt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SecrecyError {
-    /// No key for today. The operator makes one for today and tomorrow.
+    /// There is no key for today. The operator creates the keys for today and tomorrow.
     #[error(
         "no encryption key is available for {0}; the operator adds a key for each day to the Secret that holds the workflow's keys"
     )]
     NoKey(Date),
-    /// The key of that day was destroyed, or isn't in the pod yet.
+    /// The key for this day was destroyed, or is not mounted in the pod yet.
     #[error(
         "the encryption key for {0} is not mounted in the pod: either it was destroyed, or the Secret update has not reached the pod \
          yet, which takes a minute or two"
     )]
     KeyGone(Date),
-    /// Changed, of another request, or by another key.
+    /// The ciphertext was modified, belongs to another request, or was encrypted with another key.
     #[error(
         "failed to decrypt the request data: it was modified, belongs to another request, or was encrypted with a different key"
     )]
     Sealed,
-    /// The system gave no random bytes, or the text is too long.
+    /// The system's random number generator failed, or the plaintext is too long.
     #[error("failed to encrypt the request data")]
     Encrypt,
 }
 
-/// The keys, as they are in their directory now. Cheap to clone.
+/// A workflow's keys, reloaded periodically from a directory. Cheap to clone.
 #[derive(Clone)]
 pub struct Keyring {
     dir: PathBuf,
@@ -77,7 +80,7 @@ pub struct Keyring {
 struct Known {
     keys: Arc<Keys>,
     read: Instant,
-    /// What was last wrong with the files: said once, not every second.
+    /// The last reload error, so that it is logged only once.
     complaint: Option<String>,
 }
 
@@ -86,7 +89,7 @@ struct Keys {
     epochs: BTreeMap<Date, LessSafeKey>,
 }
 
-/// Identifiers under a key of their own, and that key wrapped by a day's key.
+/// Identifiers that are encrypted with a request key, and that key wrapped by an epoch key.
 pub(crate) struct EncryptedIdentifiers {
     pub(crate) key_epoch: Date,
     pub(crate) wrapped_key: Vec<u8>,
@@ -100,10 +103,10 @@ impl std::fmt::Debug for Keyring {
 }
 
 impl Keyring {
-    /// Reads the keys: `hash`, and `epoch-YYYY-MM-DD` of each day. Later they are read again when they changed.
+    /// Loads the key files `hash` and `epoch-YYYY-MM-DD` from `dir`. Later changes to the files
+    /// take effect without a restart.
     ///
-    /// # Errors
-    /// If `hash` isn't there, or a key hasn't 32 bytes: which.
+    /// Fails if `hash` is missing or a key is not 32 bytes long.
     pub fn read(dir: &Path) -> anyhow::Result<Self> {
         let keys = Arc::new(Keys::read(dir)?);
         Ok(Self {
@@ -116,7 +119,8 @@ impl Keyring {
         })
     }
 
-    /// The keys; read again if they are older than that. A directory that can't be read leaves what is known.
+    /// Returns the keys, reloading them first if they are older than `max_age`. Keeps the cached
+    /// keys if the reload fails.
     fn keys(&self, fresh: Duration) -> Arc<Keys> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if known.read.elapsed() >= fresh {
@@ -138,7 +142,7 @@ impl Keyring {
         known.keys.clone()
     }
 
-    /// The keys, reloaded first if the cached ones lack this day's key.
+    /// Returns the keys, reloading them first if the cache lacks this day's key.
     fn keys_with(&self, day: Date) -> Arc<Keys> {
         let keys = self.keys(FRESH);
         if keys.epochs.contains_key(&day) {
@@ -148,10 +152,8 @@ impl Keyring {
         }
     }
 
-    /// Encrypts a filing's identifiers and hashes what the ledger must compare. The clocks are the deadlines' business.
-    ///
-    /// # Errors
-    /// If there is no key for today.
+    /// Encrypts a submission's personal data and hashes the values that the ledger compares. The
+    /// caller computes the deadlines. Fails if there is no key for today.
     pub fn seal(
         &self,
         filing: &Filing,
@@ -205,8 +207,8 @@ impl Keyring {
         })
     }
 
-    /// Encrypts only the [contact address](Identifiers::contact) among a request's identifiers, under a new key. [`Self::open`]
-    /// decrypts it.
+    /// Encrypts only the [contact address](Identifiers::contact) among a request's identifiers,
+    /// under a new key. [`Self::decrypt_identifiers`] decrypts it.
     pub(crate) fn encrypt_contact(
         &self,
         request: Uuid,
@@ -218,10 +220,8 @@ impl Keyring {
         Ok(encrypted)
     }
 
-    /// Decrypts the identifiers of a request.
-    ///
-    /// # Errors
-    /// If its day's key isn't there, or what was encrypted isn't of this request or was changed.
+    /// Decrypts a request's identifiers. Fails if the epoch key is unavailable, or if the
+    /// ciphertext was modified or belongs to another request.
     pub fn open(
         &self,
         request: Uuid,
@@ -231,14 +231,11 @@ impl Keyring {
     ) -> Result<Identifiers, SecrecyError> {
         let own_key = self.own_key(request, key_epoch, wrapped_key)?;
         let text = decrypt(&own_key, sealed, &bound("identifiers", request, None))?;
-        // The error isn't passed on: it could quote the text.
+        // Discard the parser's error, which could quote the plaintext.
         serde_json::from_slice(&text).map_err(|_| SecrecyError::Sealed)
     }
 
-    /// Decrypts what the person of a request wrote.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
+    /// Decrypts the data subject's message. Fails like [`Self::decrypt_identifiers`].
     pub fn open_message(
         &self,
         request: Uuid,
@@ -252,7 +249,6 @@ impl Keyring {
         Ok(Message(text.trim_end().to_owned()))
     }
 
-    /// The key of a request, which lies there wrapped.
     fn own_key(
         &self,
         request: Uuid,
@@ -272,14 +268,14 @@ impl Keyring {
         key(&own).ok_or(SecrecyError::Sealed)
     }
 
-    /// The keyed hash of one identifier: what the list of who was erased holds. Of the value as it is, upper and lower
-    /// case included.
+    /// Returns the keyed hash of one identifier, as stored in `ledger.erased`. The value is not
+    /// normalized, so the hash is case-sensitive.
     #[must_use]
     pub fn hash(&self, name: &str, value: &str) -> Hash {
         self.keys(FRESH).hash(name, value)
     }
 
-    /// Days for which there is a key.
+    /// Returns the days for which a key is available.
     #[must_use]
     pub fn epochs(&self) -> Vec<Date> {
         self.keys(FRESH).epochs.keys().copied().collect()
@@ -305,7 +301,7 @@ impl Keys {
                     path.display()
                 )
             })?;
-            // Gone since it was listed: the kubelet exchanges all files at once.
+            // The file was removed after the listing, because the kubelet swaps all files at once.
             let Some(bytes) = read_key(&path)? else {
                 continue;
             };
@@ -324,9 +320,11 @@ impl Keys {
         })
     }
 
-    /// Today's key. If it isn't there, tomorrow's: this clock may be late. Or yesterday's: the operator may be. No
-    /// older one, because a key is destroyed at two days of age when no request uses it, and a request that is just
-    /// being filed isn't counted yet.
+    /// Returns today's key. Falls back to tomorrow's, because the local clock may be behind, and
+    /// then to yesterday's, because the operator may be late.
+    ///
+    /// Older keys are never used: an unused key is destroyed when it is two days old, and a
+    /// submission in flight does not count as a use yet.
     fn of_today(&self, today: Date) -> Option<(Date, &LessSafeKey)> {
         [Ok(today), today.tomorrow(), today.yesterday()]
             .into_iter()
@@ -369,8 +367,8 @@ impl Keys {
         self.digest("subject", parts)
     }
 
-    /// What is asked, for whom, under which laws, by which channel, what they wrote, and whether a person has to approve it. Not when: a repetition comes
-    /// later.
+    /// Hashes the kind, channel, laws, approval flag, identifiers and message. The time of receipt
+    /// is excluded, so that a later retry has the same hash.
     fn content(&self, filing: &Filing) -> Hash {
         let mut regimes: Vec<String> = filing.regimes.iter().map(super::word).collect();
         regimes.sort();
@@ -380,7 +378,8 @@ impl Keys {
             super::word(&filing.channel),
             regimes.join(","),
         ];
-        // Only if it is asked for: what was filed before this counted stays the same.
+        // Included only if set, so that the hashes of submissions that predate this flag do not
+        // change.
         let approval = filing.needs_approval.then_some("needs-approval");
         let message = filing.message.as_ref().map(|m| ["message:", &m.0]);
         let identifiers = filing.identifiers.iter();
@@ -390,7 +389,8 @@ impl Keys {
         self.digest("content", all)
     }
 
-    /// Each part with its length, so that no two lists are the same bytes; each use with a name of its own.
+    /// Computes an HMAC over the parts. Each part is length-prefixed, so that different lists never
+    /// have the same encoding. `purpose` provides domain separation.
     fn digest<'a>(&self, purpose: &'a str, parts: impl IntoIterator<Item = &'a str>) -> Hash {
         let mut context = hmac::Context::with_key(&self.hash);
         for part in std::iter::once(purpose).chain(parts) {
@@ -409,7 +409,7 @@ fn half(hash: Hash) -> [u8; 16] {
     half
 }
 
-/// A key's bytes; `None`: there is no such file.
+/// Reads a key file. Returns `None` if the file does not exist.
 fn read_key(path: &Path) -> anyhow::Result<Option<Zeroizing<Vec<u8>>>> {
     let bytes = domicile_shared::files::read_bounded(path, 4096)
         .with_context(|| format!("failed to read {}", path.display()))?
@@ -425,7 +425,7 @@ fn read_key(path: &Path) -> anyhow::Result<Option<Zeroizing<Vec<u8>>>> {
     Ok(bytes)
 }
 
-/// With spaces at its end, which mean nothing in JSON, and nothing after what somebody wrote.
+/// Pads with trailing spaces, which are insignificant in JSON and at the end of a message.
 fn padded(text: Vec<u8>) -> Zeroizing<Vec<u8>> {
     let mut text = Zeroizing::new(text);
     let length = text.len().next_multiple_of(BLOCK);
@@ -439,7 +439,8 @@ fn key(bytes: &[u8]) -> Option<LessSafeKey> {
         .map(LessSafeKey::new)
 }
 
-/// What a ciphertext is bound to: its purpose and its request, and a wrapped key to its day.
+/// Builds the associated data (AAD) that binds a ciphertext to its purpose and request, and a
+/// wrapped key also to its epoch.
 fn bound(purpose: &str, request: Uuid, epoch: Option<Date>) -> Vec<u8> {
     let day = epoch.map(|e| e.to_string()).unwrap_or_default();
     [
@@ -453,8 +454,10 @@ fn bound(purpose: &str, request: Uuid, epoch: Option<Date>) -> Vec<u8> {
     .concat()
 }
 
-/// Form, nonce, ciphertext, tag. Nonces are random: a day's key would have to wrap four thousand million keys before
-/// two of them were the same with a probability that matters, and a request's own key encrypts a few thousand times.
+/// Encrypts with AES-256-GCM. The output is the format version, nonce, ciphertext and tag.
+///
+/// Random nonces are safe here: an epoch key would have to wrap four billion keys before a
+/// collision became a concern, and a request key is used only a few thousand times.
 fn encrypt(key: &LessSafeKey, text: &[u8], bound: &[u8]) -> Result<Vec<u8>, SecrecyError> {
     let mut nonce = [0; NONCE_LEN];
     SystemRandom::new()

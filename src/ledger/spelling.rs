@@ -1,18 +1,21 @@
-//! The ways in which one identifier is written.
+//! Generates the equivalent spellings of an identifier, all of which are matched against a target's
+//! data.
 //!
-//! People type their own address with a space behind it, programs write an accent as a character of its own, and a
-//! telephone number is seldom written twice in the same way. What a target holds is compared with all of the spellings.
-//! Owns which these are. Never: gives a spelling that may be another person's. Pure.
+//! Stored values differ in surrounding whitespace, Unicode normalization and phone number
+//! formatting. No variant may be one that could belong to another data subject. All functions are
+//! pure.
 
 use unicode_normalization::UnicodeNormalization as _;
 
-/// Fewer digits than these are nobody's telephone number, but an extension, or a word such as "n/a" without its letters.
+/// The minimum number of digits in a phone number. Anything shorter is an extension, or the
+/// remainder of a placeholder such as "n/a".
 const SHORTEST_NUMBER: usize = 5;
-/// A number with its country has at least so many digits; one without country and area has fewer.
+/// The minimum number of digits in a number with a country code. A number without country and area
+/// code has fewer.
 const SHORTEST_WITH_COUNTRY: usize = 10;
 
-/// The spellings of a text: as it is given, without what is around it, in either Unicode form, and in letters and digits of
-/// the usual width. Never an empty one.
+/// Returns the variants of a text: as given, trimmed, in NFC and NFD, and with full-width
+/// characters converted to ASCII. No variant is empty.
 #[must_use]
 pub fn texts(identifier: &str) -> Vec<String> {
     let mut all = vec![identifier.to_owned()];
@@ -29,8 +32,8 @@ pub fn texts(identifier: &str) -> Vec<String> {
     all
 }
 
-/// The spellings of a text in a column whose own spaces don't count: `btrim` takes the plain ones only, so that others are
-/// there still.
+/// Returns the variants of a text for comparison with a trimmed column. `btrim` removes only ASCII
+/// spaces, so the variants that keep other whitespace are included.
 #[must_use]
 pub fn trimmed_texts(identifier: &str) -> Vec<String> {
     let mut all = texts(trim(identifier));
@@ -40,8 +43,9 @@ pub fn trimmed_texts(identifier: &str) -> Vec<String> {
     all
 }
 
-/// The spellings of a code: without any space or hyphen, in either Unicode form; and without the plain ones only, which are
-/// all that is taken out of a column.
+/// Returns the variants of a code: without any spaces or hyphens, in NFC and NFD. Also includes the
+/// variants without only ASCII spaces and hyphens, because the database strips only those from the
+/// column.
 #[must_use]
 pub fn codes(identifier: &str) -> Vec<String> {
     let bare = |is_ornament: fn(char) -> bool| -> String {
@@ -56,28 +60,32 @@ pub fn codes(identifier: &str) -> Vec<String> {
     all
 }
 
-/// The spellings of a telephone number, as its digits and a plus sign. `country`: the calling code of the country whose
-/// numbers are written without one; absent: a number without its country is itself only. So is one with neither a country nor
-/// a zero: 1512 3456789 is in Germany, in China, or in Texas.
+/// Returns the variants of a phone number, reduced to digits and a plus sign.
+///
+/// `country` is the calling code that national numbers are assumed to have. If it is `None`, a
+/// national number matches only itself. So does a number with neither a country code nor a trunk
+/// prefix: 1512 3456789 could be in Germany, China or Texas.
 #[must_use]
 pub fn telephones(identifier: &str, country: Option<&str>) -> Vec<String> {
     understand(identifier, country).0
 }
 
-/// A telephone number with its country, in digits alone, as a column of numbers has it. None: nobody knows its country.
+/// Returns a phone number with its country code as digits only, as a numeric column stores it.
+/// Returns `None` if the country is unknown.
 #[must_use]
 pub fn whole_telephone(identifier: &str, country: Option<&str>) -> Option<String> {
     understand(identifier, country).1
 }
 
-/// All spellings, and the number with its country.
+/// Returns all variants of a phone number, and its international form if the country is known.
 fn understand(identifier: &str, country: Option<&str>) -> (Vec<String>, Option<String>) {
     let identifier = &narrow(trim(identifier));
     let digits = |text: &str| -> String {
         let dialled = text.chars().filter(|c| c.is_ascii_digit() || *c == '+');
         dialled.collect()
     };
-    // As a column's text is reduced: who has just this text there is found.
+    // Reduce the text as the database reduces the column, so that an identical stored value always
+    // matches.
     let reduced = digits(&identifier.replace("(0)", ""));
     if reduced.bytes().filter(u8::is_ascii_digit).count() < SHORTEST_NUMBER {
         return (Vec::new(), None);
@@ -86,7 +94,7 @@ fn understand(identifier: &str, country: Option<&str>) -> (Vec<String>, Option<S
         .split_once("(0)")
         .map(|(before, _)| digits(before));
     let before_zero = before_zero.as_deref();
-    // +49 (0)151, or 49 (0)151: the zero is for calls within the country.
+    // In +49 (0)151 or 49 (0)151, the zero is the trunk prefix for domestic calls.
     let begins_with_country = before_zero.is_some_and(|b| !b.is_empty() && country == Some(b));
     let with_country = identifier.starts_with('+') || identifier.starts_with("00");
     let given = if with_country || begins_with_country {
@@ -95,7 +103,7 @@ fn understand(identifier: &str, country: Option<&str>) -> (Vec<String>, Option<S
         digits(identifier)
     };
     let mut all = vec![given.clone()];
-    // (0)1512 3456789 would be a number in Texas.
+    // Without its leading zero, (0)1512 3456789 would be a number in Texas.
     if before_zero.is_none_or(|b| !b.is_empty()) {
         add(&mut all, reduced);
     }
@@ -119,7 +127,7 @@ fn understand(identifier: &str, country: Option<&str>) -> (Vec<String>, Option<S
         && let Some(area) = number.strip_prefix(code).map(str::to_owned)
     {
         let begins_with_zero = trunks.contains(&"0");
-        // The same without parentheses.
+        // Strip a trunk prefix that follows the country code without parentheses.
         let area = match area.strip_prefix('0') {
             Some(rest) if begins_with_zero => {
                 number = format!("{code}{rest}");
@@ -139,8 +147,9 @@ fn understand(identifier: &str, country: Option<&str>) -> (Vec<String>, Option<S
     }
     add(&mut all, format!("+{number}"));
     add(&mut all, format!("00{number}"));
-    // Where every number of the country begins with a zero, one that doesn't has its country, without the plus sign; and where
-    // none is so long, one that is, unless it could be one with an 8 before its area.
+    // Add the international form without a plus sign only if it cannot be a national number: either
+    // all national numbers start with a zero, or it is longer than any national number and does not
+    // start with a trunk prefix such as 8.
     let trunk = |trunk: &str| !trunk.is_empty() && number.starts_with(trunk);
     let has_country = match longest {
         Some(longest) => {
@@ -156,13 +165,14 @@ fn understand(identifier: &str, country: Option<&str>) -> (Vec<String>, Option<S
     (all, Some(number))
 }
 
-/// Whether a number, written with what stands before the area, can't be one of another country without its plus sign. No
-/// country's code begins with a zero, or with 89 as Russian mobile numbers do; and 1 is that of its own.
+/// Returns whether a number with this trunk prefix cannot be mistaken for a foreign number without
+/// its plus sign. No country code starts with 0, or with 89 as Russian mobile numbers do. The trunk
+/// prefix 1 equals its own country code.
 fn is_national(written: &str, trunk: &str) -> bool {
     written.starts_with('0') || written.starts_with("89") && trunk == "8" || trunk == "1"
 }
 
-/// As somebody is looked for who may have written it in capitals or with spaces.
+/// Normalizes an identifier for search: half-width, without whitespace, lowercase and in NFC.
 #[must_use]
 pub fn plain(text: &str) -> String {
     let narrow = narrow(text);
@@ -170,7 +180,8 @@ pub fn plain(text: &str) -> String {
     bare.flat_map(char::to_lowercase).nfc().collect()
 }
 
-/// With letters, digits and signs of the usual width: keyboards for Chinese and Japanese also write wide ones.
+/// Converts full-width letters, digits and punctuation, which Chinese and Japanese keyboards
+/// produce, to ASCII.
 fn narrow(text: &str) -> String {
     let usual = |c: char| match c {
         '\u{ff01}'..='\u{ff5e}' => char::from_u32(u32::from(c) - 0xfee0).unwrap_or(c),
@@ -179,7 +190,7 @@ fn narrow(text: &str) -> String {
     text.chars().map(usual).collect()
 }
 
-/// Without spaces around it, those that nobody sees included.
+/// Trims whitespace, including zero-width characters.
 #[must_use]
 pub fn trim(text: &str) -> &str {
     text.trim_matches(is_space)
@@ -191,7 +202,8 @@ fn add(all: &mut Vec<String>, one: String) {
     }
 }
 
-/// White space, and the marks without width that copying brings along.
+/// Returns whether `c` is whitespace or one of the zero-width characters that copying and pasting
+/// introduces.
 fn is_space(c: char) -> bool {
     c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
 }
@@ -203,7 +215,8 @@ fn is_hyphen(c: char) -> bool {
     )
 }
 
-/// What stands before the area in calls within a country, the longest first. Countries that aren't named have a zero.
+/// Returns a country's trunk prefixes (dialed before the area code in domestic calls), longest
+/// first. The default is 0.
 fn trunks(code: &str) -> &'static [&'static str] {
     match code {
         "1" | "692" => &["1", ""],
@@ -223,8 +236,9 @@ fn trunks(code: &str) -> &'static [&'static str] {
     }
 }
 
-/// How many digits the longest number has, in countries where what stands before the area is often left out: (11) 91234-5678
-/// in Brazil. Nowhere there is a number without its area as long as one with it.
+/// Returns the maximum length of a national number in countries where the trunk prefix is often
+/// omitted, such as (11) 91234-5678 in Brazil. In these countries, a number without an area code is
+/// always shorter than one with it.
 fn longest_plain(code: &str) -> Option<usize> {
     match code {
         "7" | "57" | "90" | "91" => Some(10),
@@ -273,7 +287,7 @@ mod tests {
     }
 
     fn same(one: &str, other: &str, country: Option<&str>) -> bool {
-        // What is in the table is reduced to its digits and its plus sign by the database.
+        // The database reduces the stored value to its digits and plus sign.
         let held: String = other
             .replace("(0)", "")
             .chars()
@@ -294,7 +308,7 @@ mod tests {
         ];
         for one in german {
             for other in german {
-                // By itself, nobody knows that it has its country.
+                // Without a plus sign, the input cannot be recognized as international.
                 if one != "491512345678" {
                     assert!(same(one, other, Some("49")), "{one} {other}");
                 }
@@ -334,30 +348,30 @@ mod tests {
     #[test]
     fn nobody_of_another_country_has_the_same_number() {
         for (one, other, country) in [
-            // Without a country to be written in, either may be anywhere.
+            // Without a default country, a national number could be in any country.
             ("+49 151 2345678", "0151 2345678", None),
             ("0151 2345678", "+49 151 2345678", None),
             ("+49 151 2345678", "+43 151 2345678", Some("49")),
             ("+43 151 2345678", "0151 2345678", Some("49")),
             ("0151 2345678", "+43 151 2345678", Some("49")),
-            // A number in the United States that begins as a German one does.
+            // A US number that starts like a German international number.
             ("+49 30 123456", "493 012 3456", Some("1")),
             ("+49 30 123456", "493 012 3456", None),
-            // Without its area it is somebody's in every town.
+            // Without an area code, the number exists in every town.
             ("+49 151 2345678", "2345678", Some("49")),
             ("+39 331 1234567", "0331 1234567", Some("39")),
             ("+49 151 2345678", "151 2345678", Some("49")),
             ("+55 11 91234-5678", "91234-5678", Some("55")),
             ("+351 912 345 678", "912 345 678", Some("55")),
             ("+55 11 91234-5678", "+1 191 234 5678", Some("55")),
-            // With neither a country nor a zero it may be one of another country.
+            // Without a country code or trunk prefix, the number could be foreign.
             ("+86 151 2345 6789", "1 512 345 6789", Some("86")),
             ("+55 41 91234-5678", "+41 912 34 56 78", Some("55")),
             ("+55 41 91234-5678", "41 912 345 678", Some("55")),
             ("+1 493 012 3456", "49 30 123456", Some("1")),
             ("+34 687 123 456", "687 123456", Some("34")),
             ("+7 495 123-45-67", "84 95 123 4567", Some("7")),
-            // One in Vietnam, and one in Ryazan.
+            // A number in Vietnam and a number in Ryazan, Russia.
             ("+84 912 345 678", "8 491 234-56-78", Some("7")),
         ] {
             assert!(!same(one, other, country), "{one} {other}");
@@ -375,7 +389,7 @@ mod tests {
             prop_assert_eq!(texts(&text).remove(0), text);
         }
 
-        /// Whoever is meant by one spelling is meant by each.
+        /// Every variant identifies the same data subject as the input.
         #[test]
         fn trimmed_texts_mean_the_same(text in "[a-z\u{e9}\u{eb}\u{308} ]{1,8}") {
             let form = |t: &str| narrow(trim(t)).nfc().collect::<String>();

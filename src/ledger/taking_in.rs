@@ -1,6 +1,6 @@
-//! Filing: at a gateway, and at a desk.
+//! Submits batches of requests to the ledger, from the gateway or the desk.
 //!
-//! Owns how filings are written for the ledger. Never: decides whether one is new; `functions/gateway.sql` does.
+//! This module only encodes the batch. `functions/gateway.sql` detects duplicates and conflicts.
 
 use std::time::Duration;
 
@@ -17,12 +17,12 @@ use super::pool::Call;
 use super::types::{Filed, SealedFiling};
 use crate::workflow_file::Target;
 
-/// The most filings of one call.
+/// The maximum number of submissions in one call.
 pub const MOST_FILINGS: usize = 1_000;
-/// How long a call may take.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// Types of the columns of [`Columns`], of targets and regions, and what else a function takes.
+/// Lists the parameter types of a submit query: the arrays of [`SubmissionColumns`], the targets
+/// and their regions, and any extra types.
 macro_rules! types {
     ($($more:ident),*) => {
         &[
@@ -71,12 +71,11 @@ const AT_DESK: Call = Call {
 };
 
 impl Ledger {
-    /// Takes requests in, each with a step for every target: all of them in one transaction, on the quorum when this
-    /// returns. One answer for each, in their order. Whoever gets an error asks again with the same filings, and
-    /// learns by [`Filed::Same`] of those that were taken in after all.
+    /// Submits requests in one transaction, each with a step for every target. On return, they are
+    /// replicated to the quorum. Returns one result per submission, in order.
     ///
-    /// # Errors
-    /// If the outcome isn't certain, or nothing was done: see [`LedgerError`]. `DR001`: there is no target.
+    /// After an error, retry with the same submissions: those that were stored after all return
+    /// [`SubmitResult::Duplicate`]. Fails with `DR001` if `targets` is empty.
     pub async fn file(
         &self,
         filings: &[SealedFiling],
@@ -85,11 +84,8 @@ impl Ledger {
         self.take_in(&AT_GATEWAY, filings, targets, &[]).await
     }
 
-    /// Like [`Self::file`], with an audit entry in the name of `who` for each new request. `who` can later approve only the requests
-    /// in `self_approvable`.
-    ///
-    /// # Errors
-    /// As [`Self::file`].
+    /// Like [`Self::submit`], with an audit entry in the name of `actor` for each new request.
+    /// `actor` can later approve only the requests in `self_approvable`.
     pub async fn file_audited(
         &self,
         filings: &[SealedFiling],
@@ -106,10 +102,8 @@ impl Ledger {
         .await
     }
 
-    /// The same at a desk, for `who`: that they filed it is on record.
-    ///
-    /// # Errors
-    /// As [`Self::file`].
+    /// Like [`Self::submit`], for the desk's role. Writes an audit entry in the name of `actor` for
+    /// each new request.
     pub async fn file_at_desk(
         &self,
         filings: &[SealedFiling],
@@ -162,7 +156,8 @@ impl Ledger {
     }
 }
 
-/// Filings, column by column: a thousand of them are one statement with as many parameters as one has.
+/// A batch of submissions with one array per column, so that the number of statement parameters
+/// does not depend on the batch size.
 struct Columns<'a> {
     ids: Vec<Uuid>,
     kinds: Vec<String>,
@@ -245,7 +240,7 @@ fn answers(filings: usize, rows: &[Row]) -> Result<Vec<Filed>, LedgerError> {
             };
         }
     }
-    // What was in the way of one is gone by now: nothing that can be said about it but "again".
+    // A result is missing if the conflicting row has since disappeared. The caller must retry.
     answers
         .into_iter()
         .collect::<Option<_>>()

@@ -1,6 +1,5 @@
-//! What goes into the ledger and what comes out of it.
-//!
-//! Owns types only. Nothing here holds an identifier in clear.
+//! Parameter and result types of the ledger's queries. None of them holds an identifier in
+//! plaintext.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,48 +12,47 @@ use uuid::Uuid;
 use crate::model::{Acceptance, Channel, Evidence, Finding, Kind, Omission, Outcome, State};
 use domicile_api::rights_workflow::Regime;
 
-/// A keyed hash.
+/// An HMAC-SHA256 under the workflow's hash key.
 pub type Hash = [u8; 32];
 
-/// A request as the ledger takes it: clocks computed, identifiers encrypted. Made by
-/// [`Keyring::seal`](crate::sealing::Keyring::seal).
+/// A submission as the ledger stores it, with computed deadlines and encrypted identifiers. Created
+/// by [`Keyring::encrypt_submission`](crate::encryption::Keyring::encrypt_submission).
 #[derive(Clone, PartialEq, Eq)]
 pub struct SealedFiling {
-    /// UUIDv7.
+    /// A UUIDv7.
     pub id: Uuid,
-    /// What is asked for.
     pub kind: Kind,
-    /// Under which laws.
+    /// The applicable laws.
     pub regimes: Vec<Regime>,
-    /// How it came.
     pub channel: Channel,
-    /// When the clocks began.
+    /// The time of receipt, from which the deadlines are computed.
     pub received_at: Timestamp,
-    /// Whether a person must approve it first.
+    /// Whether a user must approve the request before it is executed.
     pub needs_approval: bool,
-    /// Until when its receipt must be acknowledged.
+    /// The deadline for acknowledging receipt, if a law sets one.
     pub acknowledge_by: Option<Timestamp>,
-    /// The legal deadline.
+    /// The legal response deadline.
     pub answer_by: Timestamp,
     /// Keyed hash of all identifiers together.
     pub subject: Hash,
     /// Keyed hash of the idempotency key.
     pub idempotency: Option<Hash>,
-    /// Keyed hash of what is asked, for whom, under which laws, by which channel.
+    /// Keyed hash of the request's content, which distinguishes a duplicate from a conflict.
     pub content: Hash,
-    /// Day whose key wraps this request's key.
+    /// The day whose key wraps the request key.
     pub key_epoch: Date,
-    /// The request's key, wrapped.
+    /// The wrapped request key.
     pub wrapped_key: Vec<u8>,
-    /// The identifiers, encrypted.
+    /// The encrypted identifiers.
     pub sealed: Vec<u8>,
-    /// What the person wrote, encrypted.
+    /// The data subject's encrypted message.
     pub message: Option<Vec<u8>>,
-    /// Whether a person looks at it if nobody is found.
+    /// Whether the request goes to review if no target has a match.
     pub reviewed: bool,
-    /// Name and keyed hash of every identifier's every value.
+    /// The name and keyed hash of each identifier value.
     pub hashes: Vec<(String, Hash)>,
-    /// By which the person is found, for each of them: the first half of the keyed hash of the value without case and spaces.
+    /// For each identifier value, the first 16 bytes of the keyed hash of its normalized form. The
+    /// desk searches by these.
     pub mentions: Vec<[u8; 16]>,
 }
 
@@ -64,132 +62,124 @@ impl fmt::Debug for SealedFiling {
     }
 }
 
-/// What became of a filing. In every case the ledger's answer is on the quorum.
+/// The result of one submission. In every case, the underlying data is replicated to the quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Filed {
-    /// It is in the ledger.
+    /// The request was stored.
     New,
-    /// It was there already, with this id: the same idempotency key or id, the same content. Also what a repetition of
-    /// one's own filing gets whose first answer was lost; the id is its own then.
+    /// The request with this ID has the same idempotency key or ID, and the same content. A retry
+    /// after a lost response gets this result with its own ID.
     Same(Uuid),
-    /// Something else was filed by this idempotency key or id, with this id. Nothing was done.
+    /// The request with this ID has the same idempotency key or ID, but different content. Nothing
+    /// was stored.
     Conflict(Uuid),
 }
 
-/// What became of a change to a request.
+/// The outcome of an action on a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Changed {
-    /// Done.
     Yes,
-    /// It was so already.
     Already,
-    /// Not possible any more.
+    /// The request's current state does not allow the action.
     TooLate,
-    /// There is no such request.
     Unknown,
-    /// Who asks has filed it at a desk, and somebody else must approve it.
+    /// The acting user submitted the request, so another user must approve it.
     Own,
 }
 
-/// Where a step stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StepState {
-    /// The request waits for its approval.
+    /// The request is awaiting approval.
     Parked,
-    /// May be claimed.
+    /// A worker can claim the step.
     Ready,
-    /// A worker has it.
+    /// A worker holds the step's lease.
     Leased,
-    /// It failed and will be tried again, or it settles.
+    /// The step is waiting for a retry, or for its settle period to end.
     Waiting,
-    /// Ended, with proof.
+    /// The step finished with evidence.
     Done,
 }
 
-/// What holds up every step of a target: the target itself fails.
+/// The reason why steps at a target fail or cannot run.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct HeldUp {
-    /// One word.
+    /// A reason code.
     pub reason: String,
-    /// What is wrong, where, and what to do. Names of objects, never a value.
+    /// The problem, its location and its remedy. May name objects, but never contains data values.
     #[serde(default)]
     pub detail: String,
 }
 
-/// A step as others see it.
+/// A step as the gateway and the desk show it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct StepView {
-    /// Name of the target.
     pub target: String,
-    /// Regions whose workers may touch it.
+    /// The regions whose workers may access the target.
     pub regions: Vec<String>,
-    /// Where it stands.
     pub state: StepState,
-    /// Erased, seen absent, and to be looked at once more.
+    /// Whether the erasure was verified once, and awaits a second probe after the settle period.
     #[serde(default)]
     pub settling: bool,
-    /// How often it was claimed.
+    /// The number of times that the step was claimed.
     pub attempts: u32,
-    /// How often it failed.
     pub failures: u32,
-    /// Why it failed last, in one word.
+    /// The reason code of the last failure.
     #[serde(default)]
     pub last_failure: Option<String>,
-    /// The same in the connector's words: what is wrong, where, and what to do.
+    /// The connector's description of the last failure and its remedy.
     #[serde(default)]
     pub detail: Option<String>,
-    /// The workflow doesn't have its target any more, so nobody works on it.
+    /// Whether the target was removed from the workflow, so that no worker processes the step.
     #[serde(default)]
     pub retired: bool,
-    /// What holds it up now, if that is its target.
+    /// Set if a failure of the whole target blocks the step.
     #[serde(default)]
     pub held_up: Option<HeldUp>,
-    /// Leased: until when. Waiting: until when.
+    /// When the lease expires or the wait ends.
     #[serde(default)]
     pub due_at: Option<Timestamp>,
-    /// How it ended.
+    /// Set once the step is done.
     #[serde(default)]
     pub outcome: Option<Outcome>,
-    /// What was seen.
     #[serde(default)]
     pub evidence: Option<Evidence>,
-    /// What the target's rules leave out, so that neither outcome nor evidence speaks of it. Only of a step that ended.
+    /// The data that the target's rules omit, and that the outcome and evidence therefore do not
+    /// cover. Set only for finished steps.
     #[serde(default)]
     pub omissions: Vec<Omission>,
-    /// When it ended.
     #[serde(default)]
     pub finished_at: Option<Timestamp>,
 }
 
-/// A person's word by which something ended.
+/// A user's decision that closed a request.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Decision {
-    /// Whose: the name that the gateway knows them by.
+    /// The user's name, as authenticated by the gateway.
     pub by: String,
-    /// When, by the ledger's clock.
+    /// The time of the decision, by the ledger's clock.
     pub at: Timestamp,
-    /// What came of it, in one word, if only a person could carry it out, or refused it.
+    /// The outcome code of a request that was executed manually or refused.
     #[serde(default)]
     pub outcome: Option<String>,
-    /// Why it was refused, in one word.
+    /// The reason code of a refusal.
     #[serde(default)]
     pub reason: Option<String>,
-    /// Which section of a law permits that.
+    /// The section of the law that permits the refusal.
     #[serde(default)]
     pub section: Option<String>,
 }
 
-/// An archive that is ready: what is needed to read it.
+/// The metadata that is needed to read a finished export.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Archive {
-    /// What [`Keyring::piece_key`](crate::sealing::Keyring::piece_key) needs.
+    /// With `wrapped_key`, the input for
+    /// [`Keyring::chunk_key`](crate::encryption::Keyring::chunk_key).
     pub key_epoch: Date,
-    /// The same.
     pub wrapped_key: Vec<u8>,
-    /// Since when it is.
     pub ready_at: Timestamp,
-    /// What targets had of the person, by their names.
+    /// The exported data, ordered by target name.
     pub parts: Vec<ArchivePart>,
 }
 
@@ -199,48 +189,42 @@ impl fmt::Debug for Archive {
     }
 }
 
-/// What one target had.
+/// The part of an export that came from one target.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct ArchivePart {
-    /// The target.
     pub target: String,
-    /// The [lane](StepId::lane) of its step.
+    /// The [queue](StepId::queue) of the export step.
     pub lane: i32,
-    /// How many pieces there are.
     pub pieces: i32,
-    /// When it was exported.
     pub exported_at: Timestamp,
-    /// What the target said of it.
+    /// The evidence that the connector reported for the export.
     pub evidence: Evidence,
 }
 
-/// What became of a piece.
+/// The result of storing an export chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kept {
-    /// It is in the ledger.
     Yes,
-    /// The step is another's by now, or earlier pieces are gone in a failover. The export must begin anew.
+    /// Another worker has claimed the step, or a failover lost earlier chunks. The export must
+    /// restart.
     Lost,
-    /// The request has a gibibyte already, the most that there is room for.
+    /// The request's export has reached the limit of 1 GiB.
     Full,
 }
 
-/// A request as others see it.
+/// A request as the gateway and the desk show it. Contains no identifiers.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct RequestView {
-    /// Its id.
     pub id: Uuid,
-    /// What is asked for.
     pub kind: Kind,
-    /// Under which laws: as text, since a newer gateway may have filed it under one that this version doesn't know.
+    /// The applicable laws. Kept as strings, because a newer gateway may use a regime that this
+    /// release does not know.
     pub regimes: Vec<String>,
-    /// How it came.
     pub channel: Channel,
-    /// Where it stands.
     pub state: State,
-    /// When the clocks began.
+    /// The time of receipt, from which the deadlines are computed.
     pub received_at: Timestamp,
-    /// Until when its receipt must be acknowledged.
+    /// The deadline for acknowledging receipt, if a law sets one.
     #[serde(default)]
     pub acknowledge_by: Option<Timestamp>,
     /// The legal deadline, before any extension.
@@ -248,84 +232,77 @@ pub struct RequestView {
     /// The legal deadline after the extension.
     #[serde(default)]
     pub extended_to: Option<Timestamp>,
-    /// Why it was extended.
     #[serde(default)]
     pub extension_reason: Option<String>,
-    /// Until when its archive can be fetched.
+    /// When the export expires.
     #[serde(default)]
     pub fetch_by: Option<Timestamp>,
-    /// When it ended.
     #[serde(default)]
     pub closed_at: Option<Timestamp>,
-    /// Who ended it, if that was a person's word.
+    /// Set if a user closed or refused the request.
     #[serde(default)]
     pub decision: Option<Decision>,
-    /// It is done at every target, and waits in review since the rules leave something out that nobody has accepted.
+    /// Whether the request is done at every target, but held in review because of an unaccepted
+    /// omission.
     #[serde(default)]
     pub held: bool,
-    /// One per target; none if a person carries it out.
+    /// One step per target. Empty for requests that are executed manually.
     pub steps: Vec<StepView>,
 }
 
 impl RequestView {
-    /// The legal deadline as it stands.
+    /// Returns the legal deadline, including any extension.
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
         self.extended_to.unwrap_or(self.answer_by)
     }
 }
 
-/// Which requests to list.
+/// A filter for the gateway's request list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ListFilter {
-    /// Only of this state; absent: all that are not ended. Of ended ones only one state at a time.
+    /// The state to list. Defaults to all non-terminal states. Terminal states can be listed only
+    /// one at a time.
     pub state: Option<State>,
-    /// Only those whose deadline is before this. Not for ended ones.
+    /// If set, only requests whose deadline is before this time. Ignored for terminal states.
     pub due_before: Option<Timestamp>,
 }
 
-/// A place in a list: after this entry.
+/// A keyset pagination cursor: the sort key of the last row of the previous page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cursor {
-    /// The deadline of the last one; of ended ones, when it ended.
+    /// The row's deadline, or its closing time in a list of closed requests.
     pub at: Timestamp,
-    /// Its id.
     pub id: Uuid,
 }
 
-/// A request in a list.
+/// A request in the gateway's list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Its id.
     pub id: Uuid,
-    /// What is asked for.
     pub kind: Kind,
-    /// Under which laws: as text, since a newer gateway may have filed it under one that this version doesn't know.
+    /// The applicable laws. Kept as strings, because a newer gateway may use a regime that this
+    /// release does not know.
     pub regimes: Vec<String>,
-    /// How it came.
     pub channel: Channel,
-    /// Where it stands.
     pub state: State,
-    /// When the clocks began.
+    /// The time of receipt, from which the deadlines are computed.
     pub received_at: Timestamp,
-    /// Until when its receipt must be acknowledged.
+    /// The deadline for acknowledging receipt, if a law sets one.
     pub acknowledge_by: Option<Timestamp>,
-    /// The legal deadline as it stands.
+    /// The legal deadline, including any extension.
     pub deadline: Timestamp,
-    /// Whether it was extended.
     pub extended: bool,
-    /// When it ended.
     pub closed_at: Option<Timestamp>,
-    /// How many steps it has.
     pub steps: u32,
-    /// How many of them are done. Of a withdrawn one: none.
+    /// The number of finished steps. Always 0 for a withdrawn or unreadable request.
     pub steps_done: u32,
-    /// How many of those that are not done have failed.
+    /// The number of unfinished steps that have failed.
     pub steps_failing: u32,
 }
 
 impl Listed {
-    /// The place after this entry.
+    /// Returns the pagination cursor that continues after this row.
     #[must_use]
     pub fn cursor(&self) -> Cursor {
         Cursor {
@@ -335,50 +312,46 @@ impl Listed {
     }
 }
 
-/// A step.
+/// The primary key of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StepId {
-    /// Its request.
     pub request: Uuid,
-    /// The ledger's number for the target and its regions.
+    /// The ID of the work queue (`ledger.lane`) for the target and its regions. Negative for
+    /// exports.
     pub lane: i32,
 }
 
-/// A worker's hold on a step. Drawn at random for every claim, so that two claims of one step never have the same,
-/// also if a failover made the ledger forget the first.
+/// A worker's lease token for a step. Each claim gets a random token, so that two claims of one
+/// step always differ, even if a failover lost the first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Lease(pub Uuid);
 
-/// A step that this worker has now.
+/// A step that a worker has claimed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Claimed {
-    /// Which.
     pub step: StepId,
-    /// By what it is held.
     pub lease: Lease,
-    /// Until when, by the ledger's clock.
+    /// When the lease expires, by the ledger's clock.
     pub leased_until: Timestamp,
-    /// What is asked for.
     pub kind: Kind,
-    /// When the request was received.
     pub received_at: Timestamp,
-    /// When it was filed, by the ledger's clock.
+    /// When the request was submitted, by the ledger's clock.
     pub filed_at: Timestamp,
     /// The legal deadline.
     pub deadline: Timestamp,
-    /// How often it was claimed, this time included.
+    /// The number of claims, including this one.
     pub attempts: u32,
-    /// How often it failed before; leases that ran out included.
+    /// The number of earlier failures, including expired leases.
     pub failures: u32,
-    /// It was erased and seen absent, and is to be looked at once more.
+    /// Whether the erasure was verified once, and this claim is for the second probe.
     pub settling: bool,
-    /// What earlier claims said of its erasure, which isn't proven yet.
+    /// The evidence of erasures under earlier claims, which are not yet finally verified.
     pub erasure: Option<Evidence>,
-    /// What [`Keyring::open`](crate::sealing::Keyring::open) needs.
+    /// With `wrapped_key` and `ciphertext`, the input for
+    /// [`Keyring::decrypt_identifiers`](crate::encryption::Keyring::decrypt_identifiers).
     pub key_epoch: Date,
-    /// The same.
     pub wrapped_key: Vec<u8>,
-    /// The same.
+    /// The encrypted identifiers.
     pub sealed: Vec<u8>,
 }
 
@@ -394,199 +367,192 @@ impl fmt::Debug for Claimed {
     }
 }
 
-/// What became of a claimed step.
+/// A worker's report on a step that it claimed.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Finished {
-    /// Which.
     pub step: StepId,
-    /// The hold on it.
     pub lease: Lease,
-    /// What became of it.
     pub how: How,
-    /// Of one that isn't done: what was said of erasures that nothing proves yet, for whoever claims it next. None: what
-    /// was kept before stays.
+    /// For a step that is not done, the evidence of unverified erasures, which the next claim
+    /// receives. `None` keeps the stored evidence.
     pub erased: Option<Evidence>,
-    /// The [rules](crate::workflow_file::Target::rules) by which it was carried out.
+    /// The [digest](crate::workflow_file::Target::rules_digest) of the rules that the worker
+    /// applied.
     pub rules: Option<Arc<str>>,
 }
 
-/// What became of a claimed step.
+/// The result of one attempt at a step.
 #[derive(Clone, Debug, PartialEq)]
 pub enum How {
-    /// It ended. Without evidence it doesn't, and is tried again.
+    /// The step is complete. If the evidence is empty, the step is retried instead.
     Done(Outcome, Evidence),
-    /// Erased and seen absent; to be looked at once more after this time.
+    /// The erasure was verified, and must be probed again after the settle period.
     Settle {
-        /// How long.
+        /// The settle period.
         after: std::time::Duration,
-        /// What was said of the erasure, to be given to whoever looks again.
+        /// The evidence of the erasure, which the next claim receives.
         erasure: Evidence,
     },
-    /// It failed; to be done again from the beginning after this time.
+    /// The attempt failed, and the step restarts after a delay.
     Retry {
-        /// How long.
         after: std::time::Duration,
-        /// Why, in at most 64 lower-case letters, digits and `-`.
+        /// A reason code of at most 64 lowercase letters, digits and `-`.
         reason: &'static str,
-        /// The same in words for a person: names of objects, never a value. Of more than 500 characters the rest is cut off.
+        /// A description that may name objects, but never contains data values. Truncated to 500
+        /// characters.
         detail: String,
     },
-    /// Given back untouched, as by a worker that stops. Counts as no attempt.
+    /// The step is returned unprocessed, for example by a worker that is shutting down. Does not
+    /// count as an attempt.
     Release,
 }
 
-/// Requests of one state.
+/// Counts of the open requests in one state.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct RequestCount {
-    /// Which.
     pub state: State,
-    /// How many.
     pub count: u64,
-    /// The earliest deadline.
     #[serde(default)]
     pub nearest_deadline: Option<Timestamp>,
-    /// How many are past their deadline.
+    /// The number of requests that are past their deadline.
     pub overdue: u64,
-    /// How many have less than a day left; those overdue included.
+    /// The number of requests that are due within a day, including overdue ones.
     pub within_day: u64,
-    /// Less than seven days.
+    /// Like `within_day`, for 7 days.
     pub within_week: u64,
-    /// Less than thirty days.
+    /// Like `within_day`, for 30 days.
     pub within_month: u64,
 }
 
-/// Requests of one kind and state.
+/// Counts of the open requests of one kind and state.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct KindCount {
-    /// The kind.
     pub kind: Kind,
-    /// The state.
     pub state: State,
-    /// How many.
     pub count: u64,
-    /// How many are past their deadline.
+    /// The number of requests that are past their deadline.
     pub overdue: u64,
 }
 
-/// What batches of a target took: sums over those of `n` steps that took `t` seconds.
+/// Timing statistics over a target's batches, where each batch processed `n` steps in `t` seconds.
+/// `time / weight` estimates the seconds per step.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Spent {
-    /// Of `t·n`.
+    /// The sum of `t·n`.
     pub time: f64,
-    /// Of `n·n`.
+    /// The sum of `n·n`.
     pub weight: f64,
-    /// The longest `t`.
+    /// The maximum of `t`.
     pub longest: f64,
-    /// Steps that ended within a minute of their request's filing.
+    /// The number of steps that finished within a minute of their request's submission.
     pub fresh: f64,
 }
 
-/// Steps of one target, of requests that are not ended.
+/// Counts of the open requests' steps at one target.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct StepCount {
-    /// The target.
     pub target: String,
-    /// Regions whose workers may touch it. After a change of these, older steps are counted apart.
+    /// The regions whose workers may access the target. After these change, older steps are counted
+    /// separately.
     pub regions: Vec<String>,
-    /// These are exports, and not erasures.
+    /// Whether these are export steps rather than erasure steps.
     #[serde(default)]
     pub exports: bool,
-    /// Wait for their request's approval.
+    /// Steps whose request awaits approval.
     pub parked: u64,
-    /// May be claimed.
+    /// Steps that can be claimed.
     pub ready: u64,
-    /// In a worker's hands.
+    /// Steps that a worker holds.
     pub leased: u64,
-    /// Failed, and will be tried again.
+    /// Failed steps that wait for a retry.
     pub waiting: u64,
-    /// To be looked at once more.
+    /// Steps that wait for their second probe.
     pub settling: u64,
-    /// Done, while another step of the request isn't.
+    /// Finished steps of requests that are still open.
     pub done: u64,
-    /// Have failed, and are not done; all that wait, if it is the target that fails.
+    /// Unfinished steps that have failed. If the whole target fails, all steps that wait for it.
     pub failing: u64,
-    /// Have failed, are not done, and less than a fifth of their time is left: for a person to look at.
+    /// Failing steps with less than a fifth of their time to the deadline left. These need
+    /// attention.
     pub raised: u64,
-    /// Past their deadline.
+    /// Unfinished steps that are past their deadline.
     pub overdue: u64,
-    /// The earliest deadline of one that isn't done.
+    /// The earliest deadline of an unfinished step.
     #[serde(default)]
     pub nearest_deadline: Option<Timestamp>,
-    /// When the oldest of those that aren't done was received.
+    /// The earliest time of receipt of an unfinished step.
     #[serde(default)]
     pub oldest_received: Option<Timestamp>,
-    /// What holds all of them up, if that is the target.
+    /// Set if a failure of the whole target blocks the steps.
     #[serde(default)]
     pub held_up: Option<HeldUp>,
-    /// Why one of those failed that have failed by themselves.
+    /// An example of an individual step's failure.
     #[serde(default)]
     pub last_failure: Option<HeldUp>,
-    /// The workflow doesn't have the target any more, and requests wait for it.
+    /// Whether the target was removed from the workflow while requests still wait for it.
     #[serde(default)]
     pub retired: bool,
 }
 
-/// Requests that ended in one way.
+/// The number of closed requests in one terminal state.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct EndedCount {
-    /// Which.
     pub state: State,
-    /// How many.
     pub count: u64,
 }
 
-/// What a worker found in the rules of a target.
+/// A finding that a worker reported about a target's rules.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct RuleFinding {
-    /// The target.
     pub target: String,
     /// The worker's region.
     pub region: String,
-    /// What was found.
     #[serde(flatten)]
     pub finding: Finding,
-    /// Why somebody has accepted it, if it is something that the rules leave out.
+    /// Set if the finding is an accepted omission.
     #[serde(default)]
     pub accepted: Option<Acceptance>,
 }
 
-/// What is not ended, counted.
+/// A snapshot of the ledger's open requests, steps and findings.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Counts {
-    /// When, by the ledger's clock.
+    /// The time of the snapshot, by the ledger's clock.
     pub at: Timestamp,
-    /// By state; a state without requests isn't there.
+    /// Open requests by state. States without requests are omitted.
     pub requests: Vec<RequestCount>,
-    /// Those of them that aren't deletions, by kind and state.
+    /// Open requests other than erasures, by kind and state.
     #[serde(default)]
     pub others: Vec<KindCount>,
-    /// Those that ended within a day, by how.
+    /// Requests that closed within the last day, by state.
     #[serde(default)]
     pub ended: Vec<EndedCount>,
-    /// By target.
+    /// Steps by target.
     pub steps: Vec<StepCount>,
-    /// What workers found in the rules of targets.
+    /// The findings that workers reported about the targets' rules.
     #[serde(default)]
     pub findings: Vec<RuleFinding>,
-    /// How many requests are done at every target, and wait in review since the rules leave something out.
+    /// The number of requests that are done at every target, but held in review because of an
+    /// unaccepted omission.
     #[serde(default)]
     pub held: u64,
     /// Days whose keys are still needed.
     pub epochs: Vec<Date>,
-    /// Nothing was ever filed: no request, open or ended, and nobody remembered as erased.
+    /// Whether the ledger has no open requests, no closed requests and no hashes of erased data
+    /// subjects.
     #[serde(default)]
     pub empty: bool,
 }
 
 impl Counts {
-    /// How many requests are not ended.
+    /// Returns the number of open requests.
     #[must_use]
     pub fn open(&self) -> u64 {
         self.requests.iter().map(|r| r.count).sum()
     }
 
-    /// How many requests wait for a person since nobody was found, and not since it is theirs to carry out, or since the rules leave
-    /// something out.
+    /// Returns the number of requests that are in review because no target had a match. Excludes
+    /// manually executed and held requests.
     #[must_use]
     pub fn nobody_found(&self) -> u64 {
         let in_review = self
@@ -603,7 +569,7 @@ impl Counts {
         in_review.sum::<u64>().saturating_sub(others)
     }
 
-    /// The earliest legal deadline of a request that isn't ended.
+    /// Returns the earliest legal deadline of an open request.
     #[must_use]
     pub fn nearest_deadline(&self) -> Option<Timestamp> {
         self.requests

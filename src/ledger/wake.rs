@@ -1,8 +1,9 @@
-//! Telling workers that there is something to do, and hearing of it.
+//! Wakes workers through `LISTEN`/`NOTIFY` when there is new work.
 //!
-//! Owns the channel. A notification is only a hint: workers also look by themselves, slowly.
-//! Never: notifies in a transaction that files or claims. PostgreSQL holds one lock over all notifying transactions of
-//! the server until each has committed, and theirs wait for the quorum: everybody would file one after the other.
+//! A notification is only a hint, and workers also poll at a slow rate. `NOTIFY` is never sent in a
+//! transaction that submits or claims. PostgreSQL holds one server-wide lock for a notifying
+//! transaction until it has committed, including its wait for the quorum, so all submissions would
+//! be serialized.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +13,14 @@ use tokio::task::JoinHandle;
 
 use super::connect::Route;
 
-/// Between two notifications at least.
+/// The minimum time between two notifications.
 const QUIET: Duration = Duration::from_millis(5);
-/// Between two attempts to connect.
+/// The delay between connection attempts.
 const PAUSE: Duration = Duration::from_millis(250);
-/// One statement.
+/// The timeout of one statement.
 const LIMIT: Duration = Duration::from_secs(3);
 
-/// Tells workers, by a connection of its own. Its task ends with it.
+/// Notifies workers over a dedicated connection. Dropping it stops its background task.
 pub struct Waker {
     work: Arc<Notify>,
     task: JoinHandle<()>,
@@ -38,7 +39,7 @@ impl Waker {
         Self { work, task }
     }
 
-    /// There is something to do. Returns at once; many calls in a short time are one notification.
+    /// Schedules a notification and returns immediately. Calls in quick succession are coalesced.
     pub fn wake(&self) {
         self.work.notify_one();
     }
@@ -52,20 +53,21 @@ async fn tell(route: Arc<Route>, work: Arc<Notify>) {
             link = match route.connect(0, None).await {
                 Ok(link) => Some(link),
                 Err(_) => {
-                    // Nobody would hear it now; whoever connects looks by himself first.
+                    // Drop the notification: workers cannot be listening either, and they poll when
+                    // they reconnect.
                     tokio::time::sleep(PAUSE).await;
                     continue;
                 }
             };
         }
         if let Some(connected) = &link {
-            // Nothing in it is worth waiting for the disk.
+            // A notification does not need to be durable.
             let sql = "SET synchronous_commit = off; NOTIFY rights_work";
             let notified = tokio::time::timeout(LIMIT, connected.client.batch_execute(sql)).await;
             if !matches!(notified, Ok(Ok(()))) {
                 link = None;
                 route.leave();
-                // Once more, by another connection.
+                // Retry on a new connection.
                 work.notify_one();
                 tokio::time::sleep(PAUSE).await;
             }
@@ -74,7 +76,7 @@ async fn tell(route: Arc<Route>, work: Arc<Notify>) {
     }
 }
 
-/// Hears that there is something to do. Its task ends with it.
+/// Receives work notifications on a dedicated connection. Dropping it stops its background task.
 pub struct Listener {
     work: Arc<Notify>,
     task: JoinHandle<()>,
@@ -93,8 +95,9 @@ impl Listener {
         Self { work, task }
     }
 
-    /// Returns once there may be something to do: after a notification since the last call, and whenever the
-    /// connection was made anew, since some may have been missed. To be awaited beside a slow clock.
+    /// Waits until there may be new work: a notification has arrived since the last call, or the
+    /// connection was reopened and notifications may have been missed. Callers should also poll at
+    /// a slow rate.
     pub async fn heard(&self) {
         self.work.notified().await;
     }

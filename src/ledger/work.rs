@@ -1,6 +1,7 @@
-//! What a worker does: claims, keeps, finishes, forgets. And what an observer does: counts.
+//! Worker queries that claim, renew and finish steps, publish the workflow's configuration and run
+//! maintenance. Also contains the observer's count query.
 //!
-//! Owns the calls. Never: ends a step without evidence.
+//! A step is never marked as done without evidence.
 
 use std::borrow::Borrow;
 use std::time::Duration;
@@ -115,19 +116,21 @@ const COUNTS: Call = Call {
     limit: Duration::from_secs(20),
 };
 
-/// Steps and requests that one transaction changes at most, where there may be a million.
+/// The maximum number of steps or requests that a bulk update changes in one transaction. The
+/// backlog can have a million.
 pub const CHANGED_AT_ONCE: u64 = 2_000;
-/// Records that are removed in one transaction.
+/// The batch size for purging closed requests.
 const FORGOTTEN_AT_ONCE: i32 = 2_000;
-/// Without evidence, a step is tried again after this time: the connector is broken, and somebody should see it.
+/// The retry delay after a result without valid evidence. Such a result is a connector bug, which
+/// the retries make visible.
 const UNPROVEN_AFTER: f64 = 60.0;
 
 impl Ledger {
-    /// Claims up to `most` steps of a target for a worker in this region, the earliest deadline first; those included
-    /// whose lease ran out. Not on the quorum when this returns, and need not be: see `worker.claim`.
+    /// Claims up to `limit` erasure steps of a target for a worker in `region`, earliest deadline
+    /// first. Includes steps whose lease has expired.
     ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// The commit does not wait for the quorum. The SQL function `ledger.claim` explains why that
+    /// is safe.
     pub async fn claim(
         &self,
         target: &str,
@@ -148,10 +151,8 @@ impl Ledger {
             .collect()
     }
 
-    /// Keeps leases for this long from now. For each, in their order: whether it is still held.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Extends leases to the given duration from now. Returns for each lease, in order, whether it
+    /// is still held.
     pub async fn renew(
         &self,
         held: &[(StepId, Lease)],
@@ -170,13 +171,13 @@ impl Ledger {
         counted(held.len(), &rows)
     }
 
-    /// Says what became of claimed steps, all in one transaction, on the quorum when this returns. For each, in their
-    /// order: whether it counts; it doesn't if the lease is another's by now, or if this is a repetition. A request
-    /// whose last step is done is closed thereby: its key and its identifiers' ciphertext are gone, their keyed hashes
-    /// on the list of who was erased.
+    /// Records the results of claimed steps in one transaction, which is replicated to the quorum
+    /// on return. Returns for each result, in order, whether it was accepted. A result is ignored
+    /// if its lease was lost or it was already recorded.
     ///
-    /// # Errors
-    /// See [`LedgerError`]. Then nothing is certain, and the same may be said again.
+    /// Finishing a request's last step closes the request: its key and encrypted identifiers are
+    /// deleted, and their keyed hashes are added to `ledger.erased`. After an error the outcome is
+    /// unknown, and the call can be retried.
     pub async fn finish<F: Borrow<Finished>>(
         &self,
         results: &[F],
@@ -212,11 +213,9 @@ impl Ledger {
         counted(results.len(), &rows)
     }
 
-    /// Says what is wrong with a target as a whole, as a worker of this region finds it; it counts for `lasts`. None: it
-    /// works. Whoever looks at its steps is told.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Reports a failure (reason code and detail) of a whole target, as observed from `region`. The
+    /// target's steps show the failure until `ttl` expires. `None` reports that the target is
+    /// healthy.
     pub async fn tell(
         &self,
         target: &str,
@@ -232,10 +231,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Says how long batches took the workers of this region since they said so last.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Reports the timing of a target's batches in `region` since the last report.
     pub async fn pace(&self, target: &str, region: &str, spent: Spent) -> Result<(), LedgerError> {
         let of: [&(dyn ToSql + Sync); 6] = [
             &target,
@@ -249,12 +245,11 @@ impl Ledger {
         Ok(())
     }
 
-    /// Says which targets the workflow has, as of a revision of it; an older one than the ledger knows changes nothing, unless nobody
-    /// has said that one for five minutes. Open
-    /// requests get a step for those that they lack, or that have other rules now, when they are approved, or when they would close.
+    /// Publishes the workflow's targets as of `revision`. A revision older than the ledger's is
+    /// ignored, unless no worker has published the ledger's revision for five minutes.
     ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Open requests get steps for new targets, and for targets with changed rules, when they are
+    /// approved or are about to close.
     pub async fn adopt(&self, revision: i64, targets: &[Target]) -> Result<(), LedgerError> {
         let (names, regions) = steps(targets);
         let rules: Vec<String> = targets.iter().map(Target::rules).collect();
@@ -264,11 +259,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Says what somebody has accepted that the rules leave out, as of a revision of the workflow. If the ledger knows another one,
-    /// this changes nothing.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Publishes the workflow's accepted omissions as of `revision`. Ignored if the ledger has a
+    /// different revision.
     pub async fn accept(
         &self,
         revision: i64,
@@ -280,11 +272,11 @@ impl Ledger {
         Ok(())
     }
 
-    /// Says what a worker of this region found in a target's [rules](Target::rules), in place of what it found before. `rules`: none if
-    /// the worker knows no revision of the workflow. Whether it counts: the ledger may know other rules by now, or not these yet.
+    /// Replaces the findings that workers in `region` have reported for a target. `rules_digest` is
+    /// the [digest](Target::rules_digest) of the inspected rules, or `None` if the worker knows no
+    /// revision of the workflow.
     ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Returns false, and stores nothing, if the ledger has a different digest for the target.
     pub async fn report(
         &self,
         target: &str,
@@ -297,39 +289,29 @@ impl Ledger {
         Ok(rows.first().ok_or_else(not_understood)?.try_get(0)?)
     }
 
-    /// Lets requests go on that were held since the rules left something out, if they don't any more or somebody has accepted it: up
-    /// to [`CHANGED_AT_ONCE`]. How many; if any, to be called again.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Resumes up to [`UPDATE_BATCH_SIZE`] held requests, once all omissions are covered or
+    /// accepted. Returns their number. Call it again until that is 0.
     pub async fn resume(&self) -> Result<u64, LedgerError> {
         self.number(&RESUME, &[&at_once()]).await
     }
 
-    /// Has everything that failed at a target tried at once, since the cause may be mended: up to [`CHANGED_AT_ONCE`] steps.
-    /// How many; if as many, to be called again.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Makes up to [`UPDATE_BATCH_SIZE`] failed steps of a target due immediately, because the
+    /// cause may have been fixed. Returns their number. Call it again if the batch was full.
     pub async fn hurry(&self, target: &str) -> Result<u64, LedgerError> {
         self.number(&HURRY, &[&target, &at_once()]).await
     }
 
-    /// Ends open requests that were filed before a person went on without lost keys, as many as one transaction should. How
-    /// many; to be called again while there are any.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Closes one batch of open requests that were submitted before an administrator accepted the
+    /// loss of their keys. Returns their number. Call it again until that is 0.
     pub async fn give_up(&self, lost: &LostKeys) -> Result<u64, LedgerError> {
         let of: [&(dyn ToSql + Sync); 3] = [&lost.day, &lost.accepted_at, &at_once()];
         self.number(&GIVE_UP, &of).await
     }
 
-    /// Removes records of requests that ended more than so many months ago, as many as one transaction should; says
-    /// how many. To be called again while there are any. The list of who was erased stays.
+    /// Deletes one batch of requests that closed more than `months` months ago, and returns their
+    /// number. Call it again until that is 0. The hashes in `ledger.erased` are kept.
     ///
-    /// # Errors
-    /// See [`LedgerError`]. `DR003`: less than a month.
+    /// Fails with `DR003` if `months` is 0.
     pub async fn forget_old(&self, months: u32) -> Result<u64, LedgerError> {
         let months = i32::try_from(months).unwrap_or(i32::MAX);
         self.number(&FORGET, &[&months, &FORGOTTEN_AT_ONCE]).await
@@ -348,10 +330,7 @@ impl Ledger {
         u64::try_from(number).map_err(|_| not_understood())
     }
 
-    /// Counts what is not ended. For observers.
-    ///
-    /// # Errors
-    /// See [`LedgerError`].
+    /// Returns counts of the open requests and their steps. Requires the observer's privileges.
     pub async fn counts(&self) -> Result<Counts, LedgerError> {
         let rows = self.pool.rows(&COUNTS, &[]).await?;
         let row = rows.first().ok_or_else(not_understood)?;
@@ -363,7 +342,7 @@ pub(super) fn at_once() -> i32 {
     i32::try_from(CHANGED_AT_ONCE).unwrap_or(i32::MAX)
 }
 
-/// A result, in the words of `worker.conclude`.
+/// A step result, encoded as arguments for `worker.conclude`.
 struct Said<'a> {
     how: &'static str,
     seconds: f64,
@@ -389,7 +368,7 @@ impl<'a> Said<'a> {
             evidence: erased.filter(|e| !e.0.is_empty()),
         };
         match &finished.how {
-            // The ledger would refuse it, and the whole batch with it.
+            // The ledger would reject empty evidence, and with it the whole batch.
             How::Done(_, evidence) if evidence.0.is_empty() => Self {
                 seconds: UNPROVEN_AFTER,
                 reason: Some("no-evidence"),
@@ -410,7 +389,7 @@ impl<'a> Said<'a> {
                         evidence,
                         ..only("done")
                     },
-                    // Nor does the ledger take a law without a section.
+                    // The ledger also rejects a legal exception without a section.
                     Outcome::Excepted { section } if section.is_empty() => Self {
                         seconds: UNPROVEN_AFTER,
                         reason: Some("no-section"),
@@ -425,7 +404,8 @@ impl<'a> Said<'a> {
                         evidence,
                         ..only("done")
                     },
-                    // Only a person's word does the first, by way of the gateway, and [`Ledger::deliver`] the second.
+                    // Neither is the outcome of an erasure. Users retire steps through the gateway,
+                    // and `Ledger::complete_export` finishes exports.
                     Outcome::Retired | Outcome::Exported => Self {
                         seconds: UNPROVEN_AFTER,
                         reason: Some("no-erasure"),
@@ -453,7 +433,8 @@ impl<'a> Said<'a> {
     }
 }
 
-/// A reason as the ledger takes it: one bad word would make it refuse the whole batch, again and again.
+/// Replaces a malformed reason code with `other`. A single malformed code would make the ledger
+/// reject the whole batch on every retry.
 fn fit(reason: &'static str) -> &'static str {
     let letters = reason.starts_with(|c: char| c.is_ascii_lowercase());
     let word = reason

@@ -1,8 +1,9 @@
-//! What the operator made of a workflow, as gateways and workers read it: `workflow.json`.
+//! Defines `workflow.json`, the resolved workflow that the operator writes and that gateways and
+//! workers read.
 //!
-//! Owns its form. An unknown field is no error: a pod may be older than the operator that wrote it.
-//! An older worker must not ignore a field of a target, though: see [`Workflow::to_json`].
-//! Never: holds a secret; credentials are files beside it (`api::names::rights::paths`).
+//! Unknown fields are ignored, because a pod may be older than the operator. An older worker must
+//! not ignore a field of a target, though: see [`Workflow::to_json`]. The file contains no secrets.
+//! Credentials are mounted as separate files.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,38 +25,38 @@ use domicile_shared::postgres::Database;
 
 pub use domicile_api::rights_targets::{KafkaCluster, ObjectStore, Service};
 
-/// What a target is.
+/// A target's type and type-specific configuration.
 pub type System = rights_targets::System<Database>;
 
-/// A workflow, resolved.
+/// A RightsWorkflow with all references resolved.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Workflow {
     /// Name of the RightsWorkflow.
     pub name: String,
-    /// Its namespace.
     pub namespace: String,
-    /// The laws that requests may be filed under.
+    /// The laws under which requests may be submitted.
     pub regimes: Vec<Regime>,
     /// Names of identifiers that requests may carry.
     pub identifiers: Vec<String>,
-    /// Service objective in seconds.
+    /// The service level objective for completing a request, in seconds.
     pub promptness_seconds: i32,
-    /// How many months the record of a closed request is kept.
+    /// The retention period of closed requests, in months.
     pub closed_requests_months: i32,
-    /// Which state of the workflow this is: a later one has a higher number, also if the workflow was deleted and made anew.
+    /// Increases with every change to the workflow, even if the workflow is deleted and recreated.
     #[serde(default)]
     pub revision: i64,
-    /// What becomes of requests under which nobody is found.
+    /// How to handle requests for which no target has a match.
     #[serde(default)]
     pub nobody_found: NobodyFound,
-    /// What somebody has accepted that the rules of targets leave out.
+    /// The omissions in the targets' rules that an administrator has accepted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub accepted_omissions: Vec<AcceptedOmission>,
-    /// All keys of requests filed before this were lost, and a person has decided to go on without them.
+    /// When an administrator accepted the loss of all keys. Requests that were submitted earlier
+    /// are unreadable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys_lost_at: Option<Timestamp>,
-    /// The same where the keys of some days only were lost: when that was decided, for each.
+    /// Like `keys_lost_at`, for the keys of individual days.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lost_days: BTreeMap<Date, Timestamp>,
     /// Request kinds that need two-person approval when staff submit them (`spec.desk.secondPerson`).
@@ -64,18 +65,17 @@ pub struct Workflow {
     /// Whether the workflow has a desk. If so, closed requests keep a contact address until the final response is recorded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_desk: bool,
-    /// Where the ledger is.
+    /// The connection parameters of the ledger.
     pub ledger: Database,
-    /// Every target.
     pub targets: Vec<Target>,
 }
 
-/// Keys that a person has decided to go on without.
+/// A loss of keys that an administrator has accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LostKeys {
-    /// The day whose key it is; none: all.
+    /// The day whose key was lost, or `None` if all keys were lost.
     pub day: Option<Date>,
-    /// When they decided: what was filed later is sealed with another.
+    /// When the loss was accepted. Later submissions are encrypted with a new key.
     pub accepted_at: Timestamp,
 }
 
@@ -99,7 +99,8 @@ struct WorkflowFile {
 }
 
 impl Workflow {
-    /// Whether another user must approve such a request when a staff member submits it. Empty `regimes` means all of the workflow's.
+    /// Returns whether another user must approve such a request when a staff member submits it.
+    /// Empty `regimes` means all of the workflow's.
     #[must_use]
     pub fn requires_second_person(&self, kind: Kind, regimes: &[Regime]) -> bool {
         let listed = self.second_person.contains(&match kind {
@@ -118,13 +119,12 @@ impl Workflow {
 
     /// Serializes the workflow as `workflow.json`.
     ///
-    /// Old and new pods read the same file during a rolling upgrade, and old pods ignore unknown fields. Targets that
-    /// [use format 2](Target::uses_v2_features) therefore appear only under [`V2_KEY`]. An old worker sees them as removed and
-    /// stops processing them. It also sees revision 0, so it does not publish its incomplete target list to the ledger, and
-    /// requests keep waiting for the hidden targets. If an old gateway submits a request without their steps, the ledger adds them.
-    ///
-    /// # Errors
-    /// None at present: every field can be serialized.
+    /// Old and new pods read the same file during a rolling upgrade, and old pods ignore unknown
+    /// fields. Targets that [use format 2](Target::uses_v2_features) therefore appear only under
+    /// [`V2_KEY`]. An old worker sees them as removed and stops processing them. It also sees
+    /// revision 0, so it does not publish its incomplete target list to the ledger, and requests
+    /// keep waiting for the hidden targets. If an old gateway submits a request without their
+    /// steps, the ledger adds them.
     pub fn to_json(&self) -> serde_json::Result<String> {
         let mut v1 = self.clone();
         v1.targets.retain(|target| !target.uses_v2_features());
@@ -136,9 +136,6 @@ impl Workflow {
     }
 
     /// Parses `workflow.json` in either format.
-    ///
-    /// # Errors
-    /// If the text is not a workflow.
     pub fn from_json(text: &str) -> serde_json::Result<Self> {
         let WorkflowFile { v1, v2 } = serde_json::from_str(text)?;
         Ok(match v2 {
@@ -151,7 +148,7 @@ impl Workflow {
         })
     }
 
-    /// Keys without which requests may be open that nobody can read.
+    /// Returns the accepted key losses, which may have left open requests unreadable.
     pub fn lost_keys(&self) -> impl Iterator<Item = LostKeys> {
         let all = self.keys_lost_at.map(|at| (None, at));
         let days = self.lost_days.iter().map(|(day, at)| (Some(*day), *at));
@@ -165,26 +162,26 @@ impl Workflow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Target {
-    /// Its name.
     pub name: String,
-    /// The Regions whose workers may touch it.
+    /// The Regions whose workers may access the target.
     pub regions: Vec<String>,
-    /// Seconds after which it is probed once more; 0: not.
+    /// The delay before a second probe, in seconds. 0 disables the second probe.
     #[serde(default)]
     pub settle_seconds: i32,
-    /// Days that erased data may live on in copies that the target makes of itself.
+    /// The number of days for which erased data may remain in the target's own replicas, snapshots
+    /// and backups.
     #[serde(default)]
     pub residue_days: Option<i32>,
     /// Columns and fields that are kept out of exports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub withhold: Vec<String>,
-    /// What it is.
     pub system: System,
 }
 
 impl Target {
-    /// Whether the target uses a field that format 1 workers (commit 19dc5ed and earlier) would ignore. Every new field that
-    /// changes how a target is erased or exported must be checked here.
+    /// Returns whether the target uses a field that format 1 workers (commit 19dc5ed and earlier)
+    /// would ignore. Every new field that changes how a target is erased or exported must be
+    /// checked here.
     #[must_use]
     pub fn uses_v2_features(&self) -> bool {
         let table_rules: &[TableErasure] = match &self.system {
@@ -197,8 +194,11 @@ impl Target {
         !self.withhold.is_empty() || table_rules.iter().any(is_v2)
     }
 
-    /// A digest of what is a person's there, and of which system it is: what was done by other rules has to be done again.
-    /// The same for the same rules in every release, or each upgrade would have all open requests looked through anew.
+    /// Returns a digest of the target's rules and of the system that they apply to. A step that was
+    /// done under another digest must be repeated.
+    ///
+    /// The digest must be stable across releases, or every upgrade would re-execute all open
+    /// requests.
     #[must_use]
     pub fn rules(&self) -> String {
         let mut rules = self.system.rules(|store| json!(store.place()));
@@ -211,10 +211,7 @@ impl Target {
     }
 }
 
-/// Reads the file.
-///
-/// # Errors
-/// If it isn't there or isn't what it should be: which, and where.
+/// Reads and parses `workflow.json`.
 pub fn read(path: &Path) -> anyhow::Result<Workflow> {
     let text = std::fs::read_to_string(path)
         .with_context(|| format!("failed to read {}", path.display()))?;
@@ -313,7 +310,7 @@ mod tests {
         assert_ne!(digest(&["keys.key"]), digest(&["keys.value"]));
     }
 
-    /// If this changes, every open request is looked through anew after an upgrade.
+    /// If this digest changes, an upgrade re-executes every open request.
     #[test]
     fn rules_are_the_same_in_every_release() {
         assert_eq!(

@@ -1,6 +1,7 @@
-//! The key under which a copy of a person's data lies in the ledger: their request's own.
+//! Encrypts the chunks of an export with the request's key.
 //!
-//! Owns what binds a piece to its place, so that none can be put into another's. Never: leaves the request's key to anybody.
+//! Each chunk is bound to its request, queue and index, so that chunks cannot be swapped or
+//! reordered. The request key is never exposed to callers.
 
 use jiff::civil::Date;
 use ring::aead::LessSafeKey;
@@ -9,7 +10,7 @@ use zeroize::Zeroizing;
 
 use super::{Keyring, SecrecyError, bound, decrypt, encrypt};
 
-/// Encrypts and decrypts pieces of one request.
+/// Encrypts and decrypts the export chunks of one request.
 pub struct PieceKey {
     key: LessSafeKey,
     request: Uuid,
@@ -22,10 +23,8 @@ impl std::fmt::Debug for PieceKey {
 }
 
 impl Keyring {
-    /// The key for the pieces of a request.
-    ///
-    /// # Errors
-    /// If its day's key isn't there, or the wrapped key isn't of this request or was changed.
+    /// Unwraps a request's key for use on its export. Fails if the epoch key is unavailable, or if
+    /// the wrapped key was modified or belongs to another request.
     pub fn piece_key(
         &self,
         request: Uuid,
@@ -38,18 +37,13 @@ impl Keyring {
 }
 
 impl PieceKey {
-    /// Encrypts the piece of this number of what a step exports.
-    ///
-    /// # Errors
-    /// If the system gives no random bytes.
+    /// Encrypts chunk `index` of the export step in `queue`.
     pub fn seal(&self, lane: i32, number: i32, piece: &[u8]) -> Result<Vec<u8>, SecrecyError> {
         encrypt(&self.key, piece, &self.place(lane, number))
     }
 
-    /// Decrypts it.
-    ///
-    /// # Errors
-    /// If it was changed, or belongs elsewhere.
+    /// Decrypts a chunk. Fails if it was modified, or was encrypted for another request or
+    /// position.
     pub fn open(
         &self,
         lane: i32,

@@ -1,4 +1,4 @@
-//! Sealing and opening, with keys in files as the kubelet leaves them.
+//! Tests encryption and hashing with key files in a temporary directory.
 
 use proptest::prelude::*;
 
@@ -122,7 +122,7 @@ fn what_somebody_wrote_opens_with_their_request_alone() {
     let open = |id| keyring.open_message(id, sealed.key_epoch, &sealed.wrapped_key, &message);
     assert_eq!(open(wrote.id).unwrap().0, text);
     assert!(open(Uuid::now_v7()).is_err());
-    // Who writes something else asks for something else.
+    // The message is part of the content hash.
     assert_ne!(sealed.content, seal(&keyring, &plain).content);
 }
 
@@ -142,7 +142,7 @@ fn nothing_opens_for_another_request_or_another_day() {
     let mut wrong = one.clone();
     wrong.key_epoch = day("2026-11-28");
     assert_eq!(open(&keyring, &wrong), Err(SecrecyError::Sealed));
-    // The same person is the same by hash, and by nothing else.
+    // Two requests for the same data subject share their hashes, but not their keys.
     assert_eq!((one.subject, one.hashes), (two.subject, two.hashes));
     assert_ne!(one.wrapped_key[1..], two.wrapped_key[1..]);
 }
@@ -189,26 +189,26 @@ fn a_new_key_is_used_without_a_restart_and_a_destroyed_one_opens_nothing() {
     let dir = keys(&["2026-11-28"]);
     let keyring = Keyring::read(dir.path()).unwrap();
     let it = filing(&[("email", "a@example.org")]);
-    // Today's isn't there yet: yesterday's serves.
+    // Today's key does not exist yet, so yesterday's is used.
     let old = seal(&keyring, &it);
     assert_eq!(old.key_epoch, day("2026-11-28"));
     std::fs::write(dir.path().join("epoch-2026-11-29"), [7; KEY]).unwrap();
     assert_eq!(seal(&keyring, &it).key_epoch, day(TODAY));
     std::fs::remove_file(dir.path().join("epoch-2026-11-28")).unwrap();
-    // Once it is known that it's gone.
+    // Force a reload, so that the keyring notices the removal.
     keyring.keys(Duration::ZERO);
     assert_eq!(
         open(&keyring, &old),
         Err(SecrecyError::KeyGone(day("2026-11-28")))
     );
-    // A late clock finds tomorrow's key; a key of two days ago is none to begin with.
+    // A clock that is a day behind uses tomorrow's key. A key that is two days old is not used.
     let on = |d: &str| keyring.seal_on(day(d), &it, None, Timestamp::UNIX_EPOCH);
     assert!(on("2026-11-28").is_ok() && on("2026-11-30").is_ok());
     assert_eq!(
         on("2026-12-01"),
         Err(SecrecyError::NoKey(day("2026-12-01")))
     );
-    // A directory that is gone for the moment.
+    // A failed reload keeps the cached keys.
     std::fs::remove_file(dir.path().join(HASH)).unwrap();
     keyring.keys(Duration::ZERO);
     assert_eq!(seal(&keyring, &it).key_epoch, day(TODAY));
@@ -230,7 +230,7 @@ fn what_is_no_key_is_refused_in_clear_words() {
     let dir = keys(&[TODAY]);
     std::fs::remove_file(dir.path().join(HASH)).unwrap();
     assert!(refused(&dir).contains("hash does not exist"));
-    // What else the kubelet has there is none of ours.
+    // The kubelet's own entries in the directory are ignored.
     let dir = keys(&[TODAY]);
     std::fs::create_dir(dir.path().join("..2026_11_29")).unwrap();
     assert!(Keyring::read(dir.path()).is_ok());
@@ -242,7 +242,7 @@ fn what_is_no_key_is_refused_in_clear_words() {
 
 #[test]
 fn a_text_opens_for_its_purpose_while_its_days_key_is_there() {
-    // A test may run at midnight.
+    // Include tomorrow's key, in case the test runs across midnight.
     let today = Timestamp::now().to_zoned(TimeZone::UTC).date();
     let days = [today, today.tomorrow().unwrap()].map(|day| day.to_string());
     let dir = keys(&days.each_ref().map(String::as_str));

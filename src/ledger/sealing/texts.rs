@@ -1,6 +1,7 @@
-//! Texts that a program gives away and takes back, such as cookies.
+//! Encrypts tokens that are sent to a client and later read back, such as cookies.
 //!
-//! Owns their form: the day whose key sealed them, and the ciphertext. Never: opens a text that was sealed for another purpose.
+//! A token is the date of its epoch key, followed by the ciphertext. It decrypts only for the
+//! purpose for which it was encrypted.
 
 use jiff::Timestamp;
 use jiff::civil::Date;
@@ -10,14 +11,11 @@ use zeroize::Zeroizing;
 
 use super::{FRESH, Keyring, SecrecyError, bound, decrypt, encrypt};
 
-/// Of a day, as `2026-12-05`.
+/// The length of a date such as `2026-12-05`.
 const DAY: usize = 10;
 
 impl Keyring {
-    /// Seals a text with today's key.
-    ///
-    /// # Errors
-    /// If there is none.
+    /// Encrypts a token with today's key. Fails if there is no such key.
     pub fn seal_text(&self, purpose: &str, text: &[u8]) -> Result<Vec<u8>, SecrecyError> {
         let today = Timestamp::now().to_zoned(TimeZone::UTC).date();
         let keys = self.keys(FRESH);
@@ -27,10 +25,8 @@ impl Keyring {
         Ok(sealed)
     }
 
-    /// Opens it again.
-    ///
-    /// # Errors
-    /// If its day's key isn't there any more, or it was changed, or sealed for another purpose.
+    /// Decrypts a token. Fails if its epoch key is unavailable, or if it was modified or encrypted
+    /// for another purpose.
     pub fn open_text(
         &self,
         purpose: &str,
