@@ -1,6 +1,7 @@
-//! `BackupLocation`: a bucket that stores keep their backups in, and where on Earth it is.
+//! The `BackupLocation` resource: a bucket for store backups, and the Region in which it is
+//! located.
 //!
-//! Owns the type only. Whether the bucket is where this says, the operator reads back: `operator::backup`.
+//! The operator's backup controller verifies the declared Region against the object store.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};
@@ -122,7 +123,7 @@ pub struct BackupLocationStatus {
 
     /// Bucket configuration as reported by the object store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    // kube's StructMerge writes a key that definitions don't have.
+    // Uses `MapMerge` because kube's `StructMerge` emits a key that CRD schemas do not support.
     #[x_kube(merge_strategy = MapMerge::Atomic)]
     pub seen: Option<BucketSeen>,
 }

@@ -1,8 +1,8 @@
-//! Condition types and reasons, and the one way to set a condition.
+//! Condition types and reasons, and the [`merge`] function through which all conditions are set.
 //!
-//! Owns the rule that a condition's transition time moves only when its status does; without it a failing
-//! object would be written, seen and reconciled again for ever.
-//! Never reads a clock: the time is an argument.
+//! A condition's transition time changes only when its status does. Otherwise, each status update
+//! of a failing object would trigger another reconcile, in an endless loop. Callers pass in the
+//! current time.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
@@ -269,21 +269,21 @@ pub mod event_reasons {
     pub const DRILL_ENDED: &str = "DrillEnded";
 }
 
-/// A condition as decided, without times: what `plan` and `report` speak in.
+/// A condition without its transition time and observed generation, which [`merge`] adds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConditionDraft {
-    /// The type.
+    /// Condition type, such as [`READY`].
     pub kind: &'static str,
-    /// True, False or Unknown.
+    /// Condition status. `None` means `Unknown`.
     pub status: Option<bool>,
-    /// One word.
+    /// Machine-readable reason, in CamelCase.
     pub reason: &'static str,
-    /// A sentence.
+    /// Human-readable explanation.
     pub message: String,
 }
 
 impl ConditionDraft {
-    /// A condition that holds or doesn't.
+    /// Creates a condition with the status `True` or `False`.
     pub fn new(
         kind: &'static str,
         status: bool,
@@ -298,7 +298,7 @@ impl ConditionDraft {
         }
     }
 
-    /// A condition of which nothing can be said.
+    /// Creates a condition with the status `Unknown`.
     pub fn unknown(kind: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
         Self {
             kind,
@@ -309,11 +309,13 @@ impl ConditionDraft {
     }
 }
 
-/// The longest message that is kept, in bytes.
+/// Longer condition messages are truncated to this length.
 const MESSAGE_MAX: usize = 2048;
 
-/// The new condition list: `verdicts` in their order, transition times kept wherever the status is unchanged,
-/// conditions of other types (set by others) kept at the end.
+/// Returns the condition list that results from applying `drafts` to `existing`.
+///
+/// The drafts come first, in order, and keep their transition time if their status is unchanged.
+/// Existing conditions of other types, which other writers set, are kept at the end.
 #[must_use]
 pub fn merge(
     old: &[Condition],
@@ -351,7 +353,7 @@ pub fn merge(
     new
 }
 
-/// Whether a condition of this type is True.
+/// Returns whether the condition of type `kind` has the status `True`.
 #[must_use]
 pub fn is_true(conditions: &[Condition], kind: &str) -> bool {
     conditions

@@ -1,7 +1,7 @@
-//! The CustomResourceDefinitions, generated from the types.
+//! Generates the CustomResourceDefinitions (CRDs) from the resource types, and applies the schema
+//! adjustments that the derive macros cannot express.
 //!
-//! Owns the order of the kinds and the few corrections that the derive can't make. `domicile crds` prints
-//! them; `crds/` holds them; a test compares the two.
+//! `domicile crds` prints the result. A test checks that the files in `crds/` match it.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
@@ -12,10 +12,10 @@ use super::{
     BackupLocation, FailoverDrill, PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow,
 };
 
-/// Every kind's definition, in the order in which they build on each other.
+/// Returns the CRDs of all resources, in dependency order.
 ///
 /// # Errors
-/// If a generated schema can't be read back, which a test rules out.
+/// Fails if an adjusted schema cannot be deserialized into a CRD, which a test rules out.
 pub fn all() -> Result<Vec<CustomResourceDefinition>, serde_json::Error> {
     [
         Region::crd(),
@@ -44,8 +44,8 @@ pub fn all() -> Result<Vec<CustomResourceDefinition>, serde_json::Error> {
     .collect()
 }
 
-/// `Option<T>` is generated as `nullable: true`. An explicit null is not something a user means, and the API
-/// conventions advise against it: absent is enough.
+/// Removes the `nullable: true` that is generated for `Option<T>`. The Kubernetes API conventions
+/// advise against explicit nulls, and users can omit the field instead.
 fn strip_nullable(value: &mut Value) {
     match value {
         Value::Object(map) => {
@@ -62,8 +62,9 @@ fn strip_nullable(value: &mut Value) {
     }
 }
 
-/// A default within a list makes an object differ from its file for ever: tools that compare the two (Argo CD) compare a list
-/// as a whole. The types have the same defaults, so that nothing else changes.
+/// Removes schema defaults from list items. GitOps tools such as Argo CD compare a list as a whole,
+/// so a defaulted item would differ from its manifest forever. The Rust types apply the same
+/// defaults, so behavior is unchanged.
 fn drop_defaults_in_lists(schema: &mut Value, in_list: bool) {
     let Value::Object(fields) = schema else {
         return;
@@ -84,8 +85,9 @@ fn drop_defaults_in_lists(schema: &mut Value, in_list: bool) {
     }
 }
 
-/// Every text in people's own words gets the rule [`READABLE`]: it is repeated in refusals, events and attestations, or
-/// compared with what is elsewhere. A pattern that lists what is allowed refuses it already.
+/// Adds [`VALID_UTF8_RULE`] to every free-text field, because such text is repeated in error
+/// messages, events and attestations, or compared with external values. A field with an enum, a
+/// format or an allowlist pattern already rejects U+FFFD.
 fn refuse_garbled(schema: &mut Value) {
     let Value::Object(fields) = schema else {
         return;
@@ -111,8 +113,9 @@ fn refuse_garbled(schema: &mut Value) {
     }
 }
 
-/// A description is wrapped where the source is; `kubectl explain` wraps it again where the terminal is.
-/// Single line breaks become spaces, so that only one of the two does; paragraphs stay.
+/// Replaces single line breaks in descriptions with spaces, and keeps paragraph breaks.
+/// Descriptions inherit the wrapping of doc comments, and `kubectl explain` would wrap them a
+/// second time.
 fn join_lines(value: &mut Value) {
     match value {
         Value::Object(map) => {
@@ -132,7 +135,8 @@ fn join_lines(value: &mut Value) {
     }
 }
 
-/// Bounds are kept as floats in the type of a definition; a bound such as `1.0` on an integer is written `1`.
+/// Converts whole floats to integers. The CRD type stores numeric bounds as floats, so a minimum of
+/// `1` would otherwise be written as `1.0`.
 #[expect(
     clippy::cast_possible_truncation,
     reason = "only whole numbers that an i64 holds exactly are turned"
@@ -154,13 +158,12 @@ fn whole_numbers(value: &mut Value) {
     }
 }
 
-/// Says in each file where it comes from.
 const HEADER: &str = "# Generated from src/api by `make generate`. Do not edit.\n";
 
-/// The definitions as files: name and YAML, one per kind.
+/// Returns the file name and YAML content of each CRD.
 ///
 /// # Errors
-/// As [`all`], or if a definition can't be written as YAML.
+/// Fails if [`all`] fails or a CRD cannot be serialized as YAML.
 pub fn files() -> anyhow::Result<Vec<(String, String)>> {
     all()?
         .into_iter()
@@ -174,10 +177,10 @@ pub fn files() -> anyhow::Result<Vec<(String, String)>> {
         .collect()
 }
 
-/// The definitions as one YAML stream.
+/// Returns all CRDs as one multi-document YAML stream.
 ///
 /// # Errors
-/// As [`files`].
+/// Fails if [`files`] fails.
 pub fn yaml() -> anyhow::Result<String> {
     let mut out = String::new();
     for (_, yaml) in files()? {

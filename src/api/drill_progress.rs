@@ -1,77 +1,82 @@
-//! What a drill's client says of itself over HTTP, as JSON.
+//! HTTP API of the drill client, the load generator of a failover drill.
 //!
-//! Owns the types, which the operator and `kubectl domicile drill` read. Never: carries a secret or personal data. Everybody may
-//! look, at the port for probes; orders are taken at [`ORDERS_PORT`] only, over TLS, from whoever shows the certificate of the same run.
+//! The operator and `kubectl domicile drill` read its JSON responses, which never contain secrets
+//! or personal data. Progress is available without authentication on the probe port. Commands are
+//! accepted only on [`CONTROL_PORT`], from a caller that presents the certificate of the same run.
 
 use serde::{Deserialize, Serialize};
 
 use crate::failover_drill::{DrillMeasured, RequestsMeasured};
 
-/// Port for orders: HTTPS, with the run's certificate on both sides.
+/// Port on which the client accepts commands. It uses mutual TLS with the run's certificate.
 pub const ORDERS_PORT: u16 = 8443;
-/// Path of the client's answer about itself. Who asks changes nothing.
+/// Path that returns the client's [`Progress`]. Requests to it have no side effects.
 pub const STATUS: &str = "/status";
-/// Path of all seconds since the first, as a list of [`Second`]; an hour at most.
+/// Path that returns one [`Second`] for each second since the load started, for at most an hour.
 pub const COURSE: &str = "/course";
-/// Path to which the operator posts again and again while rows are to be committed. After [`SILENCE_SECONDS`] without, the client
-/// commits nothing any more, for good.
+/// Path to which the operator posts heartbeats while the load should continue. After
+/// [`HEARTBEAT_TIMEOUT_SECONDS`] without a heartbeat, the client permanently stops committing.
 pub const GO_ON: &str = "/go-on";
-/// Path to which the operator posts when the fault is over: the client stops, and compares.
+/// Path to which the operator posts after the fault has ended. The client stops the load and
+/// verifies the acknowledged commits.
 pub const CHECK: &str = "/check";
-/// The longest time between two posts to [`GO_ON`]: longer than a busy node keeps a process waiting.
+/// Maximum interval between two posts to [`HEARTBEAT`]. It exceeds the scheduling delays of a busy
+/// node.
 pub const SILENCE_SECONDS: u64 = 5;
 
-/// How far the client is.
+/// Phase of the drill client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ClientPhase {
-    /// It looks for the primary, and makes its table.
+    /// The client is connecting to the primary and creating its table.
     #[default]
     Connecting,
-    /// It commits, more each second.
+    /// The client is ramping up its commit rate.
     Rising,
-    /// It commits as many rows as asked for, and has for some seconds: the store can be broken now.
+    /// The client has sustained the requested commit rate for several seconds, so the fault can be
+    /// injected.
     Steady,
-    /// It reads its table and compares.
+    /// The client is comparing its table with the acknowledged commits.
     Checking,
-    /// [`Progress::measured`] is final.
+    /// The client has finished, and [`Progress::measured`] is final.
     Done,
-    /// It gave up; [`Progress::trouble`] says why.
+    /// The client has failed, and [`Progress::trouble`] holds the error.
     Failed,
 }
 
-/// What the client says of itself.
+/// Progress report of the drill client.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Progress {
-    /// How far it is.
+    /// Current phase of the client.
     pub phase: ClientPhase,
-    /// What has been counted up to now. `lost`, `doubled` and `primary` only when it is done.
+    /// Measurements so far. `lost`, `doubled` and `primary` are valid only in the phase `Done`.
     pub measured: DrillMeasured,
-    /// The same of the invented people's requests, if there are any. `lost`, `doubled` and `left` only when it is done.
+    /// Measurements of the synthetic erasure requests, if the drill submits any. `lost`, `doubled`
+    /// and `left` are valid only in the phase `Done`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests: Option<RequestsMeasured>,
-    /// How long ago a commit was acknowledged last, in milliseconds.
+    /// Time since the last acknowledged commit, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_millis: Option<i64>,
-    /// When the first of all seconds began.
+    /// Start time of the full time series.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime>,
-    /// The last sixty seconds, the latest last.
+    /// Samples of the last 60 seconds, oldest first.
     #[serde(default)]
     pub seconds: Vec<Second>,
-    /// Why it gave up, without personal data.
+    /// Error that made the client fail. Contains no personal data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
 }
 
-/// One second of a drill.
+/// Commit statistics for one second of a drill.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Second {
-    /// Commits acknowledged in it.
+    /// Number of acknowledged commits.
     pub acknowledged: u32,
-    /// The slowest of them, in milliseconds.
+    /// Latency of the slowest acknowledged commit, in milliseconds.
     pub slowest_millis: u32,
-    /// Commits that failed in it, or got no answer.
+    /// Number of commits that failed or received no response.
     pub failed: u32,
 }

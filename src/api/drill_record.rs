@@ -1,7 +1,7 @@
-//! What is kept of a failover drill: the payload that is signed, from which its page is made.
+//! The signed payload of a failover drill report, from which the report page is rendered.
 //!
-//! Owns the type only. Never: carries a secret or personal data; names here are names of objects. How it is signed and bound to the one
-//! before is `rules::drill::reports`.
+//! It names Kubernetes objects, and never contains secrets or personal data. `domicile-rules` signs
+//! each payload and chains it to the previous one.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use super::failover_drill::{
 };
 use super::privacy_data_store::LastFailover;
 
-/// One run of a drill, as it went.
+/// Parameters and results of one drill run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DrillRecord {
@@ -21,74 +21,76 @@ pub struct DrillRecord {
     pub namespace: String,
     /// Name of the FailoverDrill.
     pub drill: String,
-    /// The PrivacyDataStore.
+    /// Name of the PrivacyDataStore under test.
     pub store: String,
-    /// The uid of the store.
+    /// UID of the store.
     pub store_uid: String,
-    /// Counts the drill's reports from 1 on, without a hole.
+    /// Sequence number among the drill's reports. It starts at 1 and has no gaps.
     pub number: u64,
-    /// SHA-256 of the payload of the report before, in hex: none can vanish unseen. Absent in the first.
+    /// Hex-encoded SHA-256 of the previous report's payload, which makes a removed report
+    /// detectable. `None` in the first report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<String>,
-    /// Name of the run. Absent: none began.
+    /// Name of the run. `None` if no run started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<String>,
-    /// Why it was done, in the words of who asked for it.
+    /// Purpose of the drill, from `spec.purpose`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub purpose: Option<String>,
-    /// What was to be broken.
+    /// Fault that was to be injected.
     pub fault: DrillFault,
-    /// What was committed.
+    /// Write load of the run.
     pub load: DrillLoad,
-    /// The RightsWorkflow of which invented people asked a twin. Absent: nobody asked for anything.
+    /// Name of the RightsWorkflow whose shadow workflow received synthetic erasure requests. `None`
+    /// if the drill submitted none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workflow: Option<String>,
-    /// How many of them there were.
+    /// Size and duration of the burst of synthetic erasure requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spike: Option<DrillSpike>,
-    /// What had to hold.
+    /// Criteria that the run had to meet.
     pub expect: DrillExpectation,
-    /// How it went.
+    /// Result of the run.
     pub verdict: DrillVerdict,
-    /// Why, the heaviest reason first.
+    /// Reasons for the verdict, most severe first.
     pub reasons: Vec<String>,
-    /// When it was due.
+    /// Time at which the run was due.
     pub due_at: MicroTime,
-    /// When it was over.
+    /// Time at which the run ended.
     pub ended_at: MicroTime,
-    /// What was to be expected, by what was known of the store just before.
+    /// Predicted outcome, based on the state of the store just before the fault.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected: Option<String>,
-    /// The primary that was broken. Absent: nothing was.
+    /// Name of the primary into which the fault was injected. `None` if no fault was injected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub broken: Option<String>,
-    /// When it was broken.
+    /// Time at which the fault was injected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub broken_at: Option<MicroTime>,
-    /// What was measured.
+    /// Write downtime and commit counts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub measured: Option<DrillMeasured>,
-    /// What became of the invented people's requests, once the client has compared.
+    /// Results of the synthetic erasure requests, if the drill client verified them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests: Option<RequestsMeasured>,
-    /// The change of the primary that followed, by its milestones.
+    /// Cause and timing of the failover or switchover that followed the fault.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover: Option<LastFailover>,
-    /// When the first of [`Self::seconds`] began.
+    /// Start time of the first sample in [`Self::seconds`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seconds_from: Option<MicroTime>,
-    /// The seconds around the fault, 600 at most.
+    /// Per-second samples around the fault, at most 600.
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "rows")]
     pub seconds: Vec<Second>,
-    /// Where every copy was at the end.
+    /// Location of each instance at the end of the run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<CopyPlace>,
     /// Version of the operator.
     pub version: String,
 }
 
-/// Seconds as rows of three numbers (acknowledged, the slowest in milliseconds, failed), so that two years of monthly reports have room
-/// in one ConfigMap.
+/// Serializes each [`Second`] as the tuple `(acknowledged, slowest_millis, failed)`, so that two
+/// years of monthly reports fit in one ConfigMap.
 mod rows {
     use serde::{Deserialize as _, Deserializer, Serializer};
 
@@ -110,18 +112,18 @@ mod rows {
     }
 }
 
-/// Where a copy was.
+/// Location and readiness of an instance at the end of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CopyPlace {
-    /// The instance.
+    /// Name of the instance.
     pub instance: String,
-    /// Its Region.
+    /// Region in which the instance was placed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
-    /// Its zone.
+    /// Zone in which the instance was placed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// Whether it served.
+    /// Whether the instance was ready.
     pub ready: bool,
 }

@@ -1,6 +1,8 @@
-//! `FailoverDrill`: a store is broken on purpose, under load, and a verdict says how it went.
+//! The `FailoverDrill` resource: a chaos test that injects a fault into a store under load and
+//! reports a verdict.
 //!
-//! Owns the type only. Whether one may begin and how it went is decided in `rules::drill`; `operator::drills` carries it out.
+//! `domicile-rules` decides whether a run may start and computes its verdict. The operator's drill
+//! controller executes the run.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, MicroTime};
 use kube::{CustomResource, KubeSchema};
@@ -169,7 +171,8 @@ pub struct DrillFault {
 }
 
 impl DrillFault {
-    /// How long instances stand still; none: they don't.
+    /// Returns how long the affected instances are suspended, or `None` if this type of fault
+    /// suspends none.
     #[must_use]
     pub fn lasts(&self) -> Option<std::time::Duration> {
         let seconds = u64::try_from(self.seconds.unwrap_or(60)).unwrap_or(60);

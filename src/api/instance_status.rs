@@ -1,90 +1,91 @@
-//! What an instance says of itself over HTTP at `/status`, as JSON.
+//! The JSON response of an instance's `/status` endpoint, which `kubectl domicile status` also
+//! reads.
 //!
-//! Owns the types, which `kubectl domicile status` reads too. Never: carries a secret or personal data;
-//! names here are names of instances.
+//! It names instances, and never contains secrets or personal data.
 
 use serde::{Deserialize, Serialize};
 
 use crate::privacy_data_store::InstanceRole;
 
-/// What an instance says of itself.
+/// Status of an instance, as reported by its instance manager.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
-    /// Its name.
+    /// Name of the instance.
     pub instance: String,
-    /// The identity of its volume's content.
+    /// Identifier of the data on the instance's volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// What it is.
+    /// Current role of the instance.
     pub role: InstanceRole,
-    /// Whether it serves.
+    /// Whether the instance is ready to serve clients.
     pub ready: bool,
-    /// The store's term, as it knows it.
+    /// Latest election term known to the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub term: Option<i64>,
-    /// The primary, as it knows it.
+    /// Name of the primary, as known to the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub primary: Option<String>,
-    /// What it is doing, or why it can't.
+    /// Description of the instance's current activity or error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// PostgreSQL's version.
+    /// PostgreSQL version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub postgres_version: Option<String>,
-    /// PostgreSQL's timeline.
+    /// PostgreSQL timeline ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeline: Option<i32>,
-    /// PostgreSQL's identifier of the database cluster.
+    /// PostgreSQL system identifier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system_identifier: Option<String>,
-    /// The end of its WAL: written on a primary, replayed on a standby.
+    /// WAL position (LSN): the last written on a primary, and the last replayed on a standby.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<String>,
-    /// Whether a commit now waits for enough standbys (primary only).
+    /// Whether commits currently wait for enough synchronous standbys (primary only).
     pub durable: bool,
-    /// The synchronous rule (primary only).
+    /// Synchronous replication quorum (primary only).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub synchronous: Option<Synchronous>,
-    /// Who streams from it.
+    /// Standbys that stream from this instance.
     #[serde(default)]
     pub replication: Vec<Replica>,
-    /// Its physical replication slots. Absent: PostgreSQL didn't answer.
+    /// Physical replication slots. `None` if PostgreSQL did not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slots: Option<Vec<Slot>>,
-    /// From whom it streams.
+    /// State of the WAL receiver (standby only).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receiver: Option<Receiver>,
-    /// Instances far away with whom a session is ready, should it have to follow one.
+    /// Distant instances to which the relay has opened a session in advance, in case this instance
+    /// must stream from one of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sessions: Vec<String>,
 }
 
-/// The synchronous rule.
+/// Quorum configuration for synchronous replication (`synchronous_standby_names`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Synchronous {
-    /// How many acknowledgements a commit waits for.
+    /// Number of standbys that must acknowledge a commit.
     pub acks: usize,
-    /// Of whom.
+    /// Standbys that count toward the quorum.
     pub members: Vec<String>,
-    /// Whether PostgreSQL enforces it now.
+    /// Whether PostgreSQL currently enforces this configuration.
     pub in_force: bool,
 }
 
-/// A standby that streams from here.
+/// A standby that streams from this instance.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Replica {
-    /// The instance.
+    /// Name of the standby instance.
     pub name: String,
-    /// PostgreSQL's word: startup, catchup, streaming, backup, stopping.
+    /// `pg_stat_replication.state`: `startup`, `catchup`, `streaming`, `backup` or `stopping`.
     pub state: String,
-    /// PostgreSQL's word: async, potential, sync, quorum.
+    /// `pg_stat_replication.sync_state`: `async`, `potential`, `sync` or `quorum`.
     pub sync: String,
-    /// Bytes of WAL that it hasn't flushed.
+    /// Bytes of WAL that the standby has not flushed.
     pub lag_bytes: i64,
-    /// Seconds between a commit here and its flush there, as last measured.
+    /// Last measured time between a local commit and its flush on the standby, in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag_seconds: Option<f64>,
 }
@@ -93,24 +94,24 @@ pub struct Replica {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Slot {
-    /// Its name.
+    /// Name of the slot.
     pub name: String,
-    /// Whether somebody uses it.
+    /// Whether a consumer is using the slot.
     pub active: bool,
 }
 
-/// The connection to the upstream.
+/// State of a standby's WAL receiver.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Receiver {
-    /// The instance it is to stream from.
+    /// Name of the instance from which the standby should stream.
     pub upstream: String,
-    /// PostgreSQL's word, or "absent".
+    /// `pg_stat_wal_receiver.status`, or `absent` if no WAL receiver is running.
     pub state: String,
-    /// Seconds since it last heard from there.
+    /// Seconds since the last message from the upstream.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_seconds: Option<f64>,
-    /// Bytes received but not replayed.
+    /// Bytes of WAL that were received but not yet replayed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay_lag_bytes: Option<i64>,
 }

@@ -1,123 +1,140 @@
-//! Labels and annotations that Domicile sets or reads. All of them, so that a grep finds every user.
+//! Labels, annotations and finalizers that Domicile sets or reads. All are defined here, so that a
+//! search for a constant finds every use.
 
-/// Standard label: which program made an object. Always [`MANAGED_BY_VALUE`].
+/// Standard label for the tool that manages an object. Always set to [`MANAGED_BY_VALUE`].
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// Value of [`MANAGED_BY`] and of an EndpointSlice's own managed-by label.
 pub const MANAGED_BY_VALUE: &str = "domicile.dev";
-/// The store that an object belongs to.
+/// Name of the store that an object belongs to.
 pub const STORE: &str = "domicile.dev/store";
-/// The instance that an object belongs to.
+/// Name of the instance that an object belongs to.
 pub const INSTANCE: &str = "domicile.dev/instance";
-/// On a ConfigMap with attestations: the store that they are of. Not [`STORE`]: what carries that is the store's and
-/// goes with it.
+/// On an attestation ConfigMap: the name of the attested store. [`STORE`] is not used, because
+/// objects with that label are deleted with the store.
 pub const ATTESTATIONS_OF: &str = "domicile.dev/attestations-of";
-/// The Region that an instance is placed in (on pods and volume claims).
+/// On a pod or PVC: the Region in which the instance is placed.
 pub const REGION: &str = "domicile.dev/region";
-/// The zone that an instance is placed in (on volume claims, where it was chosen).
+/// On a PVC: the zone in which the instance is placed, if a zone was chosen.
 pub const ZONE: &str = "domicile.dev/zone";
-/// Hash of what a pod was built from; a pod with another hash is out of date.
+/// Hash of the template from which a pod was built. A pod with a different hash is outdated.
 pub const TEMPLATE_HASH: &str = "domicile.dev/template-hash";
-/// Hash of what a pod asks of its node, but for the zone: one that waits for a node is made anew when that is another.
+/// Hash of a pod's node requirements, excluding the zone. An unscheduled pod is recreated when this
+/// hash changes.
 pub const NODES_HASH: &str = "domicile.dev/nodes-hash";
-/// Hash of the PostgreSQL parameters with which a pod was made: it is restarted for a parameter at most once.
+/// Hash of the PostgreSQL parameters with which a pod was created. It limits restarts to one per
+/// parameter change.
 pub const PARAMETERS_HASH: &str = "domicile.dev/parameters-hash";
-/// The Region that the operator verified a node to be in. Kubelets can't set it: the prefix is reserved by
-/// the NodeRestriction admission plug-in, see
+/// On a node: the Region in which the operator verified it to be. Kubelets cannot set this label,
+/// because the NodeRestriction admission plugin reserves its prefix; see
 /// <https://kubernetes.io/docs/reference/access-authn-authz/admission-controllers/#noderestriction>.
 pub const NODE_REGION: &str = "node-restriction.kubernetes.io/domicile-region";
-/// On a namespace: the ResidencyPolicy within which everything in it must stay. No pod is bound outside it, and the
-/// policy of a store must lie within it.
+/// On a namespace: the ResidencyPolicy that limits everything in the namespace. Pods are bound only
+/// to nodes that it permits, and a store's policy must be at least as restrictive.
 pub const RESIDENCY: &str = "domicile.dev/residency";
-/// On a Region: the generation that a change replaces, by whoever means to put running copies outside with it. Admission
-/// lets such a change pass only with it.
+/// On a Region: confirms a change that makes running instances violate their residency policy. The
+/// value is the generation that the change replaces. Admission rejects such a change without it.
 pub const CONFIRM: &str = "domicile.dev/confirm";
-/// Standard label: the program that an object is a part of. [`NAME_VALUE`] on our admission policies.
+/// Standard label for the application that an object is part of. Set to [`NAME_VALUE`] on
+/// Domicile's admission policies.
 pub const NAME: &str = "app.kubernetes.io/name";
 /// Value of [`NAME`].
 pub const NAME_VALUE: &str = "domicile";
-/// Kubernetes' own zone label on nodes.
+/// Well-known node label for the zone.
 pub const NODE_ZONE: &str = "topology.kubernetes.io/zone";
-/// Kubernetes' own region label on nodes.
+/// Well-known node label for the cloud region.
 pub const NODE_TOPOLOGY_REGION: &str = "topology.kubernetes.io/region";
-/// Kubernetes' own host label on nodes.
+/// Well-known node label for the host name.
 pub const NODE_HOSTNAME: &str = "kubernetes.io/hostname";
-/// On a volume claim: the highest term in which the instance on this volume was the primary. A store that
-/// takes up retained volumes begins with the volume whose term is highest.
+/// On a PVC: the highest term in which its instance was the primary. A store that adopts retained
+/// PVCs starts from the one with the highest term.
 pub const PRIMARY_TERM: &str = "domicile.dev/primary-term";
-/// On a pod: it is a pooler of this store.
+/// On a pooler pod: the name of its store.
 pub const POOLER: &str = "domicile.dev/pooler";
-/// On a volume claim: its copy is one more than was asked for, made while a node is emptied.
+/// On a PVC: marks a spare, the extra standby that the operator adds during a node drain.
 pub const SPARE: &str = "domicile.dev/spare";
-/// On a volume claim: the StorageClass that was asked for by name when it was made.
+/// On a PVC: the StorageClass that the spec named explicitly when the PVC was created.
 pub const STORAGE_CLASS: &str = "domicile.dev/storage-class";
-/// On a PodDisruptionBudget: why an eviction waits, and what to do.
+/// On a PodDisruptionBudget: why evictions are blocked, and the remedy.
 pub const EXPLANATION: &str = "domicile.dev/explanation";
-/// On the `-rw` and `-ro` EndpointSlices: the term of the primary that wrote them. It never falls.
+/// On the `-rw` and `-ro` EndpointSlices: the term of the primary that wrote them. It never
+/// decreases.
 pub const TERM: &str = "domicile.dev/term";
-/// On a StorageClass: "true" says that its volumes stay in the region of the node for which they were made, though they don't
-/// say themselves on which nodes they are.
+/// On a StorageClass: `"true"` declares that its volumes stay in the region of the node for which
+/// they were provisioned, even though they have no node affinity.
 pub const STAYS_IN_REGION: &str = "domicile.dev/stays-in-region";
-/// On a volume claim: since when its copy is to go, because it is outside.
+/// On a PVC: the time at which its instance was marked for removal because of a residency
+/// violation.
 pub const LEAVES_SINCE: &str = "domicile.dev/leaves-since";
-/// On a volume claim: since when a changed rule forbids its copy where it is, though it goes on.
+/// On a PVC: the time since which a change to the residency rules forbids its instance's location.
+/// The instance keeps running for a grace period.
 pub const TOLERATED_SINCE: &str = "domicile.dev/tolerated-since";
-/// On a store: a person wants what is outside stopped now. The value is what the condition Resident shows, so that it is
-/// good for that and nothing else; the operator removes it.
+/// On a store: requests that the instances that violate the residency policy be stopped now. The
+/// value is the confirmation code from the `Resident` condition, so it applies to that violation
+/// only. The operator removes the annotation.
 pub const STOP_OUTSIDE: &str = "domicile.dev/stop-outside";
-/// On a store: while "true", the operator leaves it alone.
+/// On a store: pauses reconciliation while set to `"true"`.
 pub const PAUSE: &str = "domicile.dev/pause";
-/// Holds a store's deletion until its volumes are dealt with.
+/// Finalizer that blocks a store's deletion until its deletion policy has been applied to its PVCs.
 pub const STORE_FINALIZER: &str = "domicile.dev/store";
-/// On a store: the instance that is to become primary. The primary's instance hands over to it; the operator
-/// removes the annotation once that has happened, or says why it can't.
+/// On a store: requests a switchover to the named instance. The current primary performs it. The
+/// operator removes the annotation afterward, or reports why the switchover is not possible.
 pub const PROMOTE: &str = "domicile.dev/promote";
-/// On a store: instances, separated by commas, that stop PostgreSQL and are no candidates until they are taken
-/// off again.
+/// On a store: a comma-separated list of instances to fence. While listed, an instance keeps
+/// PostgreSQL stopped and is not a candidate in elections.
 pub const FENCE: &str = "domicile.dev/fence";
-/// On a store: which instances stand still for a failover drill, and until when, as [`StandStill`](crate::stand_still::StandStill) in
-/// JSON. It is over by itself at that time, and when the operator takes it off.
+/// On a store: the instances that a failover drill suspends, and until when, as a JSON
+/// [`StandStill`](crate::stand_still::StandStill). The suspension ends at that time, or earlier if
+/// the operator removes the annotation.
 pub const STAND_STILL: &str = "domicile.dev/stand-still";
-/// On a store: `INSTANCE@TERM`. The instance may go on without the copies that could tell what was acknowledged,
-/// if the term is the one that it knows. A person's word, and the last resort; the operator removes it and
-/// leaves an event.
+/// On a store: `INSTANCE@TERM` forces the promotion of that instance without the instances that
+/// know which commits were acknowledged. It applies only if `TERM` is the instance's current term.
+/// An administrator sets it as a last resort; the operator removes it and records an event.
 pub const ACCEPT_DATA_LOSS: &str = "domicile.dev/accept-data-loss";
-/// On a store: for how long clients may go on with the authorities that they know now, as `10m`. The operator makes a new
-/// authority, has it trusted everywhere, lets it sign then, and removes the annotation.
+/// On a store: starts a CA rotation. The value, such as `10m`, is how long clients may keep using
+/// their current CA bundle. The operator creates a new CA, adds it to every bundle, then switches
+/// signing to it and removes the annotation.
 pub const ROTATE_AUTHORITY: &str = "domicile.dev/rotate-authority";
-/// On a store: "now" asks for a base backup at once, "drill" for a test restore, "forget" gives those up that no key opens. The operator removes
-/// it once that has begun.
+/// On a store: `now` requests a base backup, `drill` requests a restore test, and `forget` deletes
+/// the backups that no key can decrypt. The operator removes the annotation once the action has
+/// started.
 pub const BACKUP: &str = "domicile.dev/backup";
-/// On an instance's or a worker's pod: which state of the files that it mounts it was told of last. Kubelets look at the files of a pod that changes at once, and at others'
-/// within two minutes.
+/// On an instance or worker pod: the latest version of its mounted Secrets and ConfigMaps. Updating
+/// it makes the kubelet refresh the files immediately, which otherwise takes up to two minutes.
 pub const FILES_CHANGED: &str = "domicile.dev/files-changed";
-/// On the pod of a test restore: whose backups it tries. Not [`STORE`]: what carries that on a pod is an instance.
+/// On a restore test pod: the name of the store whose backups it tests. [`STORE`] is not used,
+/// because a pod with that label is an instance.
 pub const DRILL_OF: &str = "domicile.dev/drill-of";
-/// The FailoverDrill that an object belongs to.
+/// Name of the FailoverDrill that an object belongs to.
 pub const FAILOVER_DRILL: &str = "domicile.dev/failover-drill";
-/// On a ConfigMap with signed reports: the FailoverDrill that they are of. Not [`FAILOVER_DRILL`]: what carries that goes when a run
-/// ends.
+/// On a ConfigMap of signed reports: the name of the FailoverDrill. [`FAILOVER_DRILL`] is not used,
+/// because objects with that label are deleted when a run ends.
 pub const DRILL_REPORTS_OF: &str = "domicile.dev/drill-reports-of";
-/// Holds a FailoverDrill's deletion until what it has made is removed.
+/// Finalizer that blocks a FailoverDrill's deletion until its temporary resources are removed.
 pub const FAILOVER_DRILL_FINALIZER: &str = "domicile.dev/failover-drill";
-/// On a ConfigMap with what was signed of a record: the RightsWorkflow that it is of. Not [`WORKFLOW`]: what carries that is the workflow's
-/// and goes with it.
+/// On a ConfigMap of audit log signatures: the name of the RightsWorkflow. [`WORKFLOW`] is not
+/// used, because objects with that label are deleted with the workflow.
 pub const RECORD_OF: &str = "domicile.dev/record-of";
-/// The RightsWorkflow that an object belongs to.
+/// Name of the RightsWorkflow that an object belongs to.
 pub const WORKFLOW: &str = "domicile.dev/workflow";
-/// Standard label: what an object is within its application. `gateway`, `worker` or `desk` on what belongs to a
-/// RightsWorkflow.
+/// Standard label for an object's component within its application. Set to `gateway`, `worker` or
+/// `desk` on the objects of a RightsWorkflow.
 pub const COMPONENT: &str = "app.kubernetes.io/component";
-/// Holds a RightsWorkflow's deletion until its requests are closed.
+/// Finalizer that blocks a RightsWorkflow's deletion until its requests are closed.
 pub const RIGHTS_FINALIZER: &str = "domicile.dev/rights";
-/// On a RightsWorkflow: while "true", it may be deleted with requests that are still open. A person's word.
+/// On a RightsWorkflow: an administrator sets `"true"` to allow deletion while requests are still
+/// open.
 pub const ABANDON_REQUESTS: &str = "domicile.dev/abandon-requests";
-/// On a RightsWorkflow: `REASON@TIME` of its condition KeysPresent. The keys that are lost don't come back, and the workflow is
-/// to go on with new ones. A person's word, good for that loss alone; the operator removes it and leaves an event.
+/// On a RightsWorkflow: an administrator accepts that lost keys are unrecoverable, so that the
+/// workflow continues with new keys. The value is `REASON@TIME` of the `KeysPresent` condition, so
+/// it applies to that loss only. The operator removes the annotation and records an event.
 pub const ACCEPT_LOST_KEYS: &str = "domicile.dev/accept-lost-keys";
-/// On a RightsWorkflow: regions, separated by commas, whose number of workers the operator is to set though somebody else has
-/// set it last. A person's word; the operator removes it once it has done so.
+/// On a RightsWorkflow: a comma-separated list of regions in which the operator should resume
+/// scaling the workers, although a user or another controller last set their number. An
+/// administrator sets it, and the operator removes it after taking over.
 pub const TAKE_REPLICAS: &str = "domicile.dev/take-replicas";
-/// On the Secret with a workflow's keys: requests that were filed before this can't be read any more, since theirs are lost.
+/// On a workflow's key Secret: requests submitted before this time can no longer be decrypted,
+/// because their keys are lost.
 pub const KEYS_LOST_AT: &str = "domicile.dev/keys-lost-at";
-/// The same of days whose keys alone are lost: a JSON object of when a person decided to go on without, by day.
+/// Like [`KEYS_LOST_AT`], but for the keys of individual days: a JSON object that maps each day to
+/// the time at which an administrator accepted the loss.
 pub const LOST_DAYS: &str = "domicile.dev/keys-lost-days";

@@ -1,9 +1,12 @@
-//! The kinds of group `domicile.dev`: what users write and what Domicile reports.
+//! Custom resources of the API group `domicile.dev`, and the names and messages that Domicile's
+//! components share.
 //!
-//! Owns: the types, their schemas (bounds, CEL rules, descriptions), the names of conditions, reasons,
-//! labels and annotations, and the names of a store's child objects.
-//! Never: does I/O, reads a clock, or decides anything. A value that parses here is well-formed; whether it
-//! is *lawful* or can be *placed* is decided in `rules/`.
+//! This crate defines the resource types and their schemas (limits, CEL rules, descriptions). It
+//! also defines the names of conditions, reasons, labels, annotations and child objects.
+//!
+//! It performs no I/O, reads no clock and makes no decisions. A value that parses here is
+//! well-formed; `domicile-rules` decides whether the residency policy permits it and whether it can
+//! be placed.
 
 pub mod backup_location;
 pub mod conditions;
@@ -39,7 +42,7 @@ pub use region::{Region, RegionSpec, RegionStatus};
 pub use residency_policy::{ResidencyPolicy, ResidencyPolicySpec, ResidencyPolicyStatus};
 pub use rights_workflow::{RightsWorkflow, RightsWorkflowSpec, RightsWorkflowStatus};
 
-/// API group of every kind.
+/// API group of all Domicile resources.
 pub const GROUP: &str = "domicile.dev";
-/// The served and stored version.
+/// API version that is served and stored.
 pub const VERSION: &str = "v1alpha1";

@@ -1,55 +1,59 @@
-//! Names of a store's child objects, ports, and paths inside a store pod. Deterministic, so that a crash
-//! between two writes can leak nothing: the next pass finds what the last one made.
+//! Names of child objects and PostgreSQL roles, port numbers, and paths inside pods.
+//!
+//! Names are deterministic, so a crash between two writes cannot leak an object: the next reconcile
+//! finds what the previous one created.
 
 /// Port of PostgreSQL.
 pub const POSTGRES_PORT: u16 = 5432;
-/// Port of an instance's probes, metrics and status; plain HTTP, read-only, nothing secret.
+/// Port of an instance's probe, metrics and status endpoints. It serves plain HTTP, is read-only
+/// and exposes no secrets.
 pub const HTTP_PORT: u16 = 8008;
 /// Name of the HTTP port in the pod and its Service.
 pub const HTTP_PORT_NAME: &str = "http";
 
-/// Port at which the instances of a store talk to each other; TLS with the store's own certificates on both
-/// sides, instances only.
+/// Port for peer messages between the instances of a store. It uses mutual TLS with the store's
+/// certificates and admits only instances.
 pub const PEER_PORT: u16 = 8009;
 
-/// Name of the instances' port in the pod.
+/// Name of the peer port in the pod.
 pub const PEER_PORT_NAME: &str = "peers";
 
-/// User and group that every store pod runs as, unless the platform assigns others.
+/// User and group ID of every store pod, unless the platform assigns others.
 pub const POD_UID: i64 = 10001;
 
-/// Role by which standbys stream; certificates only.
+/// PostgreSQL role with which standbys stream. It authenticates by certificate only.
 pub const REPLICATION_ROLE: &str = "domicile_replication";
-/// Superuser, over the Unix socket only and only for the instance manager.
+/// PostgreSQL superuser. Only the instance manager uses it, and only over the Unix socket.
 pub const SUPERUSER: &str = "postgres";
 
 /// Paths inside a store pod.
 pub mod paths {
-    /// Where the init container puts the injected binary: `{BIN}/domicile`.
+    /// Directory into which the init container copies the `domicile` binary.
     pub const BIN: &str = "/domicile/bin";
-    /// The volume.
+    /// Mount point of the data volume.
     pub const VOLUME: &str = "/var/lib/domicile";
-    /// Memory-backed: sockets, private keys.
+    /// Memory-backed directory for sockets and private keys.
     pub const RUN: &str = "/run/domicile";
-    /// A folder in it with room of its own, also in memory: texts of statements.
+    /// Subdirectory of [`RUN`] for SQL statement texts. It is a separate memory-backed volume with
+    /// its own size limit.
     pub const STATEMENTS_FOLDER: &str = "statements";
     /// The instance's certificate: ca.crt, tls.crt, tls.key.
     pub const TLS: &str = "/etc/domicile/tls";
     /// The application's credentials: username, password.
     pub const APP: &str = "/etc/domicile/app";
-    /// The passwords of declared roles, by their names; empty while there are none.
+    /// Passwords of the declared roles, one file per role. Empty if no roles are declared.
     pub const ROLES: &str = "/etc/domicile/roles";
-    /// Where backups go, and for whom they are sealed; empty while there are to be none.
+    /// Backup destination and public encryption keys. Empty if backups are disabled.
     pub const BACKUP: &str = "/etc/domicile/backup";
-    /// In which bucket the witness is, if it is in one.
+    /// Settings of the witness bucket, if the store has one.
     pub const WITNESS: &str = "/etc/domicile/witness";
-    /// What a restore needs of the bucket. Of the container that restores only.
+    /// Settings of the bucket to restore from. Mounted only in the restore container.
     pub const RESTORE: &str = "/etc/domicile/restore";
-    /// The private keys of the backups. Of the container that restores only.
+    /// Private keys that decrypt the backups. Mounted only in the restore container.
     pub const BACKUP_KEYS: &str = "/etc/domicile/backup-keys";
 }
 
-/// Environment of a store pod's main container.
+/// Environment variables of a store pod's main container.
 pub mod env {
     /// Name of the store.
     pub const STORE: &str = "DOMICILE_STORE";
@@ -57,21 +61,25 @@ pub mod env {
     pub const NAMESPACE: &str = "DOMICILE_NAMESPACE";
     /// Name of this instance (and of its pod).
     pub const INSTANCE: &str = "DOMICILE_INSTANCE";
-    /// A mark of the disk that the volume is on, if that is to be compared.
+    /// Fingerprint of the disk that backs the volume. Set only if the instance must detect a volume
+    /// that was restored from a snapshot.
     pub const DISK: &str = "DOMICILE_DISK";
-    /// How its value begins while there is no disk yet: the uid of the volume claim follows.
+    /// Prefix of the value of [`DISK`] while no disk is provisioned yet. The UID of the PVC follows
+    /// it.
     pub const NEW_DISK: &str = "claim:";
-    /// The pod's address.
+    /// IP address of the pod.
     pub const ADDRESS: &str = "DOMICILE_ADDRESS";
 }
 
-/// Name of instance `slot` (from 1), its pod, volume claim and Service.
+/// Returns the name of the instance with the number `slot` (from 1), which is also the name of its
+/// pod, PVC and Service.
 #[must_use]
 pub fn instance(store: &str, slot: u32) -> String {
     format!("{store}-{slot}")
 }
 
-/// The slot in an instance's name, if it is one of this store's.
+/// Returns the number in an instance's name, or `None` if the name is not that of an instance of
+/// `store`.
 #[must_use]
 pub fn slot(store: &str, instance: &str) -> Option<u32> {
     let digits = instance.strip_prefix(store)?.strip_prefix('-')?;
@@ -81,147 +89,165 @@ pub fn slot(store: &str, instance: &str) -> Option<u32> {
     if canonical { digits.parse().ok() } else { None }
 }
 
-/// The Kubernetes cluster of an instance, as a number: each has a hundred slots.
+/// Returns the index of the Kubernetes cluster that runs an instance. Each cluster has a range of
+/// 100 instance numbers.
 #[must_use]
 pub fn cluster_of(store: &str, instance: &str) -> Option<u32> {
     Some(slot(store, instance)? / 100)
 }
 
-/// Service that reaches the primary; its EndpointSlice has the same name.
+/// Returns the name of the Service and EndpointSlice that route to the primary.
 #[must_use]
 pub fn rw(store: &str) -> String {
     format!("{store}-rw")
 }
 
-/// Service that reaches ready standbys; its EndpointSlice has the same name.
+/// Returns the name of the Service and EndpointSlice that route to the ready standbys.
 #[must_use]
 pub fn ro(store: &str) -> String {
     format!("{store}-ro")
 }
 
-/// Deployment and Service of the poolers, and the Secret for who connects by them.
+/// Returns the name of the poolers' Deployment and Service, and of the connection Secret for their
+/// clients.
 #[must_use]
 pub fn pooler(store: &str) -> String {
     format!("{store}-pooler")
 }
 
-/// Headless Service through which poolers discover each other.
+/// Returns the name of the headless Service through which poolers discover each other.
 #[must_use]
 pub fn pooler_peers(store: &str) -> String {
     format!("{store}-pooler-peers")
 }
 
-/// What the names end with of Services by which instances are reached from outside the cluster, and of the Secret for who does so.
+/// Name suffix of the Services and the connection Secret for clients outside the Kubernetes
+/// cluster.
 pub const EXTERNAL: &str = "-external";
 
-/// Service of an instance for clients outside the cluster; of a store, the Secret for them.
+/// Returns the name of an instance's external Service, or of a store's external connection Secret.
 #[must_use]
 pub fn external(of: &str) -> String {
     format!("{of}{EXTERNAL}")
 }
 
-/// ConfigMap of the voter that a store with an even number of instances needs beside them; or the Secret that says in which bucket it is.
+/// Returns the name of the ConfigMap that holds the witness, the extra voter of a store with an
+/// even number of instances. If the witness is in a bucket, this is the name of the Secret with the
+/// bucket's settings.
 #[must_use]
 pub fn witness(store: &str) -> String {
     format!("{store}-witness")
 }
 
-/// How the uid of a witness begins that is in a bucket. One in an API server has a uid from there.
+/// UID prefix of a witness that is stored in a bucket. A witness in a ConfigMap has a UID from the
+/// API server.
 pub const IN_BUCKET: &str = "bucket-";
 
-/// Key of the witness's ConfigMap. Its content is the instances' business.
+/// Data key in the witness ConfigMap. Only the instances interpret its value.
 pub const WITNESS_KEY: &str = "register";
 
-/// ConfigMap with the store's attestations. It outlives the store.
+/// Returns the name of the ConfigMap with a store's attestations, which outlives the store.
 #[must_use]
 pub fn attestations(store: &str) -> String {
     format!("{store}-attestations")
 }
 
-/// Secret in the operator's namespace with the keys that sign attestations: 1.pem, 2.pem, …; the highest signs.
+/// Secret in the operator's namespace with the attestation signing keys (`1.pem`, `2.pem`, ...).
+/// The key with the highest number signs.
 pub const ATTESTATION_KEY: &str = "domicile-attestation-key";
-/// ConfigMap in the operator's namespace with the public halves of these keys, as KEYID.pem. None is ever taken out.
+/// ConfigMap in the operator's namespace with the public attestation keys, as `KEYID.pem`. Keys are
+/// never removed from it.
 pub const ATTESTATION_KEYS: &str = "domicile-attestation-keys";
 
-/// Secret for the application: username, password, database, uri, jdbc-uri, ca.crt.
+/// Returns the name of the application's connection Secret: username, password, database, uri,
+/// jdbc-uri, ca.crt.
 #[must_use]
 pub fn app_secret(store: &str) -> String {
     format!("{store}-app")
 }
 
-/// Secret for who connects as a declared role, with the keys of [`app_secret`]. A role's name has no '-', and neither begins nor ends
-/// with '_', so that no two come to the same.
+/// Returns the name of a declared role's connection Secret, which has the same keys as
+/// [`app_secret`]. Role names cannot contain `-` or start or end with `_`, so two roles never map
+/// to the same name.
 #[must_use]
 pub fn role_secret(store: &str, role: &str) -> String {
     format!("{store}-role-{}", role.replace('_', "-"))
 }
 
-/// Secret by which a store's instances know the passwords of declared roles, by their names.
+/// Returns the name of the Secret from which instances read the passwords of declared roles, keyed
+/// by role name.
 #[must_use]
 pub fn roles_secret(store: &str) -> String {
     format!("{store}-roles")
 }
 
-/// Secret that tells a store's instances where backups go, with the credentials for it and the public keys.
+/// Returns the name of the Secret that gives instances the backup destination, its credentials and
+/// the public encryption keys.
 #[must_use]
 pub fn backup_secret(store: &str) -> String {
     format!("{store}-backup")
 }
 
-/// NetworkPolicy of a store's test restores. No other store's has this name: theirs have no dots.
+/// Returns the name of the NetworkPolicy for a store's restore tests. It cannot collide with
+/// another store's policy, because store names contain no dots.
 #[must_use]
 pub fn drill_policy(store: &str) -> String {
     format!("{store}.drill")
 }
 
-/// Secret with the private keys of a store's backups, one a day. It outlives the store.
+/// Returns the name of the Secret with a store's private backup keys, one per day. It outlives the
+/// store.
 #[must_use]
 pub fn backup_keys(store: &str) -> String {
     format!("{store}-backup-keys")
 }
 
-/// Secret that tells a store that is being restored what from. Without keys.
+/// Returns the name of the Secret that describes the source of a restore. It contains no backup
+/// keys.
 #[must_use]
 pub fn restore_secret(store: &str) -> String {
     format!("{store}-restore")
 }
 
-/// Secret with the store's certificate authority; only the operator reads it.
+/// Returns the name of the Secret with the store's CA, which only the operator reads.
 #[must_use]
 pub fn ca_secret(store: &str) -> String {
     format!("{store}-ca")
 }
 
-/// Secret with an instance's certificate and key.
+/// Returns the name of the Secret with an instance's certificate and key.
 #[must_use]
 pub fn tls_secret(instance: &str) -> String {
     format!("{instance}-tls")
 }
 
-/// ServiceAccount, Role and RoleBinding of a store's instances.
+/// Returns the name of the ServiceAccount, Role and RoleBinding of a store's instances.
 #[must_use]
 pub fn instance_account(store: &str) -> String {
     format!("{store}-instance")
 }
 
-/// Replication slot of an instance on the primary. PostgreSQL allows lower-case letters, digits and '_'.
+/// Returns the name of an instance's replication slot on the primary. PostgreSQL allows only
+/// lowercase letters, digits and `_`.
 #[must_use]
 pub fn replication_slot(instance: &str) -> String {
     instance.replace('-', "_")
 }
 
-/// Replication slot by which an instance keeps the log that the bucket of backups hasn't yet. Nobody streams by it.
+/// Replication slot that retains WAL until it has been archived to the backup bucket. No client
+/// streams from it.
 pub const ARCHIVE_SLOT: &str = "domicile_archive";
-/// As what an instance's own base backup connects, over the Unix socket.
+/// `application_name` with which an instance connects over the Unix socket to take its own base
+/// backup.
 pub const BASE_BACKUP: &str = "domicile_base_backup";
 
-/// Setting of a database by which it is known as one that a store's spec declares, or has declared.
+/// Database setting that marks a database as currently or previously declared in a store's spec.
 pub const DECLARED_MARK: &str = "domicile.declared";
 
-/// Role of which every declared role is a member, so that a later primary knows it for one.
+/// Group role of all declared roles, by which a later primary recognizes them.
 pub const DECLARED_ROLE: &str = "domicile_declared";
 
-/// Field manager under which an instance applies its own entry of the store's status.
+/// Returns the field manager with which an instance applies its own entry in the store's status.
 #[must_use]
 pub fn instance_field_manager(instance: &str) -> String {
     format!("domicile-instance/{instance}")
@@ -230,32 +256,34 @@ pub fn instance_field_manager(instance: &str) -> String {
 /// Field manager of the operator.
 pub const OPERATOR_FIELD_MANAGER: &str = "domicile-operator";
 
-/// What a `FailoverDrill` is made of.
+/// Names and limits for the resources of a `FailoverDrill`.
 pub mod drills {
-    /// Role of which the roles of drills are members: they come with a certificate, never with a password, and only to the
-    /// database of their own name.
+    /// Group role of all drill roles. Its members authenticate by certificate only, and can connect
+    /// only to the database of their own name.
     pub const GROUP_ROLE: &str = "domicile_drills";
-    /// The most connections that the role of a drill may have: a third of PostgreSQL's usual hundred, so that the application keeps
-    /// its own.
+    /// Connection limit of a drill's role. It is a third of PostgreSQL's default `max_connections`,
+    /// which leaves the rest to the application.
     pub const CONNECTIONS: u32 = 32;
-    /// Table of invented people in a drill's database. They are known by its one column, `number`.
+    /// Table of synthetic data subjects in a drill's database. Its only column, `number`,
+    /// identifies them.
     pub const PEOPLE: &str = "people";
-    /// Folder in the pod of a drill's client with its certificate: ca.crt, tls.crt, tls.key.
+    /// Directory with the drill client's certificate: ca.crt, tls.crt, tls.key.
     pub const TLS: &str = "/etc/domicile/drill/tls";
 
-    /// ConfigMap with a drill's signed reports. It outlives the drill.
+    /// Returns the name of the ConfigMap with a drill's signed reports, which outlives the drill.
     #[must_use]
     pub fn reports(drill: &str) -> String {
         format!("{drill}-reports")
     }
 
-    /// Field manager under which the operator names a run in the store's status.
+    /// Returns the field manager with which the operator lists a run in the store's status.
     #[must_use]
     pub fn field_manager(run: &str) -> String {
         format!("domicile-drill/{run}")
     }
 
-    /// Whether this is the name of a drill's run: of its pod, its Secret, its role and its database.
+    /// Returns whether `name` is the name of a drill run, which is also the name of its pod,
+    /// Secret, role and database.
     #[must_use]
     pub fn is_run(name: &str) -> bool {
         let hex = |b: u8| b.is_ascii_digit() || (b'a'..=b'f').contains(&b);
@@ -264,64 +292,69 @@ pub mod drills {
     }
 }
 
-/// What a `RightsWorkflow` is made of: its database, roles, objects, and the paths inside its pods.
+/// Names of a `RightsWorkflow`'s database, roles and child objects, and paths inside its pods.
 pub mod rights {
-    /// Role of which every role of a workflow is a member: they come with a certificate, never with a password.
+    /// Group role of all workflow roles. Its members authenticate by certificate only.
     pub const GROUP_ROLE: &str = "domicile_rights";
-    /// Port of a gateway's API; HTTPS.
+    /// HTTPS port of the gateway API.
     pub const GATEWAY_PORT: u16 = 8443;
-    /// The ServiceAccount as which `kubectl domicile` files requests, if nobody names another.
+    /// Default ServiceAccount with which `kubectl domicile` submits requests.
     pub const FRONT_DESK: &str = "front-desk";
-    /// Port of a desk's pages; HTTPS.
+    /// HTTPS port of the desk.
     pub const DESK_PORT: u16 = 8443;
 
     /// Paths inside the pods of gateways, workers and desks.
     pub mod paths {
-        /// What the operator made of the workflow: `workflow.json`.
+        /// Workflow configuration file that the operator generates.
         pub const CONFIG: &str = "/etc/domicile/rights/config/workflow.json";
-        /// The certificate by which the pod is a role at the ledger: ca.crt, tls.crt, tls.key.
+        /// Client certificate with which the pod authenticates to the ledger: ca.crt, tls.crt,
+        /// tls.key.
         pub const TLS: &str = "/etc/domicile/rights/tls";
         /// The workflow's keys: `hash`, and one `epoch-YYYY-MM-DD` per day, 32 bytes each.
         pub const KEYS: &str = "/etc/domicile/rights/keys";
-        /// The certificate that a gateway shows its clients, and a desk those who come by its Service: tls.crt, tls.key.
+        /// Server certificate of a gateway, or of a desk for connections through its Service:
+        /// tls.crt, tls.key.
         pub const SERVING: &str = "/etc/domicile/rights/serving";
         /// Credentials of targets: `TARGET/url`. Workers only.
         pub const TARGETS: &str = "/etc/domicile/rights/targets";
-        /// What the workflow says of its desk, and the secrets for it, in [`files`](crate::rights_desk::files). Desks only.
+        /// The desk's settings and secrets, as listed in [`files`](crate::rights_desk::files).
+        /// Desks only.
         pub const DESK: &str = "/etc/domicile/rights/desk";
-        /// The certificate that a desk shows browsers at its own address, if the workflow names one: tls.crt, tls.key.
+        /// Server certificate for the desk's external URL, if the workflow specifies one: tls.crt,
+        /// tls.key.
         pub const DESK_CERTIFICATE: &str = "/etc/domicile/rights/desk-certificate";
-        /// The keys that seal a desk's cookies: one `epoch-YYYY-MM-DD` per day, 32 bytes each.
+        /// Keys that encrypt the desk's cookies: one `epoch-YYYY-MM-DD` per day, 32 bytes each.
         pub const COOKIE_KEYS: &str = "/etc/domicile/rights/cookie-keys";
-        /// Letters of the workflow's own: `LETTER.LANGUAGE`. Desks only.
+        /// Custom letter templates, as `LETTER.LANGUAGE`. Desks only.
         pub const LETTERS: &str = "/etc/domicile/rights/letters";
     }
 
-    /// What a process of a workflow is at the ledger, and nothing more.
+    /// Database role of a workflow component, which limits its access to the ledger.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Role {
-        /// Files requests, reads and withdraws them.
+        /// Submits, reads and withdraws requests.
         Gateway,
-        /// Claims steps and finishes them.
+        /// Claims and completes steps.
         Worker,
-        /// Counts, and nothing else: the operator.
+        /// Reads counts only. The operator uses this role.
         Observer,
-        /// Shows requests to those who answer them, and does what they decide.
+        /// Shows requests to the privacy team and applies its decisions.
         Desk,
     }
 
     impl Role {
-        /// Every role.
+        /// All roles.
         pub const ALL: [Self; 4] = [Self::Gateway, Self::Worker, Self::Observer, Self::Desk];
     }
 
-    /// Database of a workflow's ledger, in the store that `ledgerRef` names.
+    /// Returns the name of a workflow's ledger database in the store that `ledgerRef` names.
     #[must_use]
     pub fn database(workflow: &str) -> String {
         format!("rights-{workflow}")
     }
 
-    /// PostgreSQL's name of a role; also the common name of the certificate by which one is that role.
+    /// Returns the PostgreSQL name of a role, which is also the common name of its client
+    /// certificate.
     #[must_use]
     pub fn role(workflow: &str, role: Role) -> String {
         let what = match role {
@@ -333,38 +366,39 @@ pub mod rights {
         format!("rights-{workflow}-{what}")
     }
 
-    /// Role that owns the ledger; nobody can log in as it.
+    /// Returns the name of the role that owns the ledger. It cannot log in.
     #[must_use]
     pub fn owner(workflow: &str) -> String {
         format!("rights-{workflow}-owner")
     }
 
-    /// ServiceAccount, Deployment and all that goes with it, of a workflow's gateway.
+    /// Returns the name of the gateway's ServiceAccount, Deployment and related objects.
     #[must_use]
     pub fn gateway(workflow: &str) -> String {
         format!("{workflow}-rights-gateway")
     }
 
-    /// Service by which a workflow's gateway is reached.
+    /// Returns the name of the gateway's Service.
     #[must_use]
     pub fn gateway_service(workflow: &str) -> String {
         format!("{workflow}-gateway")
     }
 
-    /// ConfigMap with the authority of the gateway's certificate, for its clients: ca.crt.
+    /// Returns the name of the ConfigMap with the CA certificate (ca.crt) by which clients verify
+    /// the gateway.
     #[must_use]
     pub fn gateway_ca(workflow: &str) -> String {
         format!("{workflow}-gateway-ca")
     }
 
-    /// ServiceAccount and NetworkPolicy of a workflow's workers.
+    /// Returns the name of the workers' ServiceAccount and NetworkPolicy.
     #[must_use]
     pub fn workers(workflow: &str) -> String {
         format!("{workflow}-rights-worker")
     }
 
-    /// Deployment of a workflow's workers in a region. Its name goes into those of its pods, of which 58 characters are
-    /// kept: where it would be longer than a host's name may be, a hash takes the region's place.
+    /// Returns the name of the worker Deployment in a region. Pod names keep its first 58
+    /// characters. If the name would be too long for a host name, a hash replaces the region.
     #[must_use]
     pub fn worker(workflow: &str, region: &str) -> String {
         use sha2::{Digest as _, Sha256};
@@ -377,91 +411,95 @@ pub mod rights {
         format!("{}-{short}", workers(workflow))
     }
 
-    /// The longest name of a host. A workflow's name has at most 40 characters, so that it and a hash always fit.
+    /// A workflow's name has at most 40 characters, so a Deployment name with a region hash always
+    /// fits.
     const LONGEST: usize = 63;
 
-    /// ConfigMap of a workflow: workflow.json.
+    /// Returns the name of the ConfigMap that holds `workflow.json`.
     #[must_use]
     pub fn config(workflow: &str) -> String {
         format!("{workflow}-rights")
     }
 
-    /// Secret with a workflow's keys. It outlives the workflow.
+    /// Returns the name of the Secret with a workflow's keys, which outlives the workflow.
     #[must_use]
     pub fn keys(workflow: &str) -> String {
         format!("{workflow}-rights-keys")
     }
 
-    /// ConfigMap with what the operator signed last of the record of what people do. It outlives the workflow.
+    /// Returns the name of the ConfigMap with the operator's latest signature of the audit log. It
+    /// outlives the workflow.
     #[must_use]
     pub fn record(workflow: &str) -> String {
         format!("{workflow}-record")
     }
 
-    /// Secret with the certificate that a gateway shows its clients.
+    /// Returns the name of the Secret with the gateway's server certificate.
     #[must_use]
     pub fn serving(workflow: &str) -> String {
         format!("{workflow}-rights-serving")
     }
 
-    /// Secret with the certificate by which a gateway is a role at the ledger.
+    /// Returns the name of the Secret with the gateway's client certificate for the ledger.
     #[must_use]
     pub fn gateway_tls(workflow: &str) -> String {
         format!("{workflow}-rights-gateway-tls")
     }
 
-    /// Secret with the certificate by which workers are a role at a store.
+    /// Returns the name of the Secret with the workers' client certificate for `store`.
     #[must_use]
     pub fn worker_tls(workflow: &str, store: &str) -> String {
         format!("{workflow}-rights-worker-{store}-tls")
     }
 
-    /// ServiceAccount, Deployment, ConfigMap and all that goes with it, of a workflow's desk.
+    /// Returns the name of the desk's ServiceAccount, Deployment, ConfigMap and related objects.
     #[must_use]
     pub fn desk(workflow: &str) -> String {
         format!("{workflow}-rights-desk")
     }
 
-    /// Service by which a workflow's desk is reached.
+    /// Returns the name of the desk's Service.
     #[must_use]
     pub fn desk_service(workflow: &str) -> String {
         format!("{workflow}-desk")
     }
 
-    /// Secret with the certificate that a desk shows those who come by its Service.
+    /// Returns the name of the Secret with the desk's server certificate for connections through
+    /// its Service.
     #[must_use]
     pub fn desk_serving(workflow: &str) -> String {
         format!("{workflow}-rights-desk-serving")
     }
 
-    /// Secret with the certificate by which a desk is a role at the ledger.
+    /// Returns the name of the Secret with the desk's client certificate for the ledger.
     #[must_use]
     pub fn desk_tls(workflow: &str) -> String {
         format!("{workflow}-rights-desk-tls")
     }
 
-    /// Secret with the keys that seal the cookies of a workflow's desk.
+    /// Returns the name of the Secret with the keys that encrypt the desk's cookies.
     #[must_use]
     pub fn desk_cookie_keys(workflow: &str) -> String {
         format!("{workflow}-rights-desk-cookie-keys")
     }
 
-    /// ClusterRole that gateways and desks are bound to: they may ask whose a token is and what somebody may do.
+    /// ClusterRole that lets gateways and desks create TokenReviews and SubjectAccessReviews.
     pub const GATEWAY_CLUSTER_ROLE: &str = "domicile-rights-gateway";
 
-    /// ClusterRoleBinding of a workflow's gateway.
+    /// Returns the name of the gateway's ClusterRoleBinding.
     #[must_use]
     pub fn gateway_binding(namespace: &str, workflow: &str) -> String {
         format!("{GATEWAY_CLUSTER_ROLE}:{namespace}:{workflow}")
     }
 
-    /// ClusterRoleBinding of a workflow's desk.
+    /// Returns the name of the desk's ClusterRoleBinding.
     #[must_use]
     pub fn desk_binding(namespace: &str, workflow: &str) -> String {
         format!("{}:desk", gateway_binding(namespace, workflow))
     }
 
-    /// Field manager under which the operator says what a workflow needs of a store.
+    /// Returns the field manager with which the operator applies a workflow's entry in a store's
+    /// `status.rights`.
     #[must_use]
     pub fn field_manager(workflow: &str) -> String {
         format!("domicile-rights/{workflow}")

@@ -1,15 +1,16 @@
-//! A store's PostgreSQL parameters: those that it can't set, since Domicile's promises rest on them, and how a set of them is told
-//! from another.
+//! The PostgreSQL parameters that Domicile reserves because its guarantees depend on them, and the
+//! fingerprint of a store's parameters.
 //!
-//! Owns the one list: the CRD refuses what is on it, and the instance ignores and reports what got past.
+//! [`RESERVED`] is the only list of them. The CRD rejects these parameters, and the instance
+//! manager ignores and reports any that bypass validation.
 
 use std::collections::BTreeMap;
 
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
-/// A fingerprint of `spec.postgres.parameters` (with the libraries, if there are any), by which operator and instances tell whether they
-/// speak of the same.
+/// Returns a fingerprint of `spec.postgres.parameters`, including any libraries. The operator and
+/// the instances compare fingerprints to check that they refer to the same parameters.
 #[must_use]
 pub fn fingerprint(parameters: &BTreeMap<String, String>) -> String {
     let digest = Sha256::digest(json!(parameters).to_string().as_bytes());
@@ -19,7 +20,8 @@ pub fn fingerprint(parameters: &BTreeMap<String, String>) -> String {
 /// `superuser_reserved_connections`: the connections that only the instance manager may use.
 pub const SUPERUSER_CONNECTIONS: u64 = 10;
 
-/// The value of `max_connections` that a store's parameters request. 0 if it is not a number.
+/// Returns the `max_connections` that a store's parameters request: 100 if it is unset, and 0 if it
+/// is not a number.
 #[must_use]
 pub fn max_connections(parameters: &BTreeMap<String, String>) -> u64 {
     let requested = parameters.get("max_connections");
@@ -34,8 +36,9 @@ pub fn reserved_connections(max_connections: u64) -> u64 {
     (max_connections.saturating_sub(SUPERUSER_CONNECTIONS) / 5).min(18)
 }
 
-/// Parameters that are Domicile's own: addresses, files, TLS, replication and durability, what would keep clients or a new
-/// primary waiting, what keeps statements (and so personal data) out of logs, and what loads foreign code into the server.
+/// Parameters that Domicile manages: addresses, files, TLS, replication and durability. The list
+/// also covers parameters that could delay clients or a new primary, write statements (and thus
+/// personal data) to the logs, or load third-party code into the server.
 pub const RESERVED: &[&str] = &[
     "allow_alter_system",
     "allow_system_table_mods",
@@ -51,7 +54,7 @@ pub const RESERVED: &[&str] = &[
     "debug_print_parse",
     "debug_print_plan",
     "debug_print_rewritten",
-    // Every client asks for a session that can write, and would find none.
+    // Clients require a read-write session, and would find none.
     "default_transaction_read_only",
     "dynamic_library_path",
     "external_pid_file",
@@ -91,14 +94,14 @@ pub const RESERVED: &[&str] = &[
     "max_wal_senders",
     "password_encryption",
     "port",
-    // Each connection would begin late, those of a new primary and its standbys, too.
+    // These would delay every connection, including those of a new primary and its standbys.
     "post_auth_delay",
     "pre_auth_delay",
     "primary_conninfo",
     "primary_slot_name",
     "promote_trigger_file",
     "recovery_end_command",
-    // A standby that is elected first applies what it has.
+    // An elected standby must replay its remaining WAL first, so this would delay a failover.
     "recovery_min_apply_delay",
     "recovery_target",
     "recovery_target_action",
@@ -111,7 +114,7 @@ pub const RESERVED: &[&str] = &[
     "reserved_connections",
     "restart_after_crash",
     "restore_command",
-    // What is in memory would be left on the volume as a file.
+    // A core dump would leave memory contents on the volume.
     "send_abort_for_crash",
     "send_abort_for_kill",
     "session_preload_libraries",
@@ -150,33 +153,34 @@ pub const RESERVED: &[&str] = &[
     "zero_damaged_pages",
 ];
 
-/// What PostgreSQL loads at its start. A store has a list of its own for it.
+/// Parameter that lists the libraries to load at server start. Users set it through
+/// `spec.postgres.libraries`.
 pub const LIBRARIES: &str = "shared_preload_libraries";
 
-/// Libraries that write statements into logs.
+/// Libraries that are rejected because they write SQL statements to the logs.
 pub const LOGGING_LIBRARIES: [&str; 2] = ["auto_explain", "pgaudit"];
 
-/// Why they are refused.
+/// Validation message for [`libraries_rule`].
 pub const LOGGED: &str = "auto_explain and pgaudit are not allowed because they write SQL statements, which can contain personal data, to \
     the logs: remove them, and use `kubectl domicile slow` to find slow queries";
 
-/// The CEL rule by which the API server refuses them.
+/// Returns the CEL rule that rejects the [`LOGGING_LIBRARIES`].
 #[must_use]
 pub fn libraries_rule() -> String {
     let refused = LOGGING_LIBRARIES.map(|name| format!("'{name}'")).join(", ");
     format!("!self.exists(l, l in [{refused}])")
 }
 
-/// Every parameter of this extension writes statements into logs.
+/// All parameters of `auto_explain` are reserved, because it writes SQL statements to the logs.
 const RESERVED_PREFIX: &str = "auto_explain.";
 
-/// Whether a store may not set this parameter (in lower case).
+/// Returns whether users are forbidden to set a parameter. `name` must be lowercase.
 #[must_use]
 pub fn is_reserved(name: &str) -> bool {
     RESERVED.contains(&name) || name.starts_with(RESERVED_PREFIX)
 }
 
-/// The names in CEL, and the condition that `k` is one of them.
+/// Returns a CEL expression that is true if `k` is a reserved parameter.
 fn reserved() -> String {
     let list = RESERVED
         .iter()
@@ -186,14 +190,15 @@ fn reserved() -> String {
     format!("k in [{list}] || k.startsWith('{RESERVED_PREFIX}')")
 }
 
-/// The CEL rule by which the API server refuses them.
+/// Returns the CEL rule that rejects reserved parameters.
 #[must_use]
 pub fn rule() -> String {
     format!("!self.exists(k, {})", reserved())
 }
 
-/// What the API server says then, as a CEL expression: which they are, and why. With `join` and `+` it would count as too
-/// costly, since nobody knows how long the names are.
+/// Returns the CEL message expression for [`rule`], which lists the offending parameters. It uses
+/// `format`, because `join` and `+` would exceed the API server's cost limit for names of unknown
+/// length.
 #[must_use]
 pub fn message() -> String {
     format!(

@@ -1,20 +1,21 @@
-//! What an instance says to the poolers in front of its store, as JSON over HTTP.
+//! The HTTP endpoint that poolers poll on each instance to find the primary.
 //!
-//! Owns the path and the type. Never: carries a secret or personal data.
+//! Its JSON response never contains secrets or personal data.
 
 use serde::{Deserialize, Serialize};
 
-/// Where an instance says whether it is the primary.
+/// Path that returns the instance's [`PrimaryStatus`].
 pub const PRIMARY: &str = "/primary";
 
-/// What it says.
+/// An instance's report on whether it is the primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PrimaryWord {
-    /// It takes writes.
+    /// Whether the instance accepts writes.
     pub serves: bool,
-    /// In which term. Of two who say that they serve, the later one does.
+    /// Election term of the instance. If two instances claim to accept writes, the one with the
+    /// higher term is the primary.
     pub term: u64,
-    /// It is about to hand over: whoever begins a transaction now would lose it.
+    /// Whether a switchover is imminent, so that a transaction that starts now would be aborted.
     pub leaves: bool,
 }

@@ -1,6 +1,8 @@
-//! `PrivacyDataStore`: a PostgreSQL store whose copies stay inside the regions of a policy.
+//! The `PrivacyDataStore` resource: a PostgreSQL cluster whose data stays in the regions that a
+//! residency policy permits.
 //!
-//! Owns what people ask for; `status` has what is seen. What the operator makes of it is `operator::store`.
+//! This module defines the spec, and `status` defines the observed state. The operator's store
+//! controller reconciles the resource.
 
 mod clusters;
 mod declared;
@@ -31,30 +33,35 @@ use super::secrets::{PasswordRef, SecretRef};
 use super::store_backup::{Backup, Restore};
 use super::text;
 
-/// Up to this size, indexes and long values included, a table is rewritten: in some 0.2 s, during which nobody can read it.
-/// Vacuum alone leaves bytes in the free space of pages, nearly always those of long values.
+/// Maximum size of a table, including indexes and TOAST data, that is rewritten after an erasure.
+/// At this size, the rewrite blocks reads for about 0.2 seconds. VACUUM alone leaves erased bytes
+/// in the free space of pages, nearly always those of TOASTed values.
 pub const REWRITTEN_UP_TO: u64 = 16 << 20;
 
-/// The rule by which storage never shrinks below what the volumes have. What was asked for and never came to be (a slip, or a
-/// StorageClass whose volumes can't grow) may be taken back.
+/// CEL rule: the storage size cannot be reduced below the actual volume size. An increase that
+/// never took effect (a typo, or a StorageClass without volume expansion) can be reverted.
 const NEVER_SMALLER: &str = "!has(self.status) || !has(self.status.volumeSize) || !isQuantity(string(self.spec.storage.size)) \
     || quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 \
     || quantity(string(self.spec.storage.size)).compareTo(quantity(self.status.volumeSize)) >= 0";
-/// What isn't an amount is said by the field's own rule.
+/// CEL rule: `growTo` is at least `size`. Invalid quantities pass here, because each field's own
+/// rule reports them.
 const GROWS_UPWARDS: &str = "!has(self.growTo) || !isQuantity(string(self.size)) || !isQuantity(string(self.growTo)) \
     || quantity(string(self.growTo)).compareTo(quantity(string(self.size))) >= 0";
 
-/// The rule by which nothing is asked for that wouldn't be carried out: a store is restored before it begins, or never.
+/// CEL rule: `spec.restore` cannot be added or changed after initialization, because it would have
+/// no effect.
 const RESTORED_FIRST: &str = "!has(self.spec.restore) || !has(self.status) || !has(self.status.systemIdentifier) \
     || (has(oldSelf.spec.restore) && self.spec.restore == oldSelf.spec.restore)";
-/// The rule by which a restore that has begun isn't dropped: who applies an older file would get an empty store.
+/// CEL rule: `spec.restore` cannot be removed during a restore. Otherwise, applying an older
+/// manifest would produce an empty store.
 const RESTORED_TO_THE_END: &str = "has(self.spec.restore) || !has(oldSelf.spec.restore) || !has(self.status) || has(self.status.systemIdentifier) \
     || !has(self.status.backup) || !has(self.status.backup.reason) || self.status.backup.reason != 'Restoring'";
-/// The rule by which the application's database and role stay what they are. Those of a backup can be put right until it is restored.
+/// CEL rule: the application database and its owner are immutable. A store with `spec.restore` can
+/// correct them until it is restored.
 const SAME_DATABASE: &str = "(self.spec.database.name == oldSelf.spec.database.name && self.spec.database.owner == oldSelf.spec.database.owner) \
     || (has(self.spec.restore) && (!has(self.status) || !has(self.status.systemIdentifier)))";
 
-/// How many instances a specification asks for, in whichever of the two fields it does.
+/// CEL expression for the total number of instances in `spec.placement` or `spec.clusters`.
 const INSTANCES: &str = "(has(self.placement) ? self.placement.map(p, p.instances).sum() : 0) \
     + (has(self.clusters) ? self.clusters.map(c, c.placement.map(p, p.instances).sum()).sum() : 0)";
 
@@ -276,11 +283,12 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    /// The parameters with which PostgreSQL is to run: the libraries are one of them, if there are any.
+    /// Returns the parameters, with `libraries` added as `shared_preload_libraries` unless it is
+    /// empty.
     #[must_use]
     pub fn with_libraries(&self) -> BTreeMap<String, String> {
         let mut all = self.parameters.clone();
-        // An object may be older than the schema that refuses it there.
+        // The object may predate the schema rule that rejects this parameter.
         all.remove(LIBRARIES);
         if !self.libraries.is_empty() {
             all.insert(LIBRARIES.to_owned(), self.libraries.join(", "));

@@ -1,15 +1,15 @@
-//! Amounts as Kubernetes writes them: `512Mi`, `0.5`, `250m`, `1e3`.
+//! Parses and compares Kubernetes quantities such as `512Mi`, `0.5`, `250m` and `1e3`.
 //!
-//! Owns their comparison as numbers. The API server stores the same amount in other words (`0.5` as `500m`), so that their
-//! texts say nothing about whether two amounts are the same.
+//! The API server normalizes quantities (`0.5` becomes `500m`), so they must be compared by value
+//! and not as strings.
 
 use std::str::FromStr;
 
-/// An amount, in billionths: the finest that the API server knows.
+/// A Kubernetes quantity in nano units, the finest precision that the API server supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Quantity(i128);
 
-/// Not an amount.
+/// Error for a string that is not a valid quantity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid Kubernetes quantity: expected a value such as 512Mi or 250m")]
 pub struct NotAQuantity;
@@ -17,7 +17,7 @@ pub struct NotAQuantity;
 const ONE: i128 = 1_000_000_000;
 
 impl Quantity {
-    /// Nothing.
+    /// The zero quantity.
     pub const ZERO: Self = Self(0);
 }
 
@@ -40,7 +40,8 @@ impl FromStr for Quantity {
     }
 }
 
-/// What one of a unit is, in billionths.
+/// Returns the multiplier of a unit suffix in nano units, or `None` if the suffix is invalid or
+/// overflows.
 fn worth(unit: &str) -> Option<i128> {
     let binary = |power: u32| 1024_i128.checked_pow(power)?.checked_mul(ONE);
     let decimal = |power: u32| 10_i128.checked_pow(power)?.checked_mul(ONE);
@@ -65,7 +66,7 @@ fn worth(unit: &str) -> Option<i128> {
     }
 }
 
-/// Whether two texts are the same amount, if both are one.
+/// Returns whether two strings are identical or parse to equal quantities.
 #[must_use]
 pub fn same(a: &str, b: &str) -> bool {
     let read = |text: &str| text.parse::<Quantity>().ok();

@@ -1,6 +1,7 @@
-//! `Region`: a place on Earth where nodes are, and by which evidence a node counts as being there.
+//! The `Region` resource: a geographic location, and the criteria that identify its nodes and
+//! buckets.
 //!
-//! Owns the type only; matching nodes to regions is `residency::locate`.
+//! The residency rules in `domicile-rules` match nodes to Regions.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};

@@ -1,6 +1,7 @@
-//! `ResidencyPolicy`: where which kind of data may be, and why.
+//! The `ResidencyPolicy` resource: the regions in which each kind of data is permitted, and the
+//! basis for the restriction.
 //!
-//! Owns the type only; what a policy permits is decided in `residency/`.
+//! The residency rules in `domicile-rules` evaluate policies.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};

@@ -1,7 +1,9 @@
-//! What a `RightsWorkflow` says of its desk: the web console of those who answer its requests.
+//! `spec.desk` of a `RightsWorkflow`: the settings of the web console, and the files from which it
+//! reads its secrets.
 //!
-//! Owns the types, and in which files the desk finds its secrets. Who may do what there isn't said here: the API server is asked.
-//! Never lets a provider's people have names of Kubernetes' own: whoever runs the provider could make administrators.
+//! Permissions are not configured here; the desk checks them with the API server. The schema keeps
+//! the identity provider's users and groups out of Kubernetes' reserved `system:` names, through
+//! which the provider could grant administrator access.
 
 use std::collections::BTreeMap;
 
@@ -105,7 +107,8 @@ fn default_replicas() -> i32 {
 }
 
 impl DeskSpec {
-    /// The desk's address as browsers send it in `Origin`: without a slash at its end, and without the port that https has anyway.
+    /// Returns the desk's URL as browsers send it in the `Origin` header: without a trailing slash
+    /// or the default port 443.
     #[must_use]
     pub fn origin(&self) -> Option<&str> {
         let url = self.url.as_deref()?;
@@ -113,7 +116,8 @@ impl DeskSpec {
         Some(url.strip_suffix(":443").unwrap_or(url))
     }
 
-    /// The files in which the desk finds its secrets, and the key of a Secret that each is made of.
+    /// Returns the name of each credential file of the desk, with the Secret key that provides its
+    /// content.
     #[must_use]
     pub fn credentials(&self) -> Vec<(&'static str, &SecretKeyRef)> {
         let sign_in = self.sign_in.as_ref();
@@ -131,9 +135,9 @@ impl DeskSpec {
 pub mod files {
     /// The workflow's [`DeskSpec`](super::DeskSpec), as JSON.
     pub const SPEC: &str = "desk.json";
-    /// The secret by which the identity provider knows the desk.
+    /// The desk's OAuth client secret.
     pub const CLIENT_SECRET: &str = "sign-in/client-secret";
-    /// Authorities (PEM) that the provider's certificate is checked against.
+    /// PEM-encoded CA certificates for verifying the identity provider.
     pub const PROVIDER_CA: &str = "sign-in/ca.crt";
 }
 

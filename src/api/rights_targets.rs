@@ -1,8 +1,10 @@
-//! What a `RightsWorkflow` erases from: one block per kind of system.
+//! `spec.targets` of a `RightsWorkflow`: the systems from which it erases data, with one settings
+//! block per target type.
 //!
-//! Owns the types of targets, and all that is known of each kind but how to erase from it: what workers are told ([`System`]), where
-//! credentials are, which identifiers a rule needs. So a new kind is described here alone; its connector is in the room `connectors`.
-//! Rules that could match more than one person's data are refused here, in CEL.
+//! For each type, this module defines the worker configuration ([`System`]), the credential files,
+//! and the identifiers that its rules need. A new type is described only here; its connector
+//! belongs in `domicile-connectors`. CEL validation rejects rules that could match the data of more
+//! than one data subject.
 
 mod credentials;
 mod documents;
@@ -139,8 +141,11 @@ pub enum TargetType {
 }
 
 impl Target {
-    /// What workers are told of the system. `store`: where the database is, if it is a store's. `all`: the workflow's targets. None: it is of a
-    /// kind that only a later release knows.
+    /// Builds the worker configuration for this target, or returns `None` if only a later release
+    /// supports its type.
+    ///
+    /// `store` locates the database if the target is a store. `targets` lists all targets of the
+    /// workflow.
     #[must_use]
     pub fn system<Store>(&self, store: Option<Store>, all: &[Self]) -> Option<System<Store>> {
         let system = if let Some(t) = &self.postgresql {
@@ -195,13 +200,14 @@ impl Target {
         Some(system)
     }
 
-    /// Every key of a Secret that it names.
+    /// Returns all Secret keys that the target references.
     #[must_use]
     pub fn secrets(&self) -> Vec<&SecretKeyRef> {
         self.credentials().into_iter().map(|(_, key)| key).collect()
     }
 
-    /// The files that its connector finds its credentials in, and the key of a Secret that each is made of.
+    /// Returns the name of each credential file that the connector reads, with the Secret key that
+    /// provides its content.
     #[must_use]
     pub fn credentials(&self) -> Vec<(&'static str, &SecretKeyRef)> {
         let mut all: Vec<(&'static str, &SecretSource)> = Vec::new();
@@ -488,62 +494,66 @@ fn default_webhook_timeout() -> i32 {
     10
 }
 
-/// What workers are told of a target's system, without secrets: its form in `workflow.json`. `Store`: how the database of a store is written.
+/// Worker configuration for a target, as written to `workflow.json`. It contains no secrets.
+/// `Store` is the type that locates a store's database.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all_fields = "camelCase")]
 pub enum System<Store> {
-    /// PostgreSQL.
+    /// A PostgreSQL database.
     #[serde(rename = "PostgreSQL")]
     PostgreSql {
-        /// Of a store, reached with the worker's certificate; absent: by the URL in the target's credentials.
+        /// The store to connect to with the worker's certificate. If `None`, the worker uses the
+        /// URL in the target's credentials.
         #[serde(skip_serializing_if = "Option::is_none")]
         store: Option<Store>,
-        /// What is a person's.
+        /// Rules that select a data subject's rows.
         erase: Vec<TableErasure>,
     },
-    /// MySQL or MariaDB, by the URL in the target's credentials.
+    /// A MySQL or MariaDB database, reached at the URL in the target's credentials.
     #[serde(rename = "MySQL")]
     MySql {
-        /// What is a person's.
+        /// Rules that select a data subject's rows.
         erase: Vec<TableErasure>,
     },
-    /// A database of MongoDB, by the URL in the target's credentials.
+    /// A MongoDB database, reached at the URL in the target's credentials.
     #[serde(rename = "MongoDB")]
     MongoDb {
-        /// What is a person's.
+        /// Rules that select a data subject's documents.
         erase: Vec<CollectionErasure>,
     },
-    /// OpenSearch or Elasticsearch, by the URL in the target's credentials.
+    /// An OpenSearch or Elasticsearch cluster, reached at the URL in the target's credentials.
     OpenSearch {
-        /// What is a person's.
+        /// Rules that select a data subject's documents.
         erase: Vec<IndexErasure>,
     },
-    /// Redis or Valkey, by the URL in the target's credentials.
+    /// A Redis or Valkey server, reached at the URL in the target's credentials.
     Redis {
-        /// Keys with placeholders.
+        /// Key patterns with identifier placeholders.
         keys: Vec<String>,
     },
-    /// A stream of NATS JetStream, by the URL in the target's credentials.
+    /// A NATS JetStream stream, reached at the URL in the target's credentials.
     #[serde(rename = "NATS")]
     Nats {
-        /// Its name.
+        /// Name of the stream.
         stream: String,
-        /// Subjects with placeholders.
+        /// NATS subject patterns with identifier placeholders.
         subjects: Vec<String>,
-        /// All streams that are targets of the workflow: one that copies another isn't left out.
+        /// All streams that are targets of the workflow. A stream that copies this one is not an
+        /// omission if it is listed here.
         #[serde(default)]
         listed: Vec<String>,
     },
-    /// Topics of Kafka, by the user and the authority in the target's credentials.
+    /// Kafka topics, accessed with the SASL user and the CA in the target's credentials.
     Kafka(KafkaCluster),
-    /// An S3-compatible object store, by the access key in the target's credentials.
+    /// An S3-compatible bucket, accessed with the access key in the target's credentials.
     S3(ObjectStore),
-    /// A service that erases by itself, asked with the signing key in the target's credentials.
+    /// A service that performs the erasure itself. Calls are signed with the key in the target's
+    /// credentials.
     Webhook(Service),
 }
 
 impl<Store> System<Store> {
-    /// What metrics call it.
+    /// Returns the name of the target type, as used in metrics.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -559,7 +569,8 @@ impl<Store> System<Store> {
         }
     }
 
-    /// Names of the identifiers that each rule needs, one list per rule (a table, a key), sorted, none twice.
+    /// Returns the names of the identifiers that each rule needs, as one sorted, deduplicated list
+    /// per rule (such as a table or a key pattern).
     #[must_use]
     pub fn needs(&self) -> Vec<Vec<String>> {
         let needs: Vec<Vec<String>> = match self {
@@ -583,12 +594,13 @@ impl<Store> System<Store> {
             }
             Self::Redis { keys } => placeholders(keys),
             Self::Nats { subjects, .. } => placeholders(subjects),
-            // What only expires is everybody's.
+            // Topics that are erased by retention have no key, so they need no identifier.
             Self::Kafka(cluster) => {
                 placeholders(cluster.topics.iter().filter_map(|t| t.key.as_ref()))
             }
             Self::S3(store) => placeholders(store.prefixes.iter().chain(&store.objects)),
-            // The service gets all values of each at once, and needs no combinations of them.
+            // The service receives all values of each identifier at once, so it needs no
+            // combinations.
             Self::Webhook(service) => service
                 .identifiers
                 .iter()
@@ -598,13 +610,16 @@ impl<Store> System<Store> {
         needs.into_iter().map(sorted).collect()
     }
 
-    /// Every identifier that a rule uses, sorted, none twice. [`Self::requirements`] decides which of them a request must carry.
+    /// Returns all identifiers that the rules use, sorted and deduplicated. [`Self::requirements`]
+    /// decides which of them a request must carry.
     #[must_use]
     pub fn required(&self) -> Vec<String> {
         sorted(self.needs().into_iter().flatten().collect())
     }
 
-    /// What is a person's there, and which system it is: whatever makes an erasure another one. `place`: the same of a store.
+    /// Returns the rules and the identity of the system as JSON. If this value changes, an earlier
+    /// erasure no longer counts as the same erasure. `store_identity` returns the identity of a
+    /// store.
     #[must_use]
     pub fn rules(&self, place: impl Fn(&Store) -> Value) -> Value {
         match self {
@@ -612,7 +627,8 @@ impl<Store> System<Store> {
             Self::MySql { erase } => json!(erase),
             Self::MongoDb { erase } => json!(erase),
             Self::OpenSearch { erase } => json!(erase),
-            // Another server by the same name is known to nobody but the Secret with its URL.
+            // Only the URL in the Secret identifies the server, so a change of server is not
+            // detected here.
             Self::Redis { keys } => json!(keys),
             Self::Nats {
                 stream, subjects, ..
@@ -632,7 +648,7 @@ fn sorted(mut names: Vec<String>) -> Vec<String> {
     names
 }
 
-/// Names in braces, of each template in their order. Two braces are one that stands for itself.
+/// Returns the placeholder names of each template, in order. A doubled brace is a literal brace.
 fn placeholders<'t>(templates: impl IntoIterator<Item = &'t String>) -> Vec<Vec<String>> {
     let mut all = Vec::new();
     for template in templates {
@@ -652,58 +668,59 @@ fn placeholders<'t>(templates: impl IntoIterator<Item = &'t String>) -> Vec<Vec<
     all
 }
 
-/// Where topics are, and which records are a person's.
+/// Worker configuration for a Kafka target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct KafkaCluster {
-    /// Brokers to begin with, as HOST:PORT.
+    /// Bootstrap brokers, each as `HOST:PORT`.
     pub brokers: Vec<String>,
-    /// Whether the brokers are reached by TLS. Then the credentials have their authority.
+    /// Whether connections use TLS. If so, the target's credentials include the brokers' CA.
     #[serde(default)]
     pub tls: bool,
-    /// How one logs in; absent: without.
+    /// SASL mechanism. If `None`, workers connect without authentication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mechanism: Option<SaslMechanism>,
-    /// Which records are a person's.
+    /// Topics that hold personal data, each with its erasure method.
     pub topics: Vec<Topic>,
 }
 
-/// Where objects are, and which are a person's.
+/// Worker configuration for an S3 target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ObjectStore {
     /// Name of the bucket.
     pub bucket: String,
-    /// URL of the store; absent: Amazon's in `signing_region`.
+    /// Endpoint URL of the object store. Defaults to Amazon S3 in `signing_region`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
-    /// What the store calls its region.
+    /// Region name that the object store expects in request signatures.
     pub signing_region: String,
-    /// Prefixes with placeholders.
+    /// Key prefix patterns with identifier placeholders.
     #[serde(default)]
     pub prefixes: Vec<String>,
-    /// Whole names with placeholders.
+    /// Full object key patterns with identifier placeholders.
     #[serde(default)]
     pub objects: Vec<String>,
-    /// All buckets that are targets of the workflow: one that this one is copied to isn't left out.
+    /// All buckets that are targets of the workflow. A replication destination of this bucket is
+    /// not an omission if it is listed here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub listed: Vec<String>,
 }
 
-/// A service, and how it is asked.
+/// Worker configuration for a webhook target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Service {
-    /// Where it is asked to erase.
+    /// URL that receives erasure requests.
     pub erase_url: String,
-    /// Where it is asked whether people are gone.
+    /// URL that confirms that a data subject's data is gone.
     pub probe_url: String,
-    /// Where it is asked what it has of a person; absent: nowhere.
+    /// URL that returns a data subject's data. `None` if the service does not support exports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub export_url: Option<String>,
-    /// The identifiers that it is sent.
+    /// Names of the identifiers that are sent to the service.
     pub identifiers: Vec<String>,
-    /// For how long it is waited for.
+    /// Timeout for each call, in seconds.
     pub timeout_seconds: i32,
 }
 

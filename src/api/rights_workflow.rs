@@ -1,14 +1,16 @@
-//! `RightsWorkflow`: which systems hold a person's data, how it is erased in each, and with how many workers.
+//! The `RightsWorkflow` resource: the systems that hold personal data, the erasure rules for each,
+//! and the components that process privacy requests.
 //!
-//! Owns the type only. No personal data ever enters it: requests are in the ledger, credentials in Secrets,
-//! and what is written here are names of tables, keys and fields.
+//! The resource never contains personal data, only the names of tables, keys and fields. Requests
+//! are stored in the ledger, and credentials in Secrets.
 //!
-//! Two decisions that the schema embodies:
-//! - `regimes` is an enum, not a pattern. Each id stands for clocks and rules that are compiled in, so an id
-//!   that this version doesn't know means nothing: better refused when it is written than found out when a
-//!   deadline has passed. A version that knows more regimes widens the enum, which is a compatible change.
-//! - A rule that would match more than one person is refused: an empty `where`, a key without a placeholder, a
-//!   wildcard next to a placeholder (`{customerId}*` with 12 also matches 123).
+//! The schema reflects two design decisions:
+//! - `regimes` is an enum and not a pattern. Each ID refers to deadlines and rules that are
+//!   compiled in, so an unknown ID is rejected at admission instead of being discovered after a
+//!   missed deadline. Adding regimes extends the enum, which is a compatible change.
+//! - A rule that could match more than one data subject is rejected: an empty `where`, a key
+//!   without a placeholder, or a wildcard next to a placeholder (`{customerId}*` with 12 also
+//!   matches 123).
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{CustomResource, KubeSchema};
@@ -146,8 +148,9 @@ pub struct RightsWorkflowSpec {
 }
 
 impl RightsWorkflow {
-    /// Whether it is a twin: another workflow as it is, but that invented people ask it to be deleted, while the failover drill goes on
-    /// to which it belongs. Its ledger and its one target are in the drill's own database, which has its name.
+    /// Returns whether this is a shadow workflow: a temporary copy of another workflow that erases
+    /// synthetic data subjects during the failover drill that owns it. Its ledger and its only
+    /// target are in the drill's database, which has the same name as the shadow workflow.
     #[must_use]
     pub fn is_twin(&self) -> bool {
         let owners = self.metadata.owner_references.iter().flatten();
@@ -158,7 +161,7 @@ impl RightsWorkflow {
             })
     }
 
-    /// The database in which its requests are, in the store that `ledgerRef` names.
+    /// Returns the name of the workflow's ledger database in the store that `ledgerRef` names.
     #[must_use]
     pub fn ledger_database(&self) -> String {
         let name = self.metadata.name.clone().unwrap_or_default();

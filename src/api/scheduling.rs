@@ -1,6 +1,7 @@
-//! What users say of where pods may run beside the rules of residency, in the words of Kubernetes itself.
+//! Tolerations for Domicile's pods, in the same format as in a pod spec. They apply in addition to
+//! the residency policy.
 //!
-//! Owns the types only. Whether a node's taints are tolerated is `placement::tolerations`.
+//! The placement rules in `domicile-rules` match them against node taints.
 
 use kube::KubeSchema;
 use schemars::JsonSchema;

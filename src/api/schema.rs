@@ -1,11 +1,13 @@
-//! Schemas that several kinds share, each with a bound on everything: an unbounded list or map makes the API
-//! server refuse CEL rules for their cost, and lets one object fill etcd.
+//! OpenAPI schemas that several resources share.
+//!
+//! Every list and map has a size limit. Without one, the API server would reject CEL rules as too
+//! costly, and a single object could fill etcd.
 
 use schemars::{Schema, SchemaGenerator, json_schema};
 
 use super::table_name;
 
-/// A map of label keys and values, at most 16, in the forms Kubernetes accepts.
+/// Returns the schema for a map of at most 16 Kubernetes labels.
 #[must_use]
 pub fn label_map_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
@@ -18,7 +20,7 @@ pub fn label_map_schema(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// Annotations, at most 16.
+/// Returns the schema for a map of at most 16 annotations.
 #[must_use]
 pub fn annotations_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
@@ -28,7 +30,7 @@ pub fn annotations_schema(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// A map of label keys to at most 64 values each, at most 8 keys.
+/// Returns the schema for a map of at most 8 label keys, each with at most 64 values.
 #[must_use]
 pub fn label_values_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
@@ -44,7 +46,7 @@ pub fn label_values_schema(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// At most 16 lists of at most 16 jurisdictions.
+/// Returns the schema for at most 16 lists of at most 16 jurisdictions each.
 #[must_use]
 pub fn jurisdiction_lists_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
@@ -56,7 +58,7 @@ pub fn jurisdiction_lists_schema(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// Labels as nodes have them, at most 64.
+/// Returns the schema for a map of at most 64 node labels.
 #[must_use]
 pub fn node_labels_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
@@ -66,7 +68,8 @@ pub fn node_labels_schema(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// A map of PostgreSQL parameters, at most 128. A value is one line; a number need not be in quotes.
+/// Returns the schema for a map of at most 128 PostgreSQL parameters. Each value is an integer or a
+/// single-line string.
 #[must_use]
 pub fn parameters_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
@@ -79,7 +82,7 @@ pub fn parameters_schema(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// The standard condition list: a list-map by type, as in `metav1.Condition`.
+/// Returns the schema for a standard list of `metav1.Condition`, keyed by type.
 #[must_use]
 pub fn conditions_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
@@ -109,16 +112,18 @@ pub fn conditions_schema(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// What readers put where a file isn't UTF-8.
+/// The character that decoders substitute for invalid UTF-8.
 const GARBLED: char = '\u{FFFD}';
 
-/// The rule of a text in people's own words, which are repeated elsewhere.
+/// CEL rule for free-text fields, whose values are repeated elsewhere. It rejects text from a
+/// manifest that was not valid UTF-8.
 pub const READABLE: &str = "!self.contains('\\uFFFD')";
-/// What is said of a text that breaks [`READABLE`].
+/// Validation message for [`VALID_UTF8_RULE`].
 pub const UNREADABLE: &str = "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: \
     save it as UTF-8 (not \"ANSI\") and apply it again";
 
-/// An amount of CPU. More than any machine has was meant in another unit.
+/// Returns the schema for a CPU quantity. More than 10,000 cores is rejected as a mistake in the
+/// unit.
 #[must_use]
 pub fn cpu_schema(_: &mut SchemaGenerator) -> Schema {
     amount(
@@ -127,7 +132,8 @@ pub fn cpu_schema(_: &mut SchemaGenerator) -> Schema {
     )
 }
 
-/// An amount of memory. Less than a mebibyte was meant in another unit.
+/// Returns the schema for a memory quantity. A nonzero value below 1Mi is rejected as a mistake in
+/// the unit.
 #[must_use]
 pub fn memory_schema(_: &mut SchemaGenerator) -> Schema {
     amount(
@@ -137,7 +143,7 @@ pub fn memory_schema(_: &mut SchemaGenerator) -> Schema {
     )
 }
 
-/// The size of a volume. Less than a mebibyte was meant in another unit.
+/// Returns the schema for a volume size. A value below 1Mi is rejected as a mistake in the unit.
 #[must_use]
 pub fn volume_size_schema(_: &mut SchemaGenerator) -> Schema {
     amount(
@@ -147,8 +153,8 @@ pub fn volume_size_schema(_: &mut SchemaGenerator) -> Schema {
     )
 }
 
-/// A Kubernetes quantity, which may be written as a number, and of which `rule` holds. A pattern would refuse as much, but
-/// couldn't say what to write instead.
+/// Returns the schema for a Kubernetes quantity, written as a string or an integer, that satisfies
+/// `rule`. It uses CEL because a pattern cannot carry a helpful message.
 fn amount(rule: &str, message: &str) -> Schema {
     json_schema!({
         "x-kubernetes-int-or-string": true, "maxLength": 32,
@@ -158,13 +164,14 @@ fn amount(rule: &str, message: &str) -> Schema {
     })
 }
 
-/// A point in time, as RFC 3339.
+/// Returns the schema for an RFC 3339 timestamp.
 #[must_use]
 pub fn date_time_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "string", "format": "date-time" })
 }
 
-/// A point in time that people write: a format would refuse as much, but couldn't say what to write instead.
+/// Returns the schema for an RFC 3339 timestamp that users enter. It uses CEL because
+/// `format: date-time` cannot carry a helpful message.
 #[must_use]
 pub fn moment_schema(_: &mut SchemaGenerator) -> Schema {
     const DAY: &str = "((0[1-9]|1[0-2])-(0[1-9]|1[0-9]|2[0-8])|02-29|(0[13-9]|1[0-2])-(29|30)|(0[13578]|1[02])-31)";
@@ -179,7 +186,8 @@ pub fn moment_schema(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// Today's name of a table or column to what it was called, at most 64.
+/// Returns the schema for `renamed`: a map from the current name of a table or column to its former
+/// name, with at most 64 entries.
 #[must_use]
 pub fn renamed_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
@@ -189,8 +197,8 @@ pub fn renamed_schema(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// What a row or document must have to be a person's: a map from column or field to an identifier's name, at
-/// least one and at most 4. An empty one would match everything.
+/// Returns the schema for `follow` and `referencedBy`: a map from column name to table name, with 1
+/// to 4 entries.
 #[must_use]
 pub fn follow_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
@@ -203,7 +211,8 @@ pub fn follow_schema(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// Column to what must be there. A number need not be in quotes.
+/// Returns the schema for `only`: a map from column or field name to the required value, which is a
+/// string or an integer.
 pub fn only_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "object",
@@ -213,18 +222,20 @@ pub fn only_schema(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// Column to what is written there.
+/// Returns the schema for `clearWith`: a map from column name to its replacement value.
 pub fn clear_with_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "object",
         "minProperties": 1,
-        // More, or longer ones, and the API server refuses the definition: its rules look at each.
+        // With more or longer entries, the CEL rules that iterate over them exceed the cost limit,
+        // and the API server rejects the CRD.
         "maxProperties": 24,
         "additionalProperties": {"type": "string", "maxLength": 64}
     })
 }
 
-/// Column to identifier.
+/// Returns the schema for `where`: a map from column or field name to identifier name, with 1 to 4
+/// entries. An empty map would match every row or document.
 pub fn where_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "object",

@@ -17,19 +17,20 @@ impl<'a> SchemaPattern<'a> {
         (!schema.starts_with('"') && schema.contains(WILDCARD)).then_some((Self(schema), rest))
     }
 
-    /// The pattern as the rule has it.
+    /// Returns the pattern as written in the rule.
     #[must_use]
     pub fn as_str(self) -> &'a str {
         self.0
     }
 
-    /// Whether the pattern is `*` alone.
+    /// Returns whether the pattern is `*` alone.
     #[must_use]
     pub fn matches_any(self) -> bool {
         self.0 == "*"
     }
 
-    /// Whether the pattern matches a schema. It never matches one of PostgreSQL's or Domicile's own.
+    /// Returns whether the pattern matches a schema. It never matches the system schemas of
+    /// PostgreSQL or Domicile.
     #[must_use]
     pub fn matches(self, schema: &str) -> bool {
         if schema.starts_with("pg_") || ["information_schema", "domicile"].contains(&schema) {
@@ -46,7 +47,8 @@ impl<'a> SchemaPattern<'a> {
     }
 }
 
-/// The name of `rest` in one schema. The schema is quoted where necessary, so the result is never a pattern.
+/// Returns `rest` qualified with `schema`. The schema is quoted where necessary, so the result is
+/// never a pattern.
 #[must_use]
 pub fn qualify(schema: &str, rest: &str) -> String {
     if schema.contains(['.', '"', WILDCARD]) {

@@ -1,6 +1,6 @@
-//! How users name Secrets: whole ones, and single keys.
+//! References to a Secret, and to a password in a Secret.
 //!
-//! Owns the types only. A Secret's name may have dots, which names of other objects may not.
+//! Unlike the names in other object references, a Secret's name may contain dots.
 
 use kube::KubeSchema;
 use schemars::JsonSchema;

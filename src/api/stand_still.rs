@@ -1,8 +1,7 @@
-//! The order to stand still for a failover drill: the value of a store's annotation [`labels::STAND_STILL`], as JSON.
+//! The request to suspend instances for a failover drill, stored as JSON in a store's
+//! [`STAND_STILL`](crate::labels::STAND_STILL) annotation.
 //!
-//! Owns its form, and how long it is good. Never: lets anybody ask for more than ten minutes.
-//!
-//! [`labels::STAND_STILL`]: crate::labels::STAND_STILL
+//! A request that expires more than ten minutes in the future is invalid.
 
 use std::time::Duration;
 
@@ -10,41 +9,44 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// The furthest end that may be asked for.
+/// Maximum duration of a suspension.
 pub const LONGEST: Duration = Duration::from_secs(600);
-/// What clocks of two machines may differ by.
+/// Tolerated difference between the clocks of two machines.
 const CLOCKS: Duration = Duration::from_secs(10);
 
-/// These instances are to stand still: PostgreSQL does nothing, and the others hear nothing of them.
+/// A request to suspend instances. A suspended instance does no work in PostgreSQL and sends
+/// nothing to its peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StandStill {
-    /// The `FailoverDrill` that asks for it.
+    /// Name of the `FailoverDrill` that requests the suspension.
     pub drill: String,
-    /// The instances.
+    /// Names of the instances to suspend.
     pub instances: Vec<String>,
-    /// When it is over by itself, [`LONGEST`] ahead at most. Sooner if the annotation goes.
+    /// Time at which the suspension expires, at most [`MAX_DURATION`] ahead. It ends earlier if the
+    /// annotation is removed.
     pub until: MicroTime,
-    /// Whether open sessions hang until then, as those with a machine that freezes. Otherwise they end after a few seconds, with
-    /// PostgreSQL.
+    /// Whether open sessions hang until the suspension ends, as on a frozen machine. Otherwise,
+    /// PostgreSQL stops after a few seconds, which terminates them.
     #[serde(default)]
     pub sessions_hang: bool,
 }
 
 impl StandStill {
-    /// The order that an annotation holds.
+    /// Parses an annotation value. Returns `None` if it is malformed.
     #[must_use]
     pub fn read(annotation: &str) -> Option<Self> {
         serde_json::from_str(annotation).ok()
     }
 
-    /// The annotation's value.
+    /// Serializes the request as an annotation value.
     #[must_use]
     pub fn annotation(&self) -> String {
         serde_json::json!(self).to_string()
     }
 
-    /// How long it is good from now on. None: it is over, or was never good.
+    /// Returns the time until the request expires, or `None` if it has expired or its expiry is too
+    /// far in the future.
     #[must_use]
     pub fn left(&self, now: Timestamp) -> Option<Duration> {
         let left = Duration::try_from(self.until.0.duration_since(now)).ok()?;
@@ -68,7 +70,7 @@ mod tests {
         assert_eq!(left("2026-12-01T03:05:00Z"), Some(20));
         assert_eq!(left("2026-12-01T03:05:20Z"), None);
         assert_eq!(left("2026-12-01T03:06:00Z"), None);
-        assert_eq!(left("2026-12-01T02:55:19Z"), Some(601), "clocks differ");
+        assert_eq!(left("2026-12-01T02:55:19Z"), Some(601), "clock skew is tolerated");
         assert_eq!(left("2026-12-01T02:54:00Z"), None);
         for bad in [
             "",

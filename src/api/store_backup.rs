@@ -1,6 +1,7 @@
-//! What a store says of its backups and of what it is restored from, and what is seen of them.
+//! The backup and restore settings of a `PrivacyDataStore`, and their status.
 //!
-//! Owns the types only. The operator's part is `operator::backup`, the instances' `instance::archiving` and `instance::restore`.
+//! The operator's backup controller acts on them, and the instance manager performs the archiving
+//! and the restore.
 
 use std::collections::BTreeMap;
 
@@ -13,15 +14,15 @@ use super::region::NameRef;
 use super::schema::{date_time_schema, moment_schema, renamed_schema};
 use super::secrets::SecretRef;
 
-/// A schedule as cron has it: five fields, or a word for one of the usual ones. Which numbers they may have, `domicile-backup` says.
+/// CEL rule: the value is a five-field cron schedule or a macro such as `@daily`. `domicile-backup`
+/// validates the numeric ranges.
 pub(super) const SCHEDULE: &str = "self.matches('^(@(hourly|daily|weekly|monthly)|[-0-9*/,]+ [-0-9*/,]+ [-0-9*/,L]+ [-0-9A-Za-z*/,]+ [-0-9A-Za-z*/,#L]+)$')";
-/// What is said where [`SCHEDULE`] doesn't hold.
 pub(super) const NO_SCHEDULE: &str = "invalid cron schedule: use five fields in UTC, such as '0 2 * * *' (daily at 02:00) or '0 5 * * 0' \
     (Sundays at 05:00), or one of @hourly, @daily, @weekly and @monthly";
-/// A day that none of the months has, such as 31 2 or 31 4,6, is no day at all: only a weekday beside it would make it one. Ranges and
-/// steps of months aren't looked at here: the condition `BackedUp` names whatever else is never due.
+/// CEL rule: rejects a day that none of the listed months has, such as `31 2` or `31 4,6`, unless a
+/// weekday is also given. Month ranges and steps are not checked; the `BackedUp` condition reports
+/// other schedules that never run.
 pub(super) const EVER_DUE: &str = "!self.matches('(?i)^[^ ]+ [^ ]+ (3[01]([,-]3[01])? (0?2|feb)|31 (0?[2469]|11|feb|apr|jun|sep|nov)(,(0?[2469]|11|feb|apr|jun|sep|nov))*) [*]$')";
-/// What is said where [`EVER_DUE`] doesn't hold.
 pub(super) const NEVER_DUE: &str = "the schedule would never run, because its months lack that day (as with February 30): use L for \
     the last day of the month, as in '0 2 L * *'";
 
@@ -368,7 +369,7 @@ pub struct RestoreRecord {
 }
 
 impl RestoreRecord {
-    /// The warning about `skipped_rules`, if there are any.
+    /// Returns a warning about `skipped_rules`, or `None` if no rules were skipped.
     #[must_use]
     pub fn skipped_rules_warning(&self) -> Option<String> {
         (!self.skipped_rules.is_empty()).then(|| {

@@ -1,17 +1,18 @@
-//! Names of tables and columns, as rules of a RightsWorkflow have them.
+//! Parses and formats the table and column names in the rules of a RightsWorkflow.
 //!
-//! Owns how a table's name is told from its schema's: by a dot. A name with a dot or a double quote in it stands in double quotes, as in
-//! SQL: `shop."eu.orders"`. Everything else is taken literally, upper and lower case included. Pure.
+//! A dot separates the schema from the table. A name that contains a dot or a double quote is
+//! double-quoted, as in SQL: `shop."eu.orders"`. Everything else is literal and case-sensitive.
 
-/// The form of a table's name. Every sign is allowed but those that nobody sees, and the one that stands for what couldn't be read
-/// (U+FFFD).
+/// Regex for a table name with an optional schema. It allows all characters except control
+/// characters and the replacement character U+FFFD.
 pub const TABLE: &str = concat!(
     r#"^([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([ !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+")"#,
     r#"([.]([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([ !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+"))?$"#
 );
-/// The form of a column's name, which is never in quotes.
+/// Regex for a column name, which is never quoted.
 pub const COLUMN: &str = r"^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$";
-/// The form of a `withhold` entry: `*`, or at least two names separated by dots and quoted like table names.
+/// Regex for a `withhold` entry: `*`, or at least two names separated by dots and quoted like table
+/// names.
 pub const FIELD_PATH: &str = concat!(
     r#"^([*]|([^."\x{FFFD}]+|"([^"\x{FFFD}]|"")+")"#,
     r#"([.]([^."\x{FFFD}]+|"([^"\x{FFFD}]|"")+"))+)$"#
@@ -29,8 +30,8 @@ pub fn split_path(path: &str) -> Vec<String> {
     names
 }
 
-/// The schema, if there is one, and the table's own name. A column's (SCHEMA.TABLE.COLUMN) is taken for no table's: all behind the schema stays
-/// together.
+/// Splits a name into its schema, if any, and its table. For `SCHEMA.TABLE.COLUMN`, everything
+/// after the schema is returned unsplit, so it is not mistaken for the table.
 #[must_use]
 pub fn split(name: &str) -> (Option<String>, String) {
     let (first, rest) = part(name);
@@ -43,14 +44,15 @@ pub fn split(name: &str) -> (Option<String>, String) {
     }
 }
 
-/// As [`split`], where a name without a schema is of `default`.
+/// Like [`split`], but uses `default` as the schema of an unqualified name.
 #[must_use]
 pub fn split_or(default: &str, name: &str) -> (String, String) {
     let (schema, table) = split(name);
     (schema.unwrap_or_else(|| default.to_owned()), table)
 }
 
-/// The inverse of [`split_or`]: a table's name as a rule writes it, without the schema if that is `default`.
+/// Formats a table name as written in a rule, omitting the schema if it is `default`. This is the
+/// inverse of [`split_or`].
 #[must_use]
 pub fn join(default: &str, schema: &str, table: &str) -> String {
     let quoted = |name: &str| match name.contains(['.', '"']) {
@@ -63,7 +65,7 @@ pub fn join(default: &str, schema: &str, table: &str) -> String {
     }
 }
 
-/// The name at the beginning, and what comes after it.
+/// Returns the leading identifier of `text`, unquoted, and the remaining text.
 fn part(text: &str) -> (String, &str) {
     let Some(quoted) = text.strip_prefix('"') else {
         let end = text.find('.').unwrap_or(text.len());
@@ -83,7 +85,7 @@ fn part(text: &str) -> (String, &str) {
             None => return (name, rest),
         }
     }
-    // No quote ends it, which the API refuses.
+    // The closing quote is missing. The CRD schema rejects such names.
     (text.to_owned(), "")
 }
 

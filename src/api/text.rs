@@ -1,12 +1,11 @@
-//! Texts as the API takes them.
-//!
-//! Owns two small rules: a text that is too long is cut by bytes, since that is what limits count; and what people write as a
-//! number where a text is meant is read as that text.
+//! String helpers for API fields: truncation by bytes, which is what size limits count, and
+//! deserializers that accept an integer in place of a string.
 
 use serde::{Deserialize, Deserializer};
 use std::collections::BTreeMap;
 
-/// The beginning of a text, of at most so many bytes, up to a character's border.
+/// Returns the longest prefix of `text` that has at most `max_bytes` bytes and ends at a character
+/// boundary.
 #[must_use]
 pub fn cut(text: &str, bytes: usize) -> &str {
     let end = (0..=bytes.min(text.len()))
@@ -15,7 +14,7 @@ pub fn cut(text: &str, bytes: usize) -> &str {
     end.and_then(|end| text.get(..end)).unwrap_or_default()
 }
 
-/// A text, or a number that stands for it: `cpu: 1`.
+/// A string field that users may also write as an integer, as in `cpu: 1`.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum IntOrString {
@@ -32,17 +31,17 @@ impl From<IntOrString> for String {
     }
 }
 
-/// Reads a field of a schema with `x-kubernetes-int-or-string`.
+/// Deserializes an `x-kubernetes-int-or-string` field as a string.
 pub(super) fn one<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     IntOrString::deserialize(from).map(Into::into)
 }
 
-/// As [`one`], where the field may be absent.
+/// Like [`int_or_string`], for an optional field.
 pub(super) fn perhaps<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
     Ok(Option::<IntOrString>::deserialize(from)?.map(Into::into))
 }
 
-/// As [`one`], for each value of a map.
+/// Like [`int_or_string`], for each value of a map.
 pub(super) fn each<'de, D: Deserializer<'de>>(
     from: D,
 ) -> Result<BTreeMap<String, String>, D::Error> {

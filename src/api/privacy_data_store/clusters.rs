@@ -1,7 +1,8 @@
-//! `spec.clusters`: the Kubernetes clusters that a store is in, and how it is reached from outside of each.
+//! `spec.clusters`: the Kubernetes clusters that run a store, their instance numbers, and external
+//! access to each.
 //!
-//! Owns which of them a numbered instance belongs to. Whoever reads the rest has brought its own cluster
-//! [to the front](PrivacyDataStoreSpec::look_from) before.
+//! The accessors treat the first entry as the local cluster, so callers must call
+//! [`PrivacyDataStoreSpec::set_local_cluster`] first.
 
 use std::collections::BTreeMap;
 
@@ -13,23 +14,24 @@ use super::{InstanceStatus, PrivacyDataStore, PrivacyDataStoreSpec, RegionPlacem
 use crate::names;
 use crate::schema::annotations_schema;
 
-/// What stands for an instance's name in [`Cluster::address`].
+/// Placeholder for the instance name in [`Cluster::address`].
 const INSTANCE: &str = "{instance}";
 
-/// A name with at least one dot, once an instance has its place in it.
+/// CEL rule: the address contains the placeholder exactly once, and expands to a DNS name with at
+/// least one dot.
 const IS_A_NAME: &str = "self.replace('{instance}', 'i').matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)+$') \
     && size(self.split('{instance}')) == 2";
 
-/// The number of a cluster's first instance.
+/// CEL expression for the first instance number of the cluster `X`.
 const FIRST: &str = "(has(X.firstInstance) ? X.firstInstance : 1)";
 
-/// The rule by which clusters don't share numbers, on their list.
+/// Returns the CEL rule on the spec that `firstInstance` differs between clusters.
 pub(super) fn numbers_differ() -> String {
     let [a, b] = ["a", "b"].map(|name| FIRST.replace('X', name));
     format!("!has(self.clusters) || self.clusters.all(a, self.clusters.exists_one(b, {a} == {b}))")
 }
 
-/// The rule by which instances keep their numbers, on the spec.
+/// Returns the CEL rule on the spec that a cluster's `firstInstance` cannot change.
 pub(super) fn numbers_stay() -> String {
     let [new, old] = ["a", "b"].map(|name| FIRST.replace('X', name));
     format!(
@@ -144,14 +146,14 @@ pub enum ExternalServiceKind {
 }
 
 impl Cluster {
-    /// The name by which clients outside the cluster reach an instance.
+    /// Returns the DNS name at which external clients reach an instance, if `address` is set.
     #[must_use]
     pub fn address_of(&self, instance: &str) -> Option<String> {
         let address = self.address.as_ref()?;
         Some(address.replace(INSTANCE, instance))
     }
 
-    /// The number of its first instance.
+    /// Returns the number of the cluster's first instance.
     #[must_use]
     pub fn first(&self) -> u32 {
         self.first_instance
@@ -159,7 +161,8 @@ impl Cluster {
             .unwrap_or(1)
     }
 
-    /// The names of its instances, as they are numbered at first.
+    /// Returns the names of the cluster's instances as initially numbered, consecutively from
+    /// [`Self::first`].
     pub fn instances<'a>(&'a self, store: &'a str) -> impl Iterator<Item = String> + 'a {
         let count: i32 = self.placement.iter().map(|p| p.instances).sum();
         let count = u32::try_from(count).unwrap_or(0);
@@ -170,7 +173,8 @@ impl Cluster {
 }
 
 impl PrivacyDataStoreSpec {
-    /// Brings the cluster to the front from which this is looked at. False: it isn't on the list.
+    /// Moves the cluster that matches `is_local` to the front of `clusters`. Returns `false` if
+    /// none matches.
     pub fn look_from(&mut self, here: impl Fn(&Cluster) -> bool) -> bool {
         let found = self.clusters.iter().position(here);
         if let Some(before) = found.and_then(|at| self.clusters.get_mut(..=at)) {
@@ -179,19 +183,19 @@ impl PrivacyDataStoreSpec {
         found.is_some()
     }
 
-    /// This cluster, if the store says anything of clusters.
+    /// Returns the local cluster, or `None` if `clusters` is empty.
     #[must_use]
     pub fn cluster(&self) -> Option<&Cluster> {
         self.clusters.first()
     }
 
-    /// The other clusters that it is in.
+    /// Returns the remote clusters.
     #[must_use]
     pub fn other_clusters(&self) -> &[Cluster] {
         self.clusters.get(1..).unwrap_or_default()
     }
 
-    /// The cluster that makes the database, if there are several.
+    /// Returns the cluster that runs `initdb`, or `None` unless the store spans several clusters.
     #[must_use]
     pub fn founding_cluster(&self) -> Option<&Cluster> {
         let several = self.clusters.len() > 1;
@@ -199,14 +203,14 @@ impl PrivacyDataStoreSpec {
         first.filter(|_| several)
     }
 
-    /// What is placed in this cluster.
+    /// Returns the placement in the local cluster.
     #[must_use]
     pub fn placement(&self) -> &[RegionPlacement] {
         self.cluster()
             .map_or(&self.placement, |cluster| &cluster.placement)
     }
 
-    /// The same, to be changed in memory.
+    /// Returns the placement in the local cluster, for modification in memory.
     pub fn placement_mut(&mut self) -> &mut Vec<RegionPlacement> {
         match self.clusters.first_mut() {
             Some(cluster) => &mut cluster.placement,
@@ -214,13 +218,13 @@ impl PrivacyDataStoreSpec {
         }
     }
 
-    /// How many instances are asked for in this cluster.
+    /// Returns the desired number of instances in the local cluster.
     #[must_use]
     pub fn instances(&self) -> i32 {
         self.placement().iter().map(|p| p.instances).sum()
     }
 
-    /// How many instances are asked for in all clusters.
+    /// Returns the desired number of instances across all clusters.
     #[must_use]
     pub fn instances_everywhere(&self) -> i32 {
         let others = self.other_clusters().iter().flat_map(|c| &c.placement);
@@ -229,7 +233,8 @@ impl PrivacyDataStoreSpec {
 }
 
 impl PrivacyDataStore {
-    /// The same with the instances of other clusters among its own, as far as they are heard here.
+    /// Returns a copy of the store in which the last known remote instances are moved from
+    /// `status.elsewhere` to `status.instances`.
     #[must_use]
     pub fn seen_everywhere(&self) -> Self {
         let mut store = self.clone();

@@ -1,7 +1,7 @@
-//! What a store is to have beside its application's database and role: other databases and roles, and extensions.
+//! The additional databases, roles and extensions that a store's spec declares.
 //!
-//! Owns the types, what a declared role may never be, and the fingerprint by which operator and primary tell whether they speak of the
-//! same. Pure.
+//! Also defines the memberships that a declared role may have, and the fingerprint by which the
+//! operator checks that the primary has applied the current declarations.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
@@ -46,8 +46,9 @@ pub struct DeclaredDatabase {
     pub extensions: Vec<String>,
 }
 
-/// Roles of PostgreSQL's own that a declared role may be a member of. By the others it could read and write files of the server, start
-/// programs there, replicate, take connections that are kept for privacy requests, or take people off the list of the erased.
+/// Predefined PostgreSQL roles that a declared role may be a member of. The others would let it
+/// read or write server files, run commands on the server, replicate, use the connections reserved
+/// for privacy requests, or delete entries from the erasure journal.
 pub const PERMITTED_GROUPS: [&str; 8] = [
     "pg_checkpoint",
     "pg_maintain",
@@ -59,7 +60,7 @@ pub const PERMITTED_GROUPS: [&str; 8] = [
     "pg_stat_scan_tables",
 ];
 
-/// The CEL rule by which the API server refuses others.
+/// Returns the CEL rule that rejects membership in built-in roles other than [`PERMITTED_GROUPS`].
 fn permitted_groups() -> String {
     let all = PERMITTED_GROUPS.map(|name| format!("'{name}'"));
     format!(
@@ -111,8 +112,9 @@ pub struct DeclaredRole {
     pub connection_limit: Option<i32>,
 }
 
-/// A fingerprint of the databases, roles and extensions that a store is to have. `None`: nothing is declared. The order of lists means
-/// nothing: it is that in which tools have applied their parts.
+/// Returns a fingerprint of the declared databases, roles and extensions, or `None` if none are
+/// declared. List order is ignored, because it only reflects the order in which field managers
+/// applied their entries.
 #[must_use]
 pub fn fingerprint(spec: &PrivacyDataStoreSpec) -> Option<String> {
     if spec.databases.is_empty() && spec.roles.is_empty() && spec.database.extensions.is_empty() {
@@ -142,7 +144,7 @@ mod tests {
     fn spec(more: serde_json::Value) -> PrivacyDataStoreSpec {
         let mut spec = json!({ "residencyPolicyRef": { "name": "p" }, "placement": [], "storage": { "size": "1Gi" } });
         let serde_json::Value::Object(more) = more else {
-            panic!("an object");
+            panic!("overrides must be a JSON object");
         };
         spec.as_object_mut().unwrap().extend(more);
         serde_json::from_value(spec).unwrap()

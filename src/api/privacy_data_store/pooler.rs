@@ -1,4 +1,4 @@
-//! `spec.pooler`: what stands between applications and a store's primary.
+//! `spec.pooler`: the PgBouncer connection pooler between applications and a store's primary.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,7 @@
-//! What is seen of a store.
+//! The status of a `PrivacyDataStore`.
 //!
-//! Owns the types only. The operator writes them, and each instance what it says of itself.
+//! The operator writes the status, and each instance applies the fields that describe its own
+//! state.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, MicroTime};
 use kube::KubeSchema;
@@ -87,13 +88,13 @@ pub struct PrivacyDataStoreStatus {
     /// be promoted. Reported by the primary. If the primary is in another Kubernetes cluster, a local instance that is in contact with the
     /// primary reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    // kube's StructMerge writes a key that definitions don't have.
+    // Uses `MapMerge` because kube's `StructMerge` emits a key that CRD schemas do not support.
     #[x_kube(merge_strategy = MapMerge::Atomic)]
     pub configuration: Option<AgreedConfiguration>,
 
     /// Cause and timing of the most recent failover or switchover. Reported by the new primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    // kube's StructMerge writes a key that definitions don't have.
+    // Uses `MapMerge` because kube's `StructMerge` emits a key that CRD schemas do not support.
     #[x_kube(merge_strategy = MapMerge::Atomic)]
     pub last_failover: Option<LastFailover>,
 
@@ -249,7 +250,7 @@ pub struct AgreedConfiguration {
 }
 
 impl AgreedConfiguration {
-    /// Whether a bucket has the witness.
+    /// Returns whether the witness is stored in a bucket.
     #[must_use]
     pub fn has_witness_in_bucket(&self) -> bool {
         let uid = self.witness.as_deref().and_then(|w| w.split_once('/'));
@@ -316,15 +317,16 @@ pub struct LastFailover {
 
 /// Values of [`LastFailover::reason`].
 pub mod failover_reasons {
-    /// Nothing was heard of the primary for `detectionSeconds`.
+    /// The primary was unresponsive for `detectionSeconds`.
     pub const PRIMARY_SILENT: &str = "PrimarySilent";
-    /// The primary's end was seen: connections refused, or PostgreSQL gone under a live manager.
+    /// The primary was observed to have stopped: it refused connections, or PostgreSQL exited while
+    /// its instance manager kept running.
     pub const PRIMARY_DEAD: &str = "PrimaryDead";
-    /// The primary asked for it itself: a switchover, or its pod was stopped.
+    /// The primary initiated the change, for a requested switchover or because its pod was stopped.
     pub const HAND_OVER: &str = "HandOver";
-    /// A person accepted the loss of data.
+    /// An administrator forced the promotion and accepted data loss.
     pub const BY_HAND: &str = "ByHand";
-    /// The store began.
+    /// The store elected its first primary.
     pub const FOUNDING: &str = "Founding";
 }
 

@@ -1,4 +1,5 @@
-//! Where a target's credentials come from, and where its connector finds them.
+//! References to the Secrets that hold a target's credentials, and the files from which its
+//! connector reads them.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
@@ -27,20 +28,20 @@ pub struct SecretKeyRef {
     pub key: String,
 }
 
-/// Names of the files in a target's folder of credentials.
+/// Names of the files in a target's credentials directory.
 pub mod files {
-    /// The URL that one connects to.
+    /// Connection URL.
     pub const URL: &str = "url";
-    /// Authorities (PEM) that the server's certificate is checked against.
+    /// PEM-encoded CA certificates for verifying the server.
     pub const CA: &str = "ca.crt";
-    /// A user's name.
+    /// SASL username.
     pub const USERNAME: &str = "username";
-    /// A user's password.
+    /// SASL password.
     pub const PASSWORD: &str = "password";
-    /// Id of an access key of an object store.
+    /// Access key ID for an object store.
     pub const ACCESS_KEY_ID: &str = "access-key-id";
-    /// Its secret.
+    /// Secret access key for an object store.
     pub const SECRET_ACCESS_KEY: &str = "secret-access-key";
-    /// What requests to a webhook are signed with.
+    /// Key with which workers sign webhook calls.
     pub const SIGNING_KEY: &str = "signing-key";
 }

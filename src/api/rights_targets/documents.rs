@@ -1,6 +1,4 @@
-//! Targets that keep documents: indexes of OpenSearch, collections of MongoDB.
-//!
-//! Owns their types, and what names may be in them.
+//! Settings and erasure rules for document stores: OpenSearch indices and MongoDB collections.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +9,13 @@ use super::SecretSource;
 use crate::schema::{only_schema, where_schema};
 use crate::text;
 
-/// The form of an index's name, or of a pattern for several. As in those below, what is allowed is listed: signs that nobody sees
-/// aren't, nor the one that stands for what couldn't be read (U+FFFD).
+/// Regex for an index name or wildcard pattern. Like the regexes below, it is an allowlist that
+/// excludes control characters and the replacement character U+FFFD.
 const INDEX: &str = r"^[!$-*.0-9;=@\[\]^`a-{}~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}][!$-+\-.0-9;=@\[\]-{}~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]*$";
-/// The form of a field's name in an index, with those of the objects that it is in.
+/// Regex for a dot-separated field path in an index.
 const INDEX_FIELD: &str = r"^[ -\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+([.][ -\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+)*$";
-/// The form of a collection's name.
 const COLLECTION: &str = r"^[ -#%-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$";
-/// The form of a field's name in a collection: no part begins with a `$`.
+/// Regex for a dot-separated field path in a collection. No segment may start with `$`.
 const DOCUMENT_FIELD: &str = r"^[ -#%-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}][ -\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]*([.][ -#%-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}][ -\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]*)*$";
 
 /// A rule that selects a data subject's documents in an index and defines how they are erased.

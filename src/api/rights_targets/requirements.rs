@@ -1,8 +1,9 @@
-//! Which identifiers a request must carry so that a target can be searched.
+//! Determines which identifiers a request must carry so that a target can be searched.
 //!
-//! Rules that differ only in `where` (and `compare`) are alternatives: they list one table or collection several times to match
-//! either identifier. A request needs all identifiers of at least one alternative. Rules that differ in anything else select other
-//! rows or treat them differently, so one cannot stand in for the other.
+//! Rules that differ only in `where` (and `compare`) are alternatives: they list one table or
+//! collection several times to match either identifier. A request needs all identifiers of at least
+//! one alternative. Rules that differ in anything else select other rows or treat them differently,
+//! so one cannot replace the other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,14 +28,15 @@ struct RuleGroup {
 /// Identifiers that a request lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MissingIdentifiers {
-    /// One of them, for pointing at a field or column.
+    /// Name of one missing identifier, for attributing the error to a form field or column.
     pub first: String,
-    /// For messages: `customerId and email`, or `customerId or email`.
+    /// The missing identifiers as text for messages, such as `customerId and email` or
+    /// `customerId or email`.
     pub description: String,
 }
 
 impl IdentifierRequirements {
-    /// Requires each of these identifiers.
+    /// Creates requirements that include every identifier in `names`.
     #[must_use]
     pub fn all_of(names: impl IntoIterator<Item = String>) -> Self {
         let group = RuleGroup {
@@ -46,7 +48,8 @@ impl IdentifierRequirements {
         }
     }
 
-    /// Groups rules by a key. Each comes as its key, its collection and its `where`.
+    /// Groups rules with equal keys as alternatives. Each item is a rule's grouping key, collection
+    /// and `where` map.
     fn grouped<'r, Key: PartialEq>(
         rules: impl Iterator<Item = (Key, &'r String, &'r BTreeMap<String, String>)>,
     ) -> Self {
@@ -82,7 +85,8 @@ impl IdentifierRequirements {
         }))
     }
 
-    /// The identifiers that keep a request from being served. `has` returns whether the request carries an identifier.
+    /// Returns the identifiers that a request lacks, or `None` if it can be served. `has` returns
+    /// whether the request carries an identifier.
     #[must_use]
     pub fn missing(&self, has: impl Fn(&str) -> bool) -> Option<MissingIdentifiers> {
         let unmet = self.groups.iter().filter_map(|group| {
@@ -108,19 +112,19 @@ impl IdentifierRequirements {
         })
     }
 
-    /// Whether no other identifier can replace this one.
+    /// Returns whether an identifier is mandatory, meaning that no other identifier can replace it.
     #[must_use]
     pub fn requires(&self, name: &str) -> bool {
         self.missing(|other| other != name).is_some()
     }
 
-    /// Whether a request can be served although some rules do not apply to it.
+    /// Returns whether a request can be served although some rules do not apply to it.
     #[must_use]
     pub fn has_alternatives(&self) -> bool {
         self.groups.iter().any(|group| group.alternatives.len() > 1)
     }
 
-    /// By collection, the identifiers that its rules use and the request lacks.
+    /// Returns, for each collection, the identifiers that its rules use and the request lacks.
     #[must_use]
     pub fn unsearched(&self, has: impl Fn(&str) -> bool) -> BTreeMap<&str, BTreeSet<&str>> {
         let mut unsearched: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
@@ -135,12 +139,12 @@ impl IdentifierRequirements {
 }
 
 impl<Store> System<Store> {
-    /// The identifiers that a request must carry for this target.
+    /// Returns the identifiers that a request must carry for this target.
     #[must_use]
     pub fn requirements(&self) -> IdentifierRequirements {
         match self {
             Self::PostgreSql { erase, .. } => IdentifierRequirements::of_tables(erase, "public"),
-            // Only the target's URL has the default database.
+            // The default database is unknown here, because only the target's URL names it.
             Self::MySql { erase } => IdentifierRequirements::of_tables(erase, ""),
             Self::MongoDb { erase } => IdentifierRequirements::grouped(erase.iter().map(|rule| {
                 let key = CollectionErasure {

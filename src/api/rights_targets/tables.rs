@@ -1,6 +1,4 @@
-//! Targets with tables: which rows are a person's, and what becomes of them.
-//!
-//! Owns the types and their schemas.
+//! Settings and erasure rules for SQL databases: PostgreSQL and MySQL.
 
 use std::collections::BTreeMap;
 
@@ -89,12 +87,13 @@ pub struct TableErasure {
 }
 
 impl TableErasure {
-    /// The tables that `follow` and `referencedBy` name.
+    /// Returns the tables that `follow` and `referencedBy` name.
     pub fn joined_tables(&self) -> impl Iterator<Item = &String> {
         self.follow.values().chain(self.referenced_by.values())
     }
 
-    /// Whether the rule restricts its rows to a data subject's. A rule that does not would match every row.
+    /// Returns whether the rule is restricted to one data subject's rows. An unrestricted rule
+    /// would match every row.
     #[must_use]
     pub fn selects_rows(&self) -> bool {
         !self.columns.is_empty() || self.joined_tables().next().is_some()

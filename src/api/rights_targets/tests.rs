@@ -1,6 +1,8 @@
+//! Tests the worker configuration of each target type and the identifiers that its rules need.
+
 use super::*;
 
-/// Where no target is a store's.
+/// A [`System`] for targets that are not stores.
 type OfNoStore = System<()>;
 
 #[test]
@@ -62,7 +64,7 @@ fn each_key_needs_its_placeholders() {
     assert_eq!(system.required(), ["a", "b", "customerId"]);
 }
 
-/// Workers of another release read it, too.
+/// Workers of other releases read the same format.
 #[test]
 fn what_workers_are_told_has_the_form_that_it_always_had() {
     let secret = json!({ "secretKeyRef": { "name": "s", "key": "k" } });
