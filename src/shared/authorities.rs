@@ -1,7 +1,8 @@
-//! How certificate authorities are told apart: by their key identifiers (RFC 5280, 4.2.1.1 and 4.2.1.2).
+//! Identifies certificate authorities (CAs) by their key identifiers (RFC 5280, 4.2.1.1 and
+//! 4.2.1.2).
 //!
-//! Owns the reading of identifiers from PEM, for whoever makes certificates and whoever uses them.
-//! Pure. Never verifies a chain, and never sees a private key.
+//! This module only reads identifiers from certificates. It does not verify chains or handle
+//! private keys.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -10,11 +11,12 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::pem::Pem;
 
-/// The most authorities that are told of: a rotation has two, and one that is interrupted by another three.
+/// Maximum number of CAs that are reported. A rotation involves two, or three if another rotation
+/// interrupts it.
 pub const MOST: usize = 8;
 
-/// The identifiers of the authorities in a bundle, in hex, each once and sorted. What isn't a certificate counts as
-/// none.
+/// Returns the hex key identifiers of the CAs in a PEM bundle, sorted and deduplicated. Entries
+/// that are not certificates are skipped.
 #[must_use]
 pub fn authorities(bundle: &[u8]) -> Vec<String> {
     let all = Pem::iter_from_buffer(bundle)
@@ -24,7 +26,7 @@ pub fn authorities(bundle: &[u8]) -> Vec<String> {
     all.into_iter().take(MOST).collect()
 }
 
-/// The identifier of the authority that signed the first certificate, in hex.
+/// Returns the hex key identifier of the CA that signed the first certificate.
 #[must_use]
 pub fn signer(certificate: &[u8]) -> Option<String> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(certificate).ok()?;
@@ -40,7 +42,7 @@ pub fn signer(certificate: &[u8]) -> Option<String> {
         })
 }
 
-/// The identifier of an authority's own key.
+/// Returns the hex identifier of a CA's own key.
 #[must_use]
 pub fn id(authority: &X509Certificate<'_>) -> Option<String> {
     authority

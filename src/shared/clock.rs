@@ -1,11 +1,9 @@
-//! The clock by which leases end.
-//!
-//! Owns its one reading. Never: tells the time of day, which may be set back.
+//! The monotonic clock for lease expiry. Wall-clock time is unsuitable, because it can be set back.
 
 use nix::time::{ClockId, clock_gettime};
 
-/// Milliseconds since the machine started, those in which it was suspended included. The same in every process
-/// of the machine, so that a deadline can be handed from one to another.
+/// Returns the milliseconds since boot, including time spent suspended. All processes on a machine
+/// see the same value, so they can exchange deadlines.
 #[must_use]
 pub fn boottime_ms() -> u64 {
     let read = clock_gettime(ClockId::CLOCK_BOOTTIME).ok().and_then(|t| {
@@ -17,7 +15,8 @@ pub fn boottime_ms() -> u64 {
                 .saturating_add(nanos / 1_000_000),
         )
     });
-    // Linux has had this clock since 2.6.39. Without it, every lease is over: never the other way round.
+    // Linux has had this clock since 2.6.39. If it is unavailable, fail safe by treating every
+    // lease as expired.
     read.unwrap_or(u64::MAX)
 }
 
@@ -32,7 +31,7 @@ mod tests {
         let uptime: f64 = text.split(' ').next().unwrap().parse().unwrap();
         let after = boottime_ms();
         assert!(before <= after && after < u64::MAX);
-        // /proc/uptime has hundredths.
+        // /proc/uptime has a resolution of 10 ms.
         #[allow(clippy::cast_precision_loss, reason = "far below 2^52")]
         let (low, high) = (before as f64 / 1000.0 - 0.02, after as f64 / 1000.0 + 0.02);
         assert!((low..=high).contains(&uptime), "{low} {uptime} {high}");

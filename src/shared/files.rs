@@ -1,16 +1,13 @@
-//! Writing files so that a crash leaves either the old or the new one.
-//!
-//! Owns that one sequence. Never: decides what is written.
+//! Replaces files atomically, so that a crash leaves either the old or the new content, and reads
+//! files with a size limit.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
-/// Replaces `path` with `bytes`; once this returns, also a power failure leaves the new content.
-///
-/// # Errors
-/// As the file system's; the old content is then still there.
+/// Atomically replaces `path` with `bytes`. Once this returns, the new content survives a power
+/// failure. An error never leaves a partially written file at `path`.
 pub fn replace_durably(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let tmp = write_beside(path, bytes, mode)?;
     File::open(&tmp)?.sync_all()?;
@@ -18,10 +15,8 @@ pub fn replace_durably(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     sync_parent(path)
 }
 
-/// Replaces `path` with `bytes` in one step, without waiting for a disk: for files in memory.
-///
-/// # Errors
-/// As the file system's; the old content is then still there.
+/// Atomically replaces `path` with `bytes`, without `fsync`. Intended for in-memory file systems.
+/// After an error, the old content remains.
 pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let tmp = write_beside(path, bytes, mode)?;
     std::fs::rename(&tmp, path)
@@ -34,7 +29,7 @@ fn write_beside(path: &Path, bytes: &[u8], mode: u32) -> io::Result<std::path::P
         .to_owned();
     name.push(".tmp");
     let tmp = path.with_file_name(name);
-    // One left over from a crash may have another mode, which opening wouldn't change.
+    // A file left over from a crash may have a different mode, which opening it would not change.
     match std::fs::remove_file(&tmp) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
         _ => {}
@@ -45,23 +40,18 @@ fn write_beside(path: &Path, bytes: &[u8], mode: u32) -> io::Result<std::path::P
         .mode(mode)
         .open(&tmp)?;
     file.write_all(bytes)?;
-    // The umask may have taken bits away.
+    // The umask may have cleared some bits.
     file.set_permissions(std::fs::Permissions::from_mode(mode))?;
     Ok(tmp)
 }
 
 /// Makes a rename or removal in `path`'s directory durable.
-///
-/// # Errors
-/// As the file system's.
 pub fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
 }
 
-/// A file's content, or `None` if there is no such file. No more than `limit` bytes are accepted.
-///
-/// # Errors
-/// As the file system's, or if the file is larger.
+/// Returns a file's content, or `None` if the file does not exist. Fails if it is larger than
+/// `limit` bytes.
 pub fn read_bounded(path: &Path, limit: u64) -> io::Result<Option<Vec<u8>>> {
     use std::io::Read as _;
     let file = match File::open(path) {

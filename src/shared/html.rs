@@ -1,8 +1,6 @@
-//! Text in pages for people.
-//!
-//! Owns the escaping. Values come from strangers, who may have written markup or a script.
+//! Escapes untrusted text, which may contain markup or scripts, for use in HTML.
 
-/// Text as a page shows it, between tags as well as in an attribute.
+/// Escapes text for use in element content or in a quoted attribute value.
 #[must_use]
 pub fn escaped(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 16);
@@ -14,7 +12,7 @@ pub fn escaped(text: &str) -> String {
             '"' => out.push_str("&quot;"),
             '\'' => out.push_str("&#39;"),
             '\n' | '\t' => out.push(c),
-            // Browsers take some of them for the end of something.
+            // Browsers treat some control characters as terminators.
             c if c.is_control() => out.push('\u{fffd}'),
             c => out.push(c),
         }

@@ -1,6 +1,5 @@
-//! Serves probes and metrics over HTTP, and orders to the one peer that may give them.
-//!
-//! Owns the bounds of a connection. Never: knows what the paths say.
+//! Small HTTP servers with connection limits: plain HTTP for probes and metrics, and mutual TLS for
+//! commands from a single peer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,20 +18,19 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tracing::{debug, warn};
 
-/// A connection ends after this, whatever it does.
+/// A connection is closed after this time, even if it is active.
 const CONNECTION: Duration = Duration::from_secs(60);
-/// Connections at a time.
 const CONNECTIONS: usize = 32;
-/// A TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(5);
 
-/// Serves any such paths for ever. Each connection is bounded in time and their number is bounded, so that whoever
-/// reaches the port can't take the probes' place for long.
+/// Serves `app` indefinitely. Connections are limited in number and duration, so that other clients
+/// cannot block the probes for long.
 pub async fn serve_routes(listener: TcpListener, app: Router) {
     serve(listener, app, |stream| async { Some(stream) }.boxed()).await;
 }
 
-/// The same over TLS, and only to whoever shows this very certificate. `tls` has to ask for one.
+/// Like [`serve_routes`], but over TLS and only to a client that presents exactly the certificate
+/// `peer`. `tls` must request a client certificate.
 pub async fn serve_one_peer(
     listener: TcpListener,
     app: Router,
@@ -59,7 +57,7 @@ pub async fn serve_one_peer(
     serve(listener, app, admit).await;
 }
 
-/// `admit` says how a connection is spoken to; `None`: not at all.
+/// Runs the accept loop. `admit` wraps each connection, or returns `None` to reject it.
 async fn serve<S>(
     listener: TcpListener,
     app: Router,
@@ -68,7 +66,8 @@ async fn serve<S>(
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let room = Arc::new(Semaphore::new(CONNECTIONS));
-    // They end with the server: one that stayed would tell what was so when the server ended.
+    // Connections are aborted with the server. One that outlived it would keep reporting stale
+    // state.
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
@@ -78,7 +77,8 @@ async fn serve<S>(
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(e) => {
-                // Out of file descriptors, mostly: at once would be again.
+                // Usually caused by running out of file descriptors, so an immediate retry would
+                // fail too.
                 warn!(error = %e, "failed to accept an HTTP connection");
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
@@ -128,6 +128,6 @@ mod tests {
         server.abort();
         let mut rest = Vec::new();
         let ended = tokio::time::timeout(HANDSHAKE, stream.read_to_end(&mut rest));
-        assert!(ended.await.is_ok(), "it goes on");
+        assert!(ended.await.is_ok(), "the connection is still open");
     }
 }

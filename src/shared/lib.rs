@@ -1,18 +1,18 @@
-//! What several of Domicile's programs do in the same way.
+//! Utilities shared by Domicile's components.
 //!
-//! - [`authorities`]: which certificate authority is which
-//! - [`clock`]: the clock by which leases end
-//! - [`files`]: files that a crash leaves whole
-//! - [`html`]: text in pages for people
-//! - [`http`]: probes and metrics
-//! - [`log_line`]: what a line of the log looks like
+//! - [`ca_ids`]: key identifiers of certificate authorities
+//! - [`clock`]: the monotonic clock for leases
+//! - [`encryption`]: public-key encryption with age
+//! - [`files`]: atomic file replacement
+//! - [`html`]: HTML escaping
+//! - [`http`]: HTTP servers for probes, metrics and commands
+//! - [`log_format`]: the JSON log format
 //! - [`postgres`]: connections to the primary of a PostgreSQL cluster
-//! - [`sealing`]: for whoever holds a key
-//! - [`telemetry`]: logs, and the form of metrics
-//! - [`tls`]: certificates and credentials out of mounted Secrets
-//! - [`tls_trouble`]: what a server does wrong, of which there is no TLS
+//! - [`telemetry`]: logging setup and metrics responses
+//! - [`tls`]: certificates and credentials from mounted Secrets
+//! - [`tls_error`]: explanations of TLS handshake failures
 //!
-//! Never: knows stores or requests.
+//! This crate contains no logic specific to stores or privacy requests.
 
 pub mod authorities;
 pub mod clock;

@@ -1,8 +1,8 @@
-//! What a line of the log looks like: one JSON object.
+//! Formats each log event as one flat JSON object.
 //!
-//! Owns that one filter finds all lines about something. What a span knows (`target`, `request`) stands in each line that is written in
-//! it, beside the line's own fields, and so does what the whole process is for (`workflow`, `store`). docs/monitoring.md names
-//! these fields, and people filter by them.
+//! Each line contains the event's own fields, the fields of its enclosing spans (`target`,
+//! `request`), and the process-wide fields (`workflow`, `store`), so that a single filter finds all
+//! lines on a topic. Users filter by these names, which docs/monitoring.md documents.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,21 +14,23 @@ use tracing_subscriber::fmt::format::{Format, Json, Writer, format};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFields};
 use tracing_subscriber::registry::LookupSpan;
 
-/// What a reader looks for first.
+/// Fields that are written first.
 const FIRST: [&str; 3] = ["timestamp", "level", "message"];
-/// The system that a line is about. Of other lines it is the part of the program that wrote them.
+/// The field that names the target system of a line. If there is none, it holds the `tracing`
+/// target (usually the module path).
 const TARGET: &str = "target";
 
-/// What the whole process is for.
+/// Fields that are added to every line of this process.
 static PROCESS: RwLock<BTreeMap<&str, String>> = RwLock::new(BTreeMap::new());
 
-/// From now on each line of this process has this field.
+/// Adds a field to all subsequent log lines of this process.
 pub fn name_process(field: &'static str, value: &str) {
     let mut process = PROCESS.write().unwrap_or_else(PoisonError::into_inner);
     process.insert(field, value.to_owned());
 }
 
-/// Writes lines. Of several fields with one name the line's own counts, then that of the innermost span.
+/// The JSON event formatter. If field names collide, the event's field wins, then that of the
+/// innermost span.
 #[derive(Debug)]
 pub struct JsonLine(Format<Json>);
 
@@ -109,7 +111,7 @@ mod tests {
         }
     }
 
-    /// What is written meanwhile, line by line, without the time.
+    /// Runs `work` and returns the lines that it logs, without their timestamps.
     fn lines(work: impl FnOnce()) -> Vec<Value> {
         let written = Written::default();
         let to = written.clone();

@@ -1,9 +1,9 @@
-//! Connections to PostgreSQL for whoever works on requests: the ledger's, and those of targets.
+//! Connects to the primary of a PostgreSQL cluster, for the ledger and for targets.
 //!
-//! Owns: how a primary is found among hosts, TLS, and what of an error may be told. Every host is tried at once, since a
-//! frozen server still accepts connections and would hold up whoever waits for it before trying the next.
-//! Never: connects without TLS unless a URL says `sslmode=disable`; trusts a certificate that doesn't name the host;
-//! passes on the text of an error (it may quote values, and the URL has a password).
+//! All hosts are tried concurrently, because a frozen server still accepts TCP connections and
+//! would delay sequential attempts. TCP connections use TLS unless the URL sets `sslmode=disable`,
+//! and the certificate must match the host name. Errors never include the server's message, which
+//! may quote values, or the URL, which contains a password.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -26,23 +26,26 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::tls_trouble::TlsTrouble;
 
-/// A database of a store.
+/// The location of a database in a store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Database {
-    /// Names of the instances, each of which may be the primary; the certificates they show name these.
+    /// Host names of the instances, any of which may be the primary. Their certificates contain
+    /// these names.
     pub hosts: Vec<String>,
     /// PostgreSQL's port.
     pub port: u16,
     /// Name of the database.
     pub name: String,
-    /// Volumes of instances that the store has no more: they keep whoever is erased now.
+    /// Retained volumes of instances that the store no longer has. Erasures do not reach the data
+    /// on them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept_volumes: Vec<String>,
 }
 
 impl Database {
-    /// The same however many instances the store has: their names without the number.
+    /// Returns an identity that does not depend on the number of instances: the host names without
+    /// their ordinals, and the database name.
     #[must_use]
     pub fn place(&self) -> (BTreeSet<String>, &str) {
         let store = |host: &String| {
@@ -56,25 +59,26 @@ impl Database {
     }
 }
 
-/// Why there is no connection. The words name hosts, files and roles, and nothing secret.
+/// Why a connection failed. Messages may name hosts, files and roles, but contain no secrets.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Trouble {
-    /// What we were given can't be used: a file, a URL.
+    /// A file or URL in the configuration is invalid.
     #[error("{0}")]
     Setup(String),
-    /// A server answered, and refuses who we are.
+    /// Authentication failed, or TLS cannot be established with the server.
     #[error("{0}")]
     Credentials(String),
-    /// A server answered, and doesn't have the database.
+    /// The server responded, but the database does not exist.
     #[error("{0}")]
     NoDatabase(String),
-    /// No primary answered.
+    /// No primary responded.
     #[error("{0}")]
     Unreachable(String),
 }
 
 impl Trouble {
-    /// The more it tells, the higher.
+    /// Ranks errors by how informative they are. The highest-ranking error of all hosts is
+    /// reported.
     fn weight(&self) -> u8 {
         match self {
             Self::Unreachable(_) => 0,
@@ -85,38 +89,36 @@ impl Trouble {
     }
 }
 
-/// By what one is a role at a store: PEM. No `Debug`: it would print the key.
+/// The PEM files with which a client authenticates to a store. Does not implement `Debug`, which
+/// would print the key.
 pub struct ClientIdentity {
-    /// Authorities that servers' certificates are checked against.
+    /// CA bundle for verifying the servers' certificates.
     pub ca: Vec<u8>,
-    /// The certificate.
     pub certificate: Vec<u8>,
-    /// Its key.
     pub key: Vec<u8>,
 }
 
-/// How to reach a database.
+/// Opens connections to the primary of one database.
 pub struct Address {
-    /// Without hosts.
+    /// Connection parameters, without the hosts.
     config: Config,
     hosts: Vec<NamedHost>,
     tls: Option<MakeRustlsConnect>,
-    /// What to do about an authority that isn't known.
+    /// The hint to include in an error about an unknown CA.
     remedy: &'static str,
 }
 
-/// One host. Its name is what its certificate is checked against.
+/// One host. Its certificate is verified against `name`.
 struct NamedHost {
     name: String,
     address: Option<std::net::IpAddr>,
     port: u16,
 }
 
-/// A connection to a primary. It ends when this goes.
+/// A connection to a primary. Dropping it closes the connection.
 pub struct Session {
-    /// To ask with.
     pub client: Client,
-    /// Which host it is.
+    /// The host that the session is connected to.
     pub host: String,
     unreplicated: Arc<AtomicBool>,
     notified: Arc<tokio::sync::Notify>,
@@ -125,29 +127,28 @@ pub struct Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        // A frozen server would never take the goodbye.
+        // Abort instead of closing gracefully, which would hang on a frozen server.
         self.driver.abort();
     }
 }
 
 impl Session {
-    /// Whether, since this was last asked, a commit returned without the acknowledgement of standbys that it waited for.
-    /// PostgreSQL says so in a warning only, and then calls the commit a success: somebody cancelled the wait.
+    /// Returns whether, since the last call, a commit returned without the acknowledgment of its
+    /// synchronous standbys. If the wait is canceled, PostgreSQL only emits a warning and reports
+    /// the commit as successful.
     pub fn take_unreplicated(&self) -> bool {
         self.unreplicated.swap(false, Ordering::AcqRel)
     }
 
-    /// Returns when a notification came that this session listens to, since the last call of this, or the connection has ended.
+    /// Waits until a `NOTIFY` has arrived since the last call, or until the connection closes.
     pub async fn called(&self) {
         self.notified.notified().await;
     }
 }
 
 impl Address {
-    /// A database of a store, as the role that the certificate in `tls` (ca.crt, tls.crt, tls.key) stands for.
-    ///
-    /// # Errors
-    /// If a file isn't there or isn't what it should be.
+    /// Creates a connector for a store's database that authenticates as `role` with the certificate
+    /// in `tls_dir` (`ca.crt`, `tls.crt`, `tls.key`). Fails if a file is missing or invalid.
     pub fn of_store(
         database: &Database,
         role: &str,
@@ -172,10 +173,7 @@ impl Address {
         })
     }
 
-    /// As [`Address::of_store`], with a certificate that is in no file.
-    ///
-    /// # Errors
-    /// If it isn't what it should be.
+    /// Like [`PgConnector::for_store`], with a certificate that is held in memory.
     pub fn of_store_with(
         database: &Database,
         role: &str,
@@ -203,11 +201,10 @@ impl Address {
         })
     }
 
-    /// Any database, by a `postgresql://` URL, with the authority (PEM) that its certificate is checked against; none:
-    /// the public ones.
+    /// Creates a connector from a `postgresql://` URL. The server's certificate is verified against
+    /// `ca` (PEM), or against the system roots if `ca` is `None`.
     ///
-    /// # Errors
-    /// If the URL or the authority can't be used. The URL isn't quoted: it has a password.
+    /// Errors never quote the URL, because it contains a password.
     pub fn of_url(url: &str, ca: Option<&[u8]>, application_name: &str) -> Result<Self, Trouble> {
         let setup = |what: &str| Trouble::Setup(format!("the database URL {what}"));
         let url = url.trim();
@@ -257,7 +254,7 @@ impl Address {
         })
     }
 
-    /// A database of a server on this machine, by its Unix socket: its port, and the folder that it is in.
+    /// Creates a connector for a local server, given the directory and port of its Unix socket.
     #[must_use]
     pub fn of_socket(
         folder: &Path,
@@ -275,7 +272,7 @@ impl Address {
         Self {
             config,
             hosts: vec![NamedHost {
-                // The driver takes what begins with a slash for a folder.
+                // The driver treats a host that starts with a slash as a socket directory.
                 name: folder.display().to_string(),
                 address: None,
                 port,
@@ -285,23 +282,20 @@ impl Address {
         }
     }
 
-    /// How many hosts there are.
     #[must_use]
     pub fn hosts(&self) -> usize {
         self.hosts.len()
     }
 
-    /// Startup options (`-c name=value …`), in place of those that a URL has.
+    /// Sets the startup options (`-c name=value ...`), replacing any from the URL.
     #[must_use]
     pub fn options(mut self, options: &str) -> Self {
         self.config.options(options);
         self
     }
 
-    /// Connects to whichever host is the primary.
-    ///
-    /// # Errors
-    /// If none says so within this time.
+    /// Connects to whichever host is the primary. If none accepts within `timeout`, returns the
+    /// most specific error.
     pub async fn primary(&self, within: Duration) -> Result<Session, Trouble> {
         let mut attempts: FuturesUnordered<_> = self
             .hosts
@@ -341,7 +335,7 @@ impl Address {
         let trouble = |e| why(&e, host, self);
         match &self.tls {
             Some(tls) => {
-                // Boxed: a TLS handshake is large.
+                // Boxed because the TLS handshake's future is large.
                 let connecting = Box::pin(config.connect(tls.clone()));
                 let (client, connection) = connecting.await.map_err(trouble)?;
                 Ok(session(client, connection, host))
@@ -366,7 +360,7 @@ where
     let driver = tokio::spawn(async move {
         let mut messages =
             futures::stream::poll_fn(move |context| connection.poll_message(context));
-        // The connection's end shows as an error of the next statement.
+        // A closed connection surfaces as an error on the next statement.
         while let Some(Ok(message)) = messages.next().await {
             match &message {
                 AsyncMessage::Notice(notice) if notice.routine() == Some("SyncRepWaitForLSN") => {
@@ -376,7 +370,7 @@ where
                 _ => {}
             }
         }
-        // Who listens must learn that nothing will come this way any more.
+        // Wake the listener, because no more notifications will arrive.
         call.notify_one();
     });
     Session {
@@ -388,7 +382,7 @@ where
     }
 }
 
-/// An error in words that are ours: PostgreSQL's own quote values.
+/// Describes an error by its SQLSTATE only, because PostgreSQL's own messages may quote values.
 #[must_use]
 pub fn refusal(error: &tokio_postgres::Error) -> String {
     match code(error) {
@@ -400,7 +394,7 @@ pub fn refusal(error: &tokio_postgres::Error) -> String {
     }
 }
 
-/// What the codes mean that people can do something about.
+/// Formats a SQLSTATE, with an explanation if users can act on it.
 fn explained(code: &str) -> String {
     let means = match code {
         "25006" => "the server is read-only",
@@ -419,7 +413,8 @@ fn explained(code: &str) -> String {
     format!("{means} ({code})")
 }
 
-/// What may be told of an error: its code, or that the connection ended.
+/// Returns the error's SQLSTATE, which is safe to report. Returns `None` if the error did not come
+/// from the server.
 #[must_use]
 pub fn code(error: &tokio_postgres::Error) -> Option<&SqlState> {
     error.as_db_error().map(DbError::code)
@@ -429,7 +424,7 @@ fn why(error: &tokio_postgres::Error, host: &NamedHost, address: &Address) -> Tr
     let (name, config) = (&host.name, &address.config);
     let role = config.get_user().unwrap_or_default();
     let Some(code) = code(error) else {
-        // Of what comes without a code, only the kinds whose text is the library's own, or the operating system's.
+        // Without a SQLSTATE, report only text that comes from the driver or the operating system.
         let cause = std::error::Error::source(error);
         let io = cause.and_then(|c| c.downcast_ref::<std::io::Error>());
         let tls = io
@@ -480,8 +475,8 @@ fn why(error: &tokio_postgres::Error, host: &NamedHost, address: &Address) -> Tr
     }
 }
 
-/// What `Config` understands, of what libpq does: certificates are always checked in full. `authority`: whether that of the server is
-/// known, so that a file of it isn't needed.
+/// Reduces a libpq URL to the parameters that `Config` supports. Certificates are always fully
+/// verified. If `has_ca` is set, the server's CA is already known and `sslrootcert` is ignored.
 fn normalised(url: &str, authority: bool) -> Result<String, String> {
     let Some((base, query)) = url.split_once('?') else {
         return Ok(url.to_owned());
@@ -494,7 +489,7 @@ fn normalised(url: &str, authority: bool) -> Result<String, String> {
             ("sslmode", "allow" | "prefer" | "require" | "verify-ca" | "verify-full") => {}
             ("sslmode", _) => return Err("has an unsupported sslmode".into()),
             ("sslrootcert", "system") => {}
-            // As in the Secrets that stores make for who connects.
+            // The URLs in a store's connection Secrets have this parameter.
             ("sslrootcert", _) if authority => {}
             ("sslrootcert" | "sslcert" | "sslkey", _) => {
                 return Err(format!(
@@ -502,7 +497,7 @@ fn normalised(url: &str, authority: bool) -> Result<String, String> {
                      that holds the URL"
                 ));
             }
-            // Ours: it is the primary that we look for, within our own limits.
+            // Overridden: the connector always looks for the primary, with its own timeout.
             ("target_session_attrs" | "connect_timeout" | "gssencmode", _) => {}
             _ => kept.push(pair),
         }
@@ -543,7 +538,9 @@ fn named_hosts(config: &Config) -> Result<Vec<NamedHost>, &'static str> {
     Ok(named)
 }
 
-/// The process' TLS: certificates are checked against `ca` (PEM), or the public authorities, and in the host's name.
+/// Builds a TLS client configuration that verifies the host name and checks certificates against
+/// `ca` (PEM), or against the system roots if `ca` is `None`. `identity` is the client's
+/// certificate and key.
 pub fn client_config(
     ca: Option<&[u8]>,
     identity: Option<(&[u8], &[u8])>,
@@ -586,7 +583,7 @@ pub fn client_config(
 }
 
 fn connector(mut config: ClientConfig) -> MakeRustlsConnect {
-    // What PostgreSQL 17 and later asks of who begins with TLS at once; others ignore it.
+    // PostgreSQL 17 and later require ALPN for direct TLS negotiation. Older versions ignore it.
     config.alpn_protocols = vec![b"postgresql".to_vec()];
     MakeRustlsConnect::new(config)
 }
@@ -597,7 +594,7 @@ mod tests {
 
     fn trouble(url: &str) -> String {
         match Address::of_url(url, None, "t") {
-            Ok(_) => panic!("{url} is understood"),
+            Ok(_) => panic!("{url} was accepted"),
             Err(trouble) => trouble.to_string(),
         }
     }

@@ -1,8 +1,8 @@
-//! What is sealed for whoever holds a key, who may be somewhere else, or come years later.
+//! Public-key encryption in the age format (<https://age-encryption.org/v1>), which the `age` tool
+//! can decrypt from version 1.3 on.
 //!
-//! Owns the format: age's (<https://age-encryption.org/v1>), which its own program opens from version 1.3 on. The keys are of the kind
-//! that a quantum computer doesn't break either: who copies a sealed file today may have one when it should long be unreadable.
-//! Never: shows a private key.
+//! The keys are post-quantum, because a file that is copied today could otherwise be decrypted long
+//! after it should have become unreadable. Private keys never appear in errors or logs.
 
 use std::io::{Read, Write};
 use std::str::FromStr as _;
@@ -12,15 +12,15 @@ use age::pq::{Identity, Recipient};
 use age::secrecy::ExposeSecret as _;
 use zeroize::Zeroizing;
 
-/// A new key, and its public half.
+/// An age private key and its public key.
 pub struct KeyPair {
     private: Zeroizing<String>,
-    /// For whom something is sealed: age1pq1…
+    /// The public key (recipient), which starts with `age1pq1`.
     pub public: String,
 }
 
 impl KeyPair {
-    /// Made at random.
+    /// Generates a random key pair.
     #[must_use]
     #[allow(clippy::new_without_default)]
     pub fn new() -> Self {
@@ -31,17 +31,14 @@ impl KeyPair {
         }
     }
 
-    /// The private half, as a line of text.
+    /// Returns the private key as one line of text.
     #[must_use]
     pub fn private(&self) -> &str {
         &self.private
     }
 }
 
-/// The public half of a private key.
-///
-/// # Errors
-/// If it is none.
+/// Derives the public key from a private key.
 pub fn public_half(private: &str) -> Result<String, String> {
     let identity = Identity::from_str(private.trim());
     let identity =
@@ -49,10 +46,8 @@ pub fn public_half(private: &str) -> Result<String, String> {
     Ok(identity.to_public().to_string())
 }
 
-/// Seals what is written, as it is written. Call `finish` at the end, or it can't be opened.
-///
-/// # Errors
-/// If the public key is none, or the writer fails.
+/// Returns a writer that encrypts to `recipient`. The caller must call `finish`, or the output
+/// cannot be decrypted.
 pub fn sealing<W: Write>(recipient: &str, to: W) -> Result<age::stream::StreamWriter<W>, String> {
     let recipient = Recipient::from_str(recipient.trim());
     let recipient = recipient.map_err(|why| format!("invalid age public key: {why}"))?;
@@ -64,10 +59,7 @@ pub fn sealing<W: Write>(recipient: &str, to: W) -> Result<age::stream::StreamWr
         .map_err(|e| format!("failed to encrypt: {e}"))
 }
 
-/// Seals what fits into memory.
-///
-/// # Errors
-/// If the public key is none.
+/// Encrypts an in-memory buffer to `recipient`.
 pub fn seal(recipient: &str, plain: &[u8]) -> Result<Vec<u8>, String> {
     let mut sealed = Vec::with_capacity(plain.len() + 512);
     let mut writer = sealing(recipient, &mut sealed)?;
@@ -76,18 +68,16 @@ pub fn seal(recipient: &str, plain: &[u8]) -> Result<Vec<u8>, String> {
     Ok(sealed)
 }
 
-/// Private keys, any of which may fit.
+/// A set of private keys to try for decryption.
 pub struct Keys {
     all: Vec<Identity>,
-    /// Which fitted last: what is read one after the other was mostly sealed for the same.
+    /// Index of the key that matched last. It is tried first, because consecutive files usually
+    /// have the same recipient.
     last: AtomicUsize,
 }
 
 impl Keys {
-    /// Those in these texts.
-    ///
-    /// # Errors
-    /// If one is none.
+    /// Parses the private keys. Fails if any of them is invalid.
     pub fn new<T: AsRef<str>>(private: impl IntoIterator<Item = T>) -> Result<Self, String> {
         let all = private.into_iter().map(|key| {
             let identity = Identity::from_str(key.as_ref().trim());
@@ -99,15 +89,12 @@ impl Keys {
         })
     }
 
-    /// Their public halves.
     pub fn public(&self) -> impl Iterator<Item = String> {
         self.all.iter().map(|key| key.to_public().to_string())
     }
 
-    /// Opens what was sealed for one of them.
-    ///
-    /// # Errors
-    /// If no key fits, or it isn't sealed so. What was changed shows while it is read.
+    /// Returns a reader that decrypts `ciphertext`. Fails if it is not an age file or no key
+    /// matches. Tampering surfaces as a read error.
     pub fn open<R: Read>(&self, sealed: R) -> Result<age::stream::StreamReader<R>, String> {
         let decryptor = age::Decryptor::new(sealed)
             .map_err(|e| format!("is not a valid age-encrypted file: {e}"))?;
@@ -137,7 +124,7 @@ impl Keys {
     }
 }
 
-/// A key that notes whether it fitted.
+/// Wraps a key to record its index if it matches.
 struct Tried<'a> {
     key: &'a Identity,
     number: usize,

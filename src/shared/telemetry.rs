@@ -1,8 +1,8 @@
-//! Logs, and the form in which metrics are answered.
+//! Sets up logging, and builds the HTTP response for metrics.
 //!
-//! Owns where logs go and which lines are written: to stderr, by `DOMICILE_LOG` (tracing's filter syntax, default `info`). What
-//! a line looks like is in [`log_line`](crate::log_line).
-//! Never sees personal data: callers log names, states and counts.
+//! Logs go to stderr in the format of [`log_format`](crate::log_format), filtered by `DOMICILE_LOG`
+//! (`tracing`'s filter syntax, default `info`). Callers must log only names, states and counts,
+//! never personal data.
 
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
@@ -15,7 +15,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::log_line::JsonLine;
 
-/// Installs the logger; a second call changes nothing.
+/// Installs the global logger. Later calls have no effect.
 pub fn init() {
     let filter = EnvFilter::try_from_env("DOMICILE_LOG")
         .unwrap_or_else(|_| EnvFilter::new("info,kube=warn,k8s_controller=info"));
@@ -30,17 +30,17 @@ pub fn init() {
     drop(installed);
 }
 
-/// Who puts whole messages into lines that are for finding faults, or the parameters of statements.
+/// Log targets whose debug and trace output contains whole messages or statement parameters.
 const TALKATIVE: [&str; 2] = ["async_nats", "tokio_postgres::query"];
 
-/// Whether a line may be written at all, whatever the filter says.
+/// Returns whether an event may be logged. This check overrides the configured filter.
 #[must_use]
 pub fn is_harmless(line: &Metadata<'_>) -> bool {
     let talkative = TALKATIVE.iter().any(|part| line.target().starts_with(part));
     *line.level() <= Level::INFO || !talkative
 }
 
-/// Metrics as a scraper takes them: `text` is OpenMetrics' exposition, as `prometheus-client` writes it.
+/// Wraps OpenMetrics text, as encoded by `prometheus-client`, in an HTTP response.
 #[must_use]
 pub fn metrics(text: String) -> Response {
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";

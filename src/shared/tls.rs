@@ -1,8 +1,9 @@
-//! Certificates and credentials: read from the mounted Secrets, kept as PostgreSQL wants them.
+//! Reads certificates and credentials from mounted Secrets, and installs the certificates with the
+//! permissions that PostgreSQL requires.
 //!
-//! Owns the copies under the run directory, which is memory: the server's in `tls/`, and the client's, for
-//! streaming, in `upstream/`, apart, so that taking the client's key away (see `receiver`) leaves the server
-//! its own. Never: writes a key to the volume, or logs what it reads.
+//! The copies live in the in-memory run directory: the server's in `tls/`, and the replication
+//! client's in `upstream/`. They are separate so that the client key can be removed without
+//! affecting the server. Keys are never written to the data volume or logged.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use super::files;
 
-/// What a Secret with a certificate holds.
+/// The contents of a TLS Secret: CA bundle, certificate and private key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Certificate {
     ca: Vec<u8>,
@@ -21,27 +22,23 @@ pub struct Certificate {
 /// The application's credentials.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
-    /// Role.
+    /// The role name.
     pub username: String,
-    /// Password.
     pub password: String,
 }
 
 impl std::fmt::Debug for Credentials {
-    // A password must not reach a log by a derived Debug.
+    // Implemented manually so that the password cannot reach a log.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Credentials(..)")
     }
 }
 
-/// The largest file of a Secret; the API server allows 1 MiB for all of them.
+/// Size limit of one file. The API server limits a whole Secret to 1 MiB.
 const LIMIT: u64 = 1 << 20;
 
 impl Certificate {
-    /// Reads a mounted Secret. `None` while it isn't whole.
-    ///
-    /// # Errors
-    /// As the file system's.
+    /// Reads a mounted Secret. Returns `None` if the Secret is incomplete or is being updated.
     pub fn read(dir: &Path) -> io::Result<Option<Self>> {
         let once = || -> io::Result<Option<Self>> {
             let read = |name| files::read_bounded(&dir.join(name), LIMIT);
@@ -56,49 +53,44 @@ impl Certificate {
                 },
             )
         };
-        // The kubelet exchanges all files at once, but we read one after the other: a mixture of an old
-        // certificate and a new key would make PostgreSQL refuse both.
+        // The kubelet swaps all files atomically, but they are read one by one. Read them twice,
+        // because PostgreSQL would reject an old certificate with a new key.
         let first = once()?;
         Ok(if once()? == first { first } else { None })
     }
 
-    /// The authority's certificates, PEM.
+    /// Returns the CA bundle (PEM).
     #[must_use]
     pub fn ca(&self) -> &[u8] {
         &self.ca
     }
 
-    /// The certificate, PEM.
+    /// Returns the certificate (PEM).
     #[must_use]
     pub fn cert(&self) -> &[u8] {
         &self.cert
     }
 
-    /// When it ends, in seconds since 1970. `None`: it can't be understood.
+    /// Returns the expiry as a Unix timestamp in seconds, or `None` if the certificate cannot be
+    /// parsed.
     #[must_use]
     pub fn ends(&self) -> Option<i64> {
         let (_, pem) = x509_parser::pem::parse_x509_pem(&self.cert).ok()?;
         Some(pem.parse_x509().ok()?.validity().not_after.timestamp())
     }
 
-    /// Its private key, PEM. For whoever speaks TLS with it; never to be logged or kept.
+    /// Returns the private key (PEM), for use in TLS only. It must never be logged or persisted.
     #[must_use]
     pub fn key(&self) -> &[u8] {
         &self.key
     }
 
-    /// Writes the server's copies.
-    ///
-    /// # Errors
-    /// As the file system's.
+    /// Installs the files for the PostgreSQL server.
     pub fn install_server(&self, run: &Path) -> io::Result<()> {
         self.install(&run.join("tls"))
     }
 
-    /// Writes the client's copies: from here on this instance can stream.
-    ///
-    /// # Errors
-    /// As the file system's.
+    /// Installs the files for the replication client, which lets this instance stream WAL.
     pub fn install_client(&self, run: &Path) -> io::Result<()> {
         self.install(&client_dir(run))
     }
@@ -119,10 +111,7 @@ impl Certificate {
     }
 }
 
-/// Makes a directory that only its owner may enter.
-///
-/// # Errors
-/// As the file system's.
+/// Creates a directory, and any missing parents, with mode 0700.
 pub fn make_private(dir: &Path) -> io::Result<()> {
     use std::os::unix::fs::DirBuilderExt as _;
     std::fs::DirBuilder::new()
@@ -131,16 +120,13 @@ pub fn make_private(dir: &Path) -> io::Result<()> {
         .create(dir)
 }
 
-/// Where the client's copies are.
+/// Returns the directory of the replication client's files.
 #[must_use]
 pub fn client_dir(run: &Path) -> PathBuf {
     run.join("upstream")
 }
 
-/// Takes the client's key away: no connection begun from now on can authenticate.
-///
-/// # Errors
-/// As the file system's.
+/// Removes the replication client's key, so that new connections cannot authenticate.
 pub fn remove_client_key(run: &Path) -> io::Result<()> {
     match std::fs::remove_file(client_dir(run).join("tls.key")) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
@@ -149,10 +135,7 @@ pub fn remove_client_key(run: &Path) -> io::Result<()> {
 }
 
 impl Credentials {
-    /// Reads a mounted Secret. `None` while it isn't whole.
-    ///
-    /// # Errors
-    /// As the file system's.
+    /// Reads a mounted Secret. Returns `None` if the username or the password is missing.
     pub fn read(dir: &Path) -> io::Result<Option<Self>> {
         let read = |name: &str| -> io::Result<Option<String>> {
             let bytes = files::read_bounded(&dir.join(name), 64 << 10)?;
@@ -168,15 +151,13 @@ impl Credentials {
     }
 }
 
-/// The passwords of declared roles, by their names. They have no words.
+/// The passwords of declared roles, keyed by role name. The `Debug` output omits them.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Passwords(pub BTreeMap<String, String>);
 
 impl Passwords {
-    /// Reads a mounted Secret, whose keys are the roles. Empty if there is none.
-    ///
-    /// # Errors
-    /// As the file system's.
+    /// Reads a mounted Secret whose keys are role names. Returns an empty set if the directory does
+    /// not exist.
     pub fn read(folder: &Path) -> io::Result<Self> {
         let entries = match std::fs::read_dir(folder) {
             Ok(entries) => entries,
@@ -186,7 +167,7 @@ impl Passwords {
         let mut all = BTreeMap::new();
         for entry in entries {
             let entry = entry?;
-            // What begins with a dot is the kubelet's, by which it exchanges all files at once.
+            // Skip the dot files that the kubelet uses to swap all files atomically.
             let name = entry.file_name().into_string().ok();
             let Some(name) = name.filter(|name| !name.starts_with('.')) else {
                 continue;

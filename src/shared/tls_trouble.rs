@@ -1,6 +1,6 @@
-//! What an error of TLS says of the server, whichever client it comes from.
+//! Turns the TLS errors of any client library into actionable messages.
 //!
-//! Owns the words. Never: passes on an error's own text, which may have a URL.
+//! The original error text is never passed on, because it may contain a URL.
 
 use std::error::Error;
 use std::io;
@@ -8,17 +8,18 @@ use std::sync::Arc;
 
 use rustls::CertificateError;
 
-/// Why there is no TLS with a server.
+/// Why a TLS handshake with a server failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsTrouble {
-    /// What the server does, to be said after its name, and what to do.
+    /// The problem and its remedy, phrased to follow the server's name.
     pub words: String,
-    /// It will do the same the next time.
+    /// Whether a retry would fail in the same way.
     pub lasts: bool,
 }
 
 impl TlsTrouble {
-    /// What went wrong with TLS, if an error comes from that. `remedy`: where one gives an authority that isn't known.
+    /// Searches an error's source chain for a TLS failure. `remedy` tells the user where to
+    /// configure an unknown CA.
     #[must_use]
     pub fn find(error: &(dyn Error + 'static), remedy: &str) -> Option<Self> {
         let mut cause = Some(error);
@@ -30,7 +31,7 @@ impl TlsTrouble {
             if io.is_some_and(|e| e.to_string() == EOF) {
                 return Some(Self::ended());
             }
-            // Neither of them names what it wraps as its source.
+            // Neither `io::Error` nor `Arc` returns the error that it wraps from `source()`.
             let within = io.and_then(io::Error::get_ref);
             let shared = error.downcast_ref::<Arc<dyn Error + Send + Sync>>();
             let within = within.or(shared.map(|shared| &**shared));
@@ -42,7 +43,7 @@ impl TlsTrouble {
         None
     }
 
-    /// The same of a client that tells no more than a text.
+    /// Like [`Self::from_error`], for clients that expose only an error message.
     #[must_use]
     pub fn read(text: &str, remedy: &str) -> Option<Self> {
         use CertificateError as Why;
@@ -82,7 +83,7 @@ impl TlsTrouble {
     fn of_certificate(why: &CertificateError, remedy: &str) -> Self {
         use CertificateError as Why;
         let words = match why {
-            // Of two authorities by the same name the wrong one is known.
+            // `BadSignature` means that the trusted CA has the issuer's name but a different key.
             Why::UnknownIssuer | Why::BadSignature => {
                 let words = format!("presented a certificate signed by an unknown CA; {remedy}");
                 return Self { words, lasts: true };
@@ -108,7 +109,7 @@ impl TlsTrouble {
         )
     }
 
-    /// A server that is going down does the same.
+    /// Not permanent, because a server that is shutting down also closes the connection.
     fn ended() -> Self {
         Self {
             words: "closed the connection during the TLS handshake; check that it uses TLS on this port".into(),
@@ -124,7 +125,7 @@ impl TlsTrouble {
     }
 }
 
-/// What tokio-rustls says when a connection ends too soon.
+/// The error text of tokio-rustls when the connection closes during the handshake.
 const EOF: &str = "tls handshake eof";
 const CA_ITSELF: &str = "CaUsedAsEndEntity";
 const AUTHORITY_ITSELF: &str = "presented a CA certificate as its server certificate (`openssl req -x509` creates CA certificates by \
