@@ -1,7 +1,7 @@
-//! A candidate: from the suspicion that the primary is dead to a majority that doesn't hear it either.
+//! Failure detection, candidate ranking and the pre-vote.
 //!
-//! Owns who suspects, who goes first, and the asking that changes nothing.
-//! Never: makes anybody promise anything; that is `election`.
+//! Before a candidate starts an election, it checks that a majority has also lost contact with the
+//! primary. No voter makes a promise at this stage. The vote itself is in `election`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use super::role::{Election, Phase, Role};
 use super::types::{Configuration, Id, Millis, Term};
 
 impl<I: Id> Node<I> {
-    // --- suspicion
+    // --- Failure detection
 
     pub(super) fn suspect(&mut self, now: Millis, direct: bool) {
         if self.suspected.is_some() {
@@ -28,7 +28,7 @@ impl<I: Id> Node<I> {
         self.suspected = Some((now, delay));
     }
 
-    /// How long this candidate lets better ones go first.
+    /// Returns how long this candidate waits to let higher-ranked candidates go first.
     pub(super) fn delay(&mut self) -> Millis {
         let Some(c) = self
             .durable
@@ -45,7 +45,7 @@ impl<I: Id> Node<I> {
         stagger * rank + self.random_below(stagger / 2)
     }
 
-    /// How many better candidates there are.
+    /// Returns this candidate's position in the order of candidates, where 0 goes first.
     fn rank(&self, c: &Configuration<I>) -> Millis {
         let successor = self
             .farewell
@@ -60,7 +60,7 @@ impl<I: Id> Node<I> {
             .iter()
             .filter(|v| **v != c.primary && Some(*v) != successor.as_ref())
             .position(|v| *v == self.me)
-            // The old primary last: it has to recover first.
+            // The old primary goes last, because it must recover first.
             .unwrap_or(c.may_be_primary.len());
         if successor.is_some() {
             rank += 3;
@@ -68,7 +68,7 @@ impl<I: Id> Node<I> {
         Millis::try_from(rank).unwrap_or(0)
     }
 
-    /// Whether nobody else may be primary.
+    /// Returns whether this is the only instance that may be primary.
     fn only(&self, c: &Configuration<I>) -> bool {
         c.may_be_primary.len() == 1 && c.may_be_primary.contains(&self.me)
     }
@@ -84,14 +84,16 @@ impl<I: Id> Node<I> {
             && !self.cutting
     }
 
-    /// Whether it may be primary, as far as it knows. One that may not still asks the others: what it knows
-    /// may be out of date, and so may what each of them knows.
+    /// Returns whether the newest known configuration permits this instance to be primary. An
+    /// instance that is not permitted still sends pre-votes, because its configuration, like that
+    /// of any voter, may be out of date.
     pub(super) fn permitted(&self) -> bool {
         self.basis().is_some_and(|c| self.permitted_by(c))
     }
 
-    /// The same by this configuration. What was agreed on can be behind what the operator has said since; and while
-    /// nobody may be primary nobody can agree on anything, so that the operator's word alone counts then.
+    /// Returns whether `config` permits this instance to be primary. The operator's bar takes
+    /// precedence, because the configuration can lag behind it. If `may_be_primary` is empty, no
+    /// primary exists to change it, so the desired configuration alone decides.
     pub(super) fn permitted_by(&self, c: &Configuration<I>) -> bool {
         let agreed = if c.may_be_primary.is_empty() {
             let wish = self.wish.as_ref();
@@ -102,8 +104,8 @@ impl<I: Id> Node<I> {
         self.errs(Mistake::PolicyIgnored) || agreed && !self.barred(&self.me)
     }
 
-    /// Whether the operator has said of somebody that he may not be primary, as far as this instance has heard. Once a
-    /// majority has, he isn't elected.
+    /// Returns whether the operator is known to have barred `id` from becoming primary. Once a
+    /// majority knows of the bar, that instance cannot be elected.
     pub(super) fn barred(&self, who: &I) -> bool {
         let wish = self.wish.as_ref();
         wish.is_some_and(|w| w.barred.contains(who)) && !self.errs(Mistake::PolicyIgnored)
@@ -116,8 +118,9 @@ impl<I: Id> Node<I> {
         let silent = self.silent(now);
         if !silent {
             self.suspected = None;
-            // Whoever goes first asks a little before the time is over, and has its answers then: between regions they take
-            // as long as anything else in an election.
+            // The first candidate sends its pre-vote shortly before the timeout, so that it has the
+            // responses when the timeout expires. Between regions, this round trip takes as long as
+            // any other step of an election.
             let first = self
                 .durable
                 .configuration
@@ -153,7 +156,8 @@ impl<I: Id> Node<I> {
                         "no majority of voters confirmed that the primary is unreachable",
                     ));
                     self.retry_later(now);
-                    // There is nobody to get in the way of, and a network that is whole again is to find somebody who asks.
+                    // A sole candidate cannot obstruct another, so it retries immediately and is
+                    // elected as soon as the network recovers.
                     if self.basis().is_some_and(|c| self.only(c)) {
                         self.suspected = Some((now, 0));
                     }
@@ -165,7 +169,8 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// Planted: what a restarted primary must never do.
+    /// Resumes the previous term without an election, which a restarted primary must never do. Used
+    /// only by a mutation test.
     pub(super) fn resume(&mut self, now: Millis) -> bool {
         let Some(c) = self.durable.configuration.clone() else {
             return false;
@@ -194,8 +199,8 @@ impl<I: Id> Node<I> {
         mine
     }
 
-    /// Back to voting, and another attempt after a random time: two coordinators must not keep each other
-    /// from being elected.
+    /// Returns to the voter role and schedules another attempt. The delay is random so that two
+    /// candidates do not keep preempting each other.
     pub(super) fn retry_later(&mut self, now: Millis) {
         self.role = Role::Voter;
         let delay = self.timing.stagger + self.random_below(self.spread());
@@ -210,7 +215,7 @@ impl<I: Id> Node<I> {
             since: now,
             asked: now,
         };
-        // The primary said itself that it is down: nothing is to be asked first.
+        // The pre-vote is unnecessary if the primary has announced that it is down.
         let announced = self.farewell.as_ref().map(|(t, _)| *t) == Some(self.durable.at().0);
         if self.permitted() && (announced || self.basis().is_some_and(|b| b.voters.len() == 1)) {
             return self.elect(now, term);
@@ -258,13 +263,14 @@ impl<I: Id> Node<I> {
         if yes {
             granted.insert(from);
         } else if promised >= *term {
-            // It would perhaps, but not in a term that is promised: ask for a later one.
+            // The voter has already promised this term, but might grant a higher one.
             return self.pre_vote(now);
         }
         self.elect_if_supported(now);
     }
 
-    /// Asks for the votes once enough would give it theirs, and not before it counts the primary as dead itself.
+    /// Starts the election once a majority has granted the pre-vote and this instance itself
+    /// considers the primary down.
     fn elect_if_supported(&mut self, now: Millis) {
         if let Role::PreVoting { term, granted, .. } = &self.role
             && self.silent(now)

@@ -1,9 +1,15 @@
-//! Changes of the configuration within a term: who votes, whose acknowledgement counts, who may be primary.
+//! Reconfiguration within a term (rule 5): changes to the voters, the synchronous quorum and
+//! `may_be_primary`.
 //!
-//! Owns rule 5. One change at a time, one voter at a time. PostgreSQL first satisfies the old and the new rule;
-//! then every member of the new rule has flushed all that was acknowledged before; then majorities of the old
-//! and of the new voters accept; then the old rule is dropped.
-//! Never: withdraws a change that was sent. Its rule stays in force until a higher version has its majorities.
+//! The primary makes one change at a time, which adds or removes at most one voter:
+//!
+//! 1. PostgreSQL enforces both the old and the new quorum.
+//! 2. Every member of the new quorum flushes all previously acknowledged commits.
+//! 3. Majorities of the old and of the new voters accept the change.
+//! 4. PostgreSQL stops enforcing the old quorum.
+//!
+//! A proposed change is never withdrawn. Its quorum stays enforced until a higher version has both
+//! majorities.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,7 +79,8 @@ impl<I: Id> Node<I> {
                 if change.to.sync.members.iter().all(flushed) || self.errs(Mistake::NotFlushed) {
                     self.propose_change(now);
                 } else if now >= change.since + self.timing.round {
-                    // Not sent yet: a member that went away must not hold commits up under the joint rule.
+                    // The change has not been proposed yet, and an unavailable member must not
+                    // block commits under the joint quorum.
                     self.drop_unsent_change();
                 }
             }
@@ -117,11 +124,12 @@ impl<I: Id> Node<I> {
             since: now,
         });
         primary.rule = joint.clone();
-        // Also if it's what is enforced already: the answer says where the log was when it certainly was.
+        // Emitted even if this quorum is already enforced, because the completion reports a WAL
+        // position at which it certainly was.
         self.effects.push(super::Effect::Enforce(joint));
     }
 
-    /// Gives up a change that nobody was asked to accept yet.
+    /// Cancels the reconfiguration unless it has already been proposed to the voters.
     pub(super) fn drop_unsent_change(&mut self) {
         let Role::Primary(primary) = &mut self.role else {
             return;
@@ -137,7 +145,7 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// Planted: what must never be done with a change that was sent.
+    /// Withdraws a proposed change, which the protocol forbids. Used only by a mutation test.
     fn withdraw(&mut self) {
         if let Role::Primary(primary) = &mut self.role {
             primary.change = None;
@@ -209,7 +217,8 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// With both majorities the old rule is dropped.
+    /// Commits the change and drops the old quorum once majorities of the old and the new voters
+    /// have accepted it.
     fn settle_change(&mut self, now: Millis) {
         let Role::Primary(primary) = &mut self.role else {
             return;

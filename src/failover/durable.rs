@@ -1,24 +1,25 @@
-//! What a voter remembers when it is restarted.
+//! The voter state that survives a restart.
 //!
-//! Owns the form on disk, which earlier versions wrote as well.
+//! The serialized form must stay compatible with the files that earlier versions wrote.
 
 use serde::{Deserialize, Serialize};
 
 use super::history::History;
 use super::types::{Configuration, Id, Term};
 
-/// What a voter keeps, and has on disk before it answers.
+/// The state that a voter writes to disk before it responds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Durable<I: Id> {
-    /// The highest term promised. Nothing of a lower one is granted or accepted any more.
+    /// The highest promised term. The voter rejects votes and configurations for lower terms.
     pub promised: Term,
-    /// To whom.
+    /// The candidate to which that term was promised.
     pub coordinator: Option<I>,
-    /// The latest configuration accepted.
+    /// The latest accepted configuration.
     pub configuration: Option<Configuration<I>>,
-    /// Its copy is being replaced: it votes, but not as data, and is no candidate.
+    /// Whether the data directory is being rewound or re-cloned. The voter then votes without a WAL
+    /// position and does not run for election.
     pub rebuilding: bool,
-    /// The eras of its copy, the newest of them.
+    /// The newest eras of the local WAL.
     pub history: History,
 }
 
@@ -35,8 +36,8 @@ impl<I: Id> Default for Durable<I> {
 }
 
 impl<I: Id> Durable<I> {
-    /// The same for who is another voter from now on, since the disk is another one, perhaps made from a snapshot: it has promised nothing,
-    /// and what it holds may lack what was acknowledged since.
+    /// Adapts the state for a different volume, such as one restored from a snapshot. The instance
+    /// is then a new voter: it has promised nothing, and its WAL may lack acknowledged commits.
     #[must_use]
     pub fn on_another_disk(self) -> Self {
         Self {
@@ -47,7 +48,7 @@ impl<I: Id> Durable<I> {
         }
     }
 
-    /// (term, version) of the configuration, (0, 0) if there is none.
+    /// Returns the (term, version) of the accepted configuration, or (0, 0) if there is none.
     #[must_use]
     pub fn at(&self) -> (Term, u64) {
         self.configuration

@@ -1,9 +1,9 @@
-//! An election: votes, and what they say about history.
+//! Vote collection and counting (rules 2 and 3).
 //!
-//! Owns rules 2 and 3: who has to be heard, whose copy defines history, who may be in the new synchronous
-//! rule. The coordinator of an election is always its candidate; one that lacks WAL gets it first, from the
-//! voter that has the most.
-//! Never: proposes anything; that is `promotion`.
+//! Decides which votes are required, whose WAL the new primary continues from, and which voters may
+//! join the new synchronous quorum. The candidate always coordinates its own election. If it lacks
+//! WAL, it first streams that WAL from the most advanced voter. The proposal that follows is in
+//! `promotion`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,18 +14,23 @@ use super::planted::Mistake;
 use super::role::{Ballot, Election, Phase, Role};
 use super::types::{Configuration, Durability, Id, Millis, Term};
 
-/// What an election may do with its votes.
+/// The result of counting a sufficient set of votes.
 pub(super) struct ElectionResult<I: Id> {
+    /// The newest configuration in any vote.
     pub(super) basis: Configuration<I>,
+    /// The voter whose WAL the new primary continues from.
     source: I,
     copy: Copy,
     everybody: bool,
 }
 
 impl<I: Id> Node<I> {
-    /// Asks for votes in `term`, its own like any other's: cut, write down, then count it. The others are asked at once,
-    /// since between regions a way takes longer than a cut. Whatever they promise is counted only after that; should this
-    /// instance end before, they have promised a term to nobody.
+    /// Starts an election in `term`. The candidate votes like any other voter: it detaches,
+    /// persists its promise, and then counts the vote.
+    ///
+    /// The other votes are requested immediately, because a round trip between regions takes longer
+    /// than a detach. They are counted only after the candidate's own. If the candidate crashes
+    /// before that, the other promises go unused.
     pub(super) fn elect(&mut self, now: Millis, term: Term) {
         self.begin_election(now, term, false);
         self.ask_votes(now);
@@ -87,7 +92,7 @@ impl<I: Id> Node<I> {
         let farewell = election.farewell.filter(|term| Some(*term) != ending);
         let missing: Vec<I> = voters
             .into_iter()
-            // A vote without data may become one with data once its PostgreSQL has recovered.
+            // A voter that sent no WAL position may have one once its PostgreSQL has recovered.
             .filter(|v| election.votes.get(v).is_none_or(|b| b.copy.is_none()))
             .collect();
         for voter in missing {
@@ -147,7 +152,7 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// Ends an own attempt of no higher term than `term`.
+    /// Aborts this instance's pre-vote, or its election if that has a term of at most `term`.
     pub(super) fn give_up_below(&mut self, now: Millis, term: Term) {
         match &self.role {
             Role::Electing(election)
@@ -185,7 +190,8 @@ impl<I: Id> Node<I> {
         }
         match &election.phase {
             Phase::Voting { .. } if over => {
-                // It may have enough, and only have waited for more.
+                // The candidate may already have enough votes and only be waiting for the remaining
+                // ones.
                 let term = election.term;
                 self.count_votes(now);
                 if let Role::Electing(election) = &self.role
@@ -224,7 +230,7 @@ impl<I: Id> Node<I> {
                 if ask {
                     self.ask_acceptance(now);
                 }
-                // It may only have waited for the old primary's end.
+                // The promotion may only have been waiting for the old primary to stop.
                 self.try_promote(now);
             }
             Phase::Promoting { .. } => {
@@ -235,7 +241,8 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// Rules 2 and 3, from the votes so far.
+    /// Applies rules 2 and 3 to the votes so far. Returns `Ok(None)` if more votes are needed, and
+    /// an error if the election is outdated.
     pub(super) fn outcome(
         &self,
         election: &Election<I>,
@@ -276,14 +283,16 @@ impl<I: Id> Node<I> {
         if !enough {
             return Ok(None);
         }
-        // Only these define history; other voters' positions don't compare. The latest era first: a member that wasn't heard
-        // may have received something of it by way of the old primary, and take it for the one before.
+        // Only the old primary and its synchronous standbys can be the source, because other
+        // voters' positions are not comparable. The latest era takes precedence over the position:
+        // a member that has not voted may have received WAL of that era through the old primary,
+        // and attribute it to the previous era.
         let era = |copy: &Copy| held(&copy.history, copy.end).last().map(|era| era.term);
         let longest = primary
             .map(|copy| (&basis.primary, copy))
             .into_iter()
             .chain(members)
-            // Among equals this instance, which then has nothing to fetch.
+            // On a tie, prefer this instance, which then has nothing to fetch.
             .max_by_key(|(id, copy)| (era(copy), copy.end, **id == self.me));
         let careless = self.errs(Mistake::NoneNeedsToBeHeard) && longest.is_none();
         let longest = if careless || self.errs(Mistake::NewestTimelineWins) {
@@ -314,8 +323,9 @@ impl<I: Id> Node<I> {
             return;
         };
         if self.cutting || !election.votes.contains_key(&self.me) {
-            // It hasn't promised itself yet. Or what it voted says no longer where its copy ends: it would fetch once
-            // more what it has, from an upstream that the cut then takes from it, and wait for that in vain.
+            // Either the candidate has not promised itself the term yet, or the WAL end in its vote
+            // is stale. With a stale position, it would fetch WAL that it already has, from an
+            // upstream that the detach then disconnects, and would wait until the round times out.
             return;
         }
         let outcome = match self.outcome(election) {
@@ -360,7 +370,7 @@ impl<I: Id> Node<I> {
                 let ElectionResult { source, copy, .. } = outcome;
                 let history = self.upto(&copy, term);
                 if relation(&own.history, own.end, &history) == Relation::Diverged {
-                    // With the era to come, the one in which it ends would be forgotten.
+                    // Adding the planned era would prune the era in which the local WAL ends.
                     return self.give_up(now, "the WAL history of this instance has diverged");
                 }
                 self.enter_phase(
@@ -375,14 +385,18 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// Whom the new rule may name though they haven't voted yet, so that nobody waits for them: members of the old rule that
-    /// followed the old primary until it handed over, if that one votes itself, with all there is, and as many as must
-    /// acknowledge are level.
+    /// Returns the instances that can join the new quorum without having voted, or `None` if the
+    /// candidate must wait for their votes.
     ///
-    /// Whoever acknowledges has received everything before. And of a later election's quorum, which is all members but one
-    /// less than must acknowledge, at least one is then level, so that it knows what was acknowledged before this term. That they
-    /// followed *that* one matters: whoever still had this instance for its upstream, from an earlier term, would come back to
-    /// it by itself, and acknowledge what belongs to an era that it hasn't heard of.
+    /// They must be members of the old quorum that followed the old primary until its switchover.
+    /// In addition, the old primary must have voted with all of its WAL, and at least `acks` voters
+    /// must have caught up.
+    ///
+    /// This is safe because a standby confirms a commit only after it has received all earlier WAL.
+    /// A later election lacks at most `acks − 1` members, so it includes one that has caught up and
+    /// holds every commit from before this term. The instances must have followed the *old*
+    /// primary: one that still had this instance as its upstream from an earlier term would
+    /// reconnect by itself and confirm WAL of an era that it has not recorded.
     pub(super) fn vouched(
         &self,
         election: &Election<I>,
@@ -398,7 +412,8 @@ impl<I: Id> Node<I> {
             .copies()
             .filter(|id| **id != self.me)
             .filter_map(|id| election.votes.get(id)?.copy.as_ref())
-            // Nobody is named whose copy is as long but has other eras: he doesn't make up for one who lacks something.
+            // A voter with the same WAL end but different eras does not become a member, so it
+            // cannot compensate for a lagging one.
             .filter(|c| c.end == own && relation(&c.history, c.end, &planned) == Relation::Prefix)
             .count();
         let missing: BTreeSet<I> = basis
@@ -414,10 +429,13 @@ impl<I: Id> Node<I> {
         (safe || self.errs(Mistake::AnybodyIsVouchedFor)).then_some(missing)
     }
 
-    /// How long votes that it could do without are waited for. A primary that handed over votes with all there is, but can
-    /// acknowledge nothing until it has started anew. If a rule would name nobody else, writers would wait for that; so a
-    /// little more is waited for one who streams at once, which over a long way takes about as long as the usual time. But
-    /// not until the next candidate stands.
+    /// Returns how long to wait for additional votes once there are enough.
+    ///
+    /// After a switchover, the old primary votes with all of its WAL but cannot confirm commits
+    /// until it has restarted. If it were the only member, writes would block until then. The
+    /// candidate therefore waits longer for a standby that can stream immediately, whose vote takes
+    /// about the normal grace period to arrive from a distant region. The wait ends before the next
+    /// candidate starts its election.
     fn gathering(&self, election: &Election<I>, outcome: &ElectionResult<I>) -> Millis {
         let (basis, gather) = (&outcome.basis, self.timing.gather);
         if election.farewell != Some(basis.term) || basis.durability != Durability::Required {
@@ -435,7 +453,8 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// The eras of a copy, up to where it was when it was voted. What may come after that is nobody's yet.
+    /// Returns the eras that `wal` holds, followed by a planned era for `term` that starts at its
+    /// end.
     pub(super) fn upto(&self, copy: &Copy, term: Term) -> History {
         let mut history = held(&copy.history, copy.end).to_vec();
         history.push(Era {

@@ -1,8 +1,10 @@
-//! A follower: whom it streams from, and what its copy is worth.
+//! The standby's side of the protocol: choosing an upstream, rebuilding, and detecting that the
+//! primary has stopped.
 //!
-//! Owns rule 8: stream only from a serving primary, or one just elected, to whom this voter's promise is; come
-//! back with no upstream; mark a copy before it is touched, and count it as data only once it's level.
-//! Never: compares copies by timelines.
+//! A standby streams only from a serving or newly elected primary to which it has promised the
+//! term, and always restarts without an upstream (rule 8). It is marked as rebuilding before its
+//! data directory is modified, and its WAL counts in elections again only after it has caught up.
+//! WALs are compared by era, never by timeline.
 
 use std::collections::BTreeSet;
 
@@ -39,18 +41,20 @@ impl<I: Id> Node<I> {
             coordinator: coordinator.clone(),
         };
         if term < promised && coordinator.as_ref() != Some(from) {
-            // A higher promise stands against it, and the answer says so.
+            // This voter has promised a higher term to another candidate, which the acknowledgment
+            // reports.
             return self.send(from, answer);
         }
-        // A promise to this very primary is a renewal under way (rule 9), or it was asked for after this
-        // heartbeat: then the primary has stopped since, and whoever followed it now would do so unaware of
-        // the era that it is about to begin.
+        // A higher promise to this same primary is either a renewal in progress (rule 9) or was
+        // requested after this heartbeat was sent. In the second case, the primary has stopped
+        // since, and following it now would stream WAL of its next era without recording that era.
         let renewing = self.renewing == Some(promised) || self.errs(Mistake::EveryPromiseIsRenewal);
         if term < promised && !renewing {
             return;
         }
         if configuration.at() > self.durable.at() {
-            // This voter missed the election, or a change: a heartbeat's configuration has its majority.
+            // This voter missed an election or a reconfiguration. A heartbeat carries only
+            // configurations that a majority has accepted.
             let missed = (1..term).contains(&self.durable.at().0);
             let ignored = missed && self.errs(Mistake::MissedElectionIsIgnored);
             if self.acceptable(&configuration) && !ignored {
@@ -71,20 +75,24 @@ impl<I: Id> Node<I> {
             self.role = Role::Voter;
         }
         self.note_primary_alive(now);
-        // Whoever serves has waited for that. To accept somebody isn't enough: he may end before, and another be elected.
+        // A primary that sends heartbeats has waited for its predecessor to stop. Accepting a
+        // proposal is not enough to clear this, because that candidate can fail and another can be
+        // elected.
         self.ending = None;
         if term < promised && !self.errs(Mistake::FollowsBeforeRenewed) {
-            // This voter may have been cut for another's election, which counts on that until the renewal has
-            // its majority: whoever streams still, goes on; whoever doesn't, waits.
+            // This voter may have detached for another candidate's election, which relies on that
+            // until a majority accepts the renewal. A voter that is still streaming continues, and
+            // a detached one waits.
             return self.send(from, answer);
         }
         if term < self.durable.at().0 {
-            // A renewal that this voter has accepted already; or a late one of an earlier reign, whose eras
-            // must not replace those of what is being received now.
+            // The heartbeat predates a renewal that this voter has accepted, or is a delayed one
+            // from an earlier promotion. Its eras must not replace those of the WAL that is being
+            // received.
             return self.send(from, answer);
         }
         if history.last().is_none_or(|era| era.timeline == 0) {
-            // It is being promoted, and may fail yet: see `accept_configuration`.
+            // The sender's promotion is in progress and can still fail. See `accept_configuration`.
             return self.send(from, answer);
         }
         self.forget_elections_in_vain();
@@ -94,11 +102,12 @@ impl<I: Id> Node<I> {
             position,
         });
         self.try_follow(from, &history);
-        // Last: whoever answers has its era on disk.
+        // Acknowledge last, because the acknowledgment implies that the era is on disk.
         self.send(from, answer);
     }
 
-    /// The primary serves: what was thought of its end is over, and so is what was asked because of it.
+    /// Records contact with the primary, and discards all suspicion of its failure along with any
+    /// deferred request.
     pub(super) fn note_primary_alive(&mut self, now: Millis) {
         self.heard_at = now;
         self.yields_until = None;
@@ -109,7 +118,7 @@ impl<I: Id> Node<I> {
         self.postponed_question = None;
     }
 
-    /// Follows `primary`, if nothing keeps this copy from it.
+    /// Starts following `primary` if possible, detaching or rebuilding first where necessary.
     pub(super) fn try_follow(&mut self, primary: &I, history: &History) {
         if self.role != Role::Voter || self.cutting || *primary == self.me {
             return;
@@ -126,11 +135,13 @@ impl<I: Id> Node<I> {
                 if self.durable.history == *history {
                     return;
                 }
-                // It streamed from this one before it was promoted: the new era is written down before it
-                // comes along the same connection. If it came already, or the other's copy isn't the one that
-                // this one followed, only a look at its own end can tell.
-                // What came of the last era it holds may be half a record, and be gone after the cut: one more
-                // has to be among those that are kept.
+                // This standby was already streaming from the primary before its promotion, so the
+                // new era must be persisted before its WAL arrives on the same connection. If that
+                // WAL has already arrived, or the primary's WAL is not the one that this standby
+                // followed, only a detach reveals the true end position.
+                //
+                // The WAL of the last held era may be a partial record that a detach discards, so
+                // the retained history must include one more held era.
                 let placed =
                     history.first().is_some_and(|e| e.start == 0) || held(history, *end).len() > 1;
                 let prefix = relation(&self.durable.history, *end, history) == Relation::Prefix;
@@ -142,7 +153,8 @@ impl<I: Id> Node<I> {
                 }
             }
             Local::Following { .. } => self.cut(CutReason::Retreat),
-            // Nothing is left of it. (A copy that is there, but marked, is looked at once it has started.)
+            // The data directory is gone. One that exists but is marked as rebuilding is checked
+            // once PostgreSQL has started.
             Local::Down { .. } if self.durable.rebuilding && self.durable.history.is_empty() => {
                 self.rebuild();
             }
@@ -154,7 +166,7 @@ impl<I: Id> Node<I> {
         if self.local == Local::Leading || self.copying || self.cutting {
             return;
         }
-        // Whatever it was told to follow before it started, it follows nobody now.
+        // PostgreSQL starts without an upstream, regardless of any earlier `Follow` effect.
         self.local = Local::Standing { end };
         self.mark_unknown_end(Some(end));
         self.catch_up_again(end);
@@ -187,7 +199,8 @@ impl<I: Id> Node<I> {
             self.levelling = None;
             self.send(&coordinator, Message::Levelled { term, end: target });
         }
-        // Level with a serving primary: the copy is data again (rule 8).
+        // Once this standby has caught up with a serving primary, its WAL counts in elections again
+        // (rule 8).
         let level = self.primary_seen.as_ref().is_some_and(|s| {
             self.durable
                 .configuration
@@ -202,7 +215,7 @@ impl<I: Id> Node<I> {
         self.levelled_self(from, end);
     }
 
-    /// A coordinator whose PostgreSQL was started anew while it fetched what it lacks.
+    /// Resumes fetching missing WAL if the candidate's PostgreSQL restarted during that phase.
     pub(super) fn catch_up_again(&mut self, end: Lsn) {
         let Role::Electing(election) = &self.role else {
             return;
@@ -213,7 +226,7 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// The coordinator's wish: become level with it before the new configuration.
+    /// Handles a candidate's request to catch up with it before it proposes the new configuration.
     pub(super) fn on_level(&mut self, from: I, term: Term, history: &History, end: Lsn) {
         let promised = self.durable.promised == term
             && self.durable.coordinator.as_ref() == Some(&from)
@@ -222,7 +235,8 @@ impl<I: Id> Node<I> {
         if !promised || self.durable.rebuilding {
             return;
         }
-        // Whom it has promised this to is at it: to ask for itself meanwhile would cost the round.
+        // The candidate that holds this voter's promise is making progress. A competing candidacy
+        // would make its round fail.
         self.role = Role::Voter;
         match &self.local {
             Local::Standing { end: own } if *own == end => {
@@ -246,10 +260,11 @@ impl<I: Id> Node<I> {
         }
     }
 
-    // --- losing the copy, and making it anew
+    // --- Data loss and rebuilds
 
-    /// This copy can't go on. From here on it votes, but not as data; the mark is on disk before anything of
-    /// it is touched.
+    /// Marks this instance as rebuilding, and starts the rebuild if a primary is known. The
+    /// instance then votes without a WAL position. The mark is persisted before the data directory
+    /// is modified.
     pub(super) fn rebuild(&mut self) {
         if self.role != Role::Voter || self.copying {
             return;
@@ -278,7 +293,7 @@ impl<I: Id> Node<I> {
         self.durable.history = history;
         self.persist();
         self.local = Local::Down { end: None };
-        // Level only with what the primary says from now on.
+        // Only a heartbeat that arrives after the rebuild can show that this standby has caught up.
         self.primary_seen = None;
     }
 
@@ -309,7 +324,7 @@ impl<I: Id> Node<I> {
         }
     }
 
-    // --- signs of the primary's end
+    // --- Direct failure detection
 
     pub(super) fn on_dead(&mut self, now: Millis, peer: &I) {
         self.ending.take_if(|(_, primary, _)| primary == peer);
@@ -342,21 +357,22 @@ impl<I: Id> Node<I> {
         if from_primary {
             self.followers = (term, followers);
         }
-        // What follows from that is under way, if it said before that it was ending.
+        // If the primary sent `Stopping` first, the failover is already in progress.
         let known = self.ending.take_if(|(ending, _, _)| *ending == term);
         if known.is_none() && from_primary {
             self.note_primary_ends(now, term, successor);
         }
     }
 
-    /// Whether something may be left of a primary that is known to be ending. Its lease is over after this time, whatever it
-    /// says: it has renewed none since.
+    /// Returns whether a primary that announced that it is stopping may still have running
+    /// processes. After the detection timeout, its lease has expired even without a step-down
+    /// notice, because it has not renewed the lease since.
     pub(super) fn is_ending(&self, now: Millis) -> bool {
         let ending = self.ending.as_ref();
         ending.is_some_and(|(_, _, since)| now < since + self.timing.detection)
     }
 
-    /// Whether this is the primary, of this term.
+    /// Returns whether `from` is the primary of `term` in the accepted configuration.
     fn is_primary(&self, from: &I, term: Term) -> bool {
         let configuration = self.durable.configuration.as_ref();
         configuration.is_some_and(|c| c.primary == *from && c.term == term)

@@ -1,57 +1,60 @@
-//! Whose log a copy holds: eras, and how two copies compare by them.
+//! Era histories, which record the term that wrote each range of WAL and determine whether one
+//! instance can stream from another.
 //!
-//! Owns what a history keeps and what it forgets, and the comparison that decides whether a copy may stream from
-//! another.
-//! Never: compares by PostgreSQL's timeline numbers; or takes a copy for the beginning of another when what it
-//! keeps doesn't prove it.
+//! Histories are compared by term, never by PostgreSQL timeline ID. Only the newest eras are
+//! retained, and one WAL counts as a prefix of another only if the retained eras prove it.
 
 use serde::{Deserialize, Serialize};
 
 use super::types::{Lsn, Term};
 
-/// How many eras a history keeps, the newest. Every message to a voter carries them and has to fit a frame, and
-/// every promise writes them down. A copy that has missed this many failovers is made anew.
+/// The number of eras that a history retains. The history must fit in a peer message frame, and is
+/// written to disk with every promise. An instance that has missed this many failovers is
+/// re-cloned.
 pub const KEPT: usize = 128;
 
-/// A stretch of WAL: everything from `start` on was written by the primary of `term`. A term has one primary,
-/// which began it once, so two histories with the same era agree on all before it.
+/// The WAL range that the primary of `term` wrote, beginning at `start`. A term has one primary,
+/// which is promoted once, so two histories that contain the same era agree on all WAL before it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Era {
-    /// The term.
     pub term: Term,
-    /// PostgreSQL's timeline; 0 until it's known. Only to choose between a rewind and a new copy.
+    /// The PostgreSQL timeline ID, or 0 until it is known. Helps to choose between a rewind and a
+    /// re-clone, and is not used to compare histories.
     pub timeline: u32,
-    /// Where it forked from the era before.
+    /// The position at which this era forked from the previous one.
     pub start: Lsn,
 }
 
-/// The eras of a copy, oldest first. It may name an era of which nothing has been received yet: it's written
-/// *before* streaming begins, so that WAL is never held without its era. What is really held ends with the
-/// copy's end. If the first one doesn't begin at 0, there were earlier ones, which are forgotten.
+/// The eras of an instance's WAL, oldest first.
+///
+/// The history is persisted *before* streaming begins, so that an instance never holds WAL without
+/// its era. It can therefore list an era of which nothing has been received yet (see
+/// [`held_eras`]). If the first era does not start at 0, older eras have been pruned.
 pub type History = Vec<Era>;
 
-/// How a copy relates to the one that it's to follow.
+/// How an instance's WAL relates to the WAL of a prospective upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Relation {
-    /// It's a beginning of the other: it can stream the rest.
+    /// The WAL is a prefix of the upstream's, so the instance can stream the rest.
     Prefix,
-    /// It holds something that the other hasn't, or it's so old that nobody can tell: it must be rewound or made
-    /// anew.
+    /// The WAL contains records that the upstream lacks, or is too old to compare. The instance
+    /// must be rewound or re-cloned.
     Diverged,
 }
 
-/// The newest `most` eras.
+/// Prunes `history` to its newest `limit` eras.
 #[must_use]
 pub fn newest(mut history: History, most: usize) -> History {
     history.drain(..history.len().saturating_sub(most));
     history
 }
 
-/// The eras of which a copy that ends at `end` really holds something; none if it ends before all that its history
-/// keeps.
+/// Returns the eras from which a WAL that ends at `end` contains records. The result is empty if
+/// the WAL ends before the oldest retained era.
 #[must_use]
 pub fn held(history: &[Era], end: Lsn) -> &[Era] {
-    // An era begins with a record of its own, so one that begins at the end isn't held. The very first is.
+    // An era begins with its own first record, so an era that starts at `end` is not held. The
+    // initial era is always held.
     let count = history
         .iter()
         .enumerate()
@@ -60,16 +63,18 @@ pub fn held(history: &[Era], end: Lsn) -> &[Era] {
     history.get(..count).unwrap_or(&[])
 }
 
-/// How a copy with `mine`, ending at `end`, relates to one with `theirs`. The other's own end matters only to
-/// the caller: a copy may be a prefix of what the other's history allows and yet be longer than the other.
+/// Compares a WAL that has the history `local` and ends at `end` with the history `upstream`.
 ///
-/// Either may have forgotten its oldest eras. From the first era that both name they have to agree; without one, the
-/// copy counts as diverged.
+/// The caller must check the upstream's end position: a WAL can be a prefix according to the
+/// histories and still be longer than the upstream's.
+///
+/// Either history may have been pruned. They must agree from the first era that both contain.
+/// Without a common era, the WAL counts as diverged.
 #[must_use]
 pub fn relation(mine: &[Era], end: Lsn, theirs: &[Era]) -> Relation {
     let held = held(mine, end);
     let Some(oldest) = held.first() else {
-        // Nothing of it is known: only a copy of nothing is certain to be a beginning.
+        // No held era is known, so only an empty WAL is certain to be a prefix.
         return if end == 0 {
             Relation::Prefix
         } else {
@@ -98,7 +103,8 @@ pub fn relation(mine: &[Era], end: Lsn, theirs: &[Era]) -> Relation {
     }
 }
 
-/// The last era that both name: up to where either leaves it, they have the same log.
+/// Returns the last era that both histories contain. The two WALs are identical until either leaves
+/// that era.
 #[must_use]
 pub fn shared<'a>(mine: &[Era], theirs: &'a [Era]) -> Option<&'a Era> {
     let same = |a: &Era, b: &Era| a.term == b.term && a.start == b.start;
@@ -127,7 +133,7 @@ mod tests {
         let other = [era(1, 0), era(2, 100)];
         assert_eq!(relation(&old, 100, &next), Relation::Prefix);
         assert_eq!(relation(&old, 101, &next), Relation::Diverged);
-        // Marked before it received anything of it.
+        // The era was recorded before any of its WAL was received.
         assert_eq!(relation(&next, 100, &other), Relation::Prefix);
         assert_eq!(relation(&next, 101, &other), Relation::Diverged);
         assert_eq!(relation(&next, 120, &next), Relation::Prefix);
@@ -139,7 +145,7 @@ mod tests {
     #[test]
     fn what_is_forgotten_proves_nothing() {
         let all = [era(1, 0), era(3, 100), era(4, 200), era(6, 300)];
-        // It ends before all that the other keeps, or before all that it keeps itself.
+        // The WAL ends before the oldest era that the upstream, or the instance itself, retains.
         assert_eq!(relation(&all[..1], 100, &all[1..]), Relation::Diverged);
         assert_eq!(relation(&all[2..], 200, &all), Relation::Diverged);
         assert_eq!(held(&all[2..], 200), &[]);
@@ -147,7 +153,7 @@ mod tests {
         assert_eq!(relation(&all[..2], 150, &all[1..]), Relation::Prefix);
         assert_eq!(relation(&all[..2], 201, &all[1..]), Relation::Diverged);
         assert_eq!(relation(&all[2..3], 300, &all[1..]), Relation::Prefix);
-        // The same term from another place is another's.
+        // The same term with a different start is a different era.
         assert_eq!(relation(&[era(3, 90)], 95, &all[1..]), Relation::Diverged);
     }
 
@@ -174,15 +180,16 @@ mod tests {
         let _ = node.step(2, Event::Message { from: 1, message });
         assert!(matches!(node.local(), Local::Following { .. }));
         assert_eq!(node.seen_history(), Some(&newest(long, KEPT)));
-        assert!(!node.durable().rebuilding, "it still knows its own copy");
+        assert!(!node.durable().rebuilding, "pruning must not trigger a rebuild");
     }
 
-    /// Logs that fork from one another, as primaries do: for each its parent, and where it forked from it.
+    /// A tree of WALs that fork at promotions. Each entry holds the index of its parent and the
+    /// fork position.
     #[derive(Clone, Debug)]
     struct Forks(Vec<(usize, Lsn)>);
 
     impl Forks {
-        /// The eras of the log that ends with `last`.
+        /// Returns the history that ends with the era at index `last`.
         fn history(&self, last: usize) -> History {
             let (parent, start) = self.0[last];
             let mut history = if last == 0 {
@@ -207,7 +214,7 @@ mod tests {
         })
     }
 
-    /// Who wrote the byte at a position.
+    /// Returns the term that wrote the byte at `lsn`.
     fn writer(history: &[Era], at: Lsn) -> Option<Term> {
         history.iter().rev().find(|e| e.start <= at).map(|e| e.term)
     }
@@ -224,7 +231,8 @@ mod tests {
             let all = forks.0.len();
             let theirs = forks.history(other.index(all));
             let mut mine = forks.history(one.index(all));
-            // A copy may lack the latest of what its history names, and name an era that never began.
+            // A WAL can lack the newest eras in its history, and the history can list an era that
+            // never began.
             if let Some(beyond) = planned {
                 mine.push(era(100, length.max(mine.last().map_or(0, |e| e.start)) + beyond));
             }
@@ -235,7 +243,7 @@ mod tests {
             let (short, shorter) = (newest(mine.clone(), mine_kept), newest(theirs, their_kept));
             let kept = relation(&short, length, &shorter);
             prop_assert!(kept == Relation::Diverged || truth);
-            // And nothing is made anew that both can still place.
+            // Pruning causes no re-clone as long as both histories retain the last held era.
             let last = held(&short, length).last();
             if last.is_some_and(|last| shorter.contains(last)) {
                 prop_assert_eq!(kept, whole);

@@ -1,7 +1,8 @@
-//! Level copies: before a proposal, the candidate gets what it lacks, and others get what they lack.
+//! The catch-up before a proposal, in which the candidate and then the lagging voters fetch the WAL
+//! that they lack.
 //!
-//! Owns who of the voters may be in the new synchronous rule. Never: counts a copy as level that is longer than the
-//! candidate's.
+//! The result determines the members of the new synchronous quorum. A voter whose WAL is longer
+//! than the candidate's never counts as caught up.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +14,9 @@ use super::role::{Phase, Role};
 use super::types::{Configuration, Id, Lsn, Millis, Term};
 
 impl<I: Id> Node<I> {
-    /// This coordinator has received what it lacked. It votes again: cut off from its source, whose own log may
-    /// go on in another's term, and knowing where its copy really ends.
+    /// Completes the candidate's WAL fetch once it has reached the target. The candidate detaches
+    /// and votes again, because the source's WAL may continue in another term, and because only a
+    /// detach reveals the true end position.
     pub(super) fn levelled_self(&mut self, from: &I, received: Lsn) {
         let Role::Electing(election) = &mut self.role else {
             return;
@@ -31,8 +33,9 @@ impl<I: Id> Node<I> {
         self.cut(CutReason::Vote { term, to });
     }
 
-    /// Who of the voters may be in the new rule: those whose copy is exactly as long as this one's, of the
-    /// same eras. One that is longer holds something that this one doesn't.
+    /// Selects the members of the new quorum, and has lagging voters catch up if there are too few.
+    /// A member's WAL must have the same eras and the same end as the candidate's. A longer WAL
+    /// contains records that the candidate lacks.
     pub(super) fn level_others(&mut self, now: Millis) {
         let (Role::Electing(election), Some(own)) = (&self.role, self.own_copy()) else {
             return;
@@ -40,7 +43,8 @@ impl<I: Id> Node<I> {
         let Some(basis) = self.outcome(election).ok().flatten().map(|o| o.basis) else {
             return;
         };
-        // As they will judge by themselves: with the era to come, the oldest may be forgotten.
+        // Compare against the history that the voters will receive, in which the planned era may
+        // have displaced the oldest one.
         let planned = self.planned(election.term);
         let mut level = BTreeSet::new();
         let mut behind = BTreeSet::new();
@@ -69,7 +73,8 @@ impl<I: Id> Node<I> {
         self.ask_level(now);
     }
 
-    /// A late vote, while others are brought level: this one may be so already, as the old primary is after a hand-over.
+    /// Handles a vote that arrives during the catch-up phase. The voter may already be caught up,
+    /// as the old primary is after a switchover.
     pub(super) fn level_already(
         &mut self,
         now: Millis,
@@ -81,7 +86,7 @@ impl<I: Id> Node<I> {
             return;
         };
         let basis = self.outcome(election).ok().flatten().map(|o| o.basis);
-        // One with a later configuration would have to be reckoned with otherwise.
+        // A vote with a newer configuration would change the tally, so it cannot be counted here.
         let counts = basis.is_some_and(|b| b.at() >= c.at() && b.copies().any(|id| id == from));
         let planned = self.planned(election.term);
         if counts && relation(&copy.history, copy.end, &planned) == Relation::Prefix {

@@ -1,34 +1,40 @@
-//! Failover decided by the instances: who is primary, what was acknowledged, who may vote.
+//! The failover protocol, with which the instances of a store elect their primary.
 //!
-//! Owns the protocol: [`Node::step`] takes what happened and returns what to do. `instance::agent` does it.
-//! Never: does I/O, reads a clock or makes randomness of its own (time and a seed are arguments), or assumes
-//! that the voters share an API server.
+//! The protocol is a pure state machine: [`Node::step`] takes an [`Event`] and returns the
+//! [`Effect`]s that the instance manager must execute. This crate performs no I/O, and takes the
+//! time and the random seed as arguments. It does not assume that the voters share an API server.
 //!
-//! # The idea
-//! A commit is acknowledged once enough synchronous standbys have flushed it. A standby that has stopped its
-//! own receiver can no longer acknowledge for the old primary. So if enough standbys stop, *then* say how far
-//! they got, the old primary can acknowledge nothing any more, wherever it is and whatever it believes, and
-//! what was acknowledged is on one of them. No lease has to run out first.
+//! # Design
+//! A commit is acknowledged once enough synchronous standbys have flushed it. In an election, each
+//! standby first *detaches* (stops its WAL receiver) and only then reports its WAL position. Once
+//! enough standbys have detached, the old primary cannot acknowledge any more commits, even if it
+//! is still running, and every acknowledged commit is on at least one of those standbys. This
+//! guarantee does not depend on the expiry of a lease.
 //!
-//! The quorum part is Paxos with a lease (a term is a ballot, promised to its coordinator; a configuration is
-//! the value), with PostgreSQL's synchronous rule as a second quorum system that must meet the first. The
-//! rules are numbered as in docs/dev/protocol.md.
+//! Voting is Paxos with a leader lease. A term is a ballot, which voters promise to a candidate
+//! (the term's *coordinator*), and a [`Configuration`] is the value. PostgreSQL's synchronous
+//! replication quorum is a second quorum system, which must intersect the first. Comments refer to
+//! the rules in `docs/dev/protocol.md` by number.
 //!
-//! # Where what is
-//! - [`Node`]: one instance; `step` hands what happened to the rules for it
-//! - `candidate`, `election`, `patience`, `levelling`, `promotion`: from a suspicion to a new primary
-//! - `primary`, `renewal`, `change`, `next_change`, `stepping_down`, `standing_back`: a primary's reign, and its end
-//! - `follower`, `voter`, `witness`: the others
-//! - `durable`, `history`, `types`, `timing`: what is remembered, compared and agreed on
+//! # Modules
+//! - `node`, `step`: the state of one instance, and event dispatch
+//! - `candidate`, `election`, `election_backoff`, `catch_up`, `promotion`: from failure detection
+//!   to promotion
+//! - `primary`, `renewal`, `reconfiguration`, `reconfiguration_plan`: the serving primary
+//! - `step_down`, `candidacy_holdoff`: step-down and switchover
+//! - `follower`, `voter`, `witness`: standbys and the tie-breaking voter
+//! - `persistent_state`, `history`, `types`, `timing`: data types
 //!
-//! # What always holds
-//! - At most one configuration is proposed per (term, version); a term has one primary, its coordinator.
-//! - A voter answers a vote only after its receiver (or its PostgreSQL, if it was a primary) is gone and the
-//!   promise is on disk.
-//! - A commit acknowledged by anyone is on every later primary.
-//! - Nobody is promoted who is not in `may_be_primary` of a configuration that a majority has accepted; nor one whom the
-//!   operator calls outside, once a majority has heard of it.
-//! - A copy whose content isn't certain (`rebuilding`) is counted as a vote, never as data.
+//! # Invariants
+//! - At most one configuration is proposed per (term, version). A term has one primary, its
+//!   coordinator.
+//! - A voter sends its vote only after its WAL receiver (or PostgreSQL, on a former primary) has
+//!   stopped and the promise is on disk.
+//! - Every acknowledged commit is on every later primary.
+//! - An instance is promoted only if it is in `may_be_primary` of a configuration that a majority
+//!   has accepted. An instance that the operator has barred is not promoted once a majority knows
+//!   of the bar.
+//! - An instance that is `rebuilding` counts toward a majority, but its WAL position is ignored.
 
 mod candidate;
 mod change;

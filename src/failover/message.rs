@@ -1,7 +1,7 @@
-//! What instances say to each other, what happens to one, and what it does about it.
+//! The inputs and outputs of the protocol: peer messages, events and effects.
 //!
-//! Owns the three alphabets of the protocol. Every message may be lost, repeated or late; each is idempotent.
-//! Never: carries anything of the data.
+//! Any message can be lost, duplicated or delayed, so handling a message is idempotent. Messages
+//! contain no user data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,123 +14,122 @@ use super::types::{Configuration, Durability, Id, Lsn, Millis, Rule, Term};
 /// A message between voters.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Message<I: Id> {
-    /// Primary → everybody it knows of: I serve, under this configuration.
+    /// Sent periodically by the primary to all of its peers, to renew its lease.
     Heartbeat {
-        /// The latest configuration with a majority.
+        /// The latest configuration that a majority has accepted.
         configuration: Configuration<I>,
-        /// Which heartbeat; an answer names it.
+        /// The sequence number, which the acknowledgment echoes.
         seq: u64,
         /// The eras of the primary's WAL.
         history: History,
-        /// The end of the primary's WAL, a moment ago.
+        /// A recent end position of the primary's WAL.
         position: Lsn,
     },
-    /// The answer.
+    /// The response to [`Message::Heartbeat`].
     Heard {
-        /// Which heartbeat.
+        /// The sequence number of the heartbeat.
         seq: u64,
-        /// The term of that heartbeat.
+        /// The term of the heartbeat.
         term: Term,
-        /// The answerer's promise.
+        /// The highest term that the sender has promised.
         promised: Term,
-        /// To whom.
+        /// The candidate to which the sender promised that term.
         coordinator: Option<I>,
     },
-    /// Would you vote for me? Changes nothing.
+    /// Checks whether the recipient would vote for the sender. Changes no persistent state.
     PreVote {
-        /// The term in which the vote would be.
+        /// The term in which the sender would run for election.
         term: Term,
     },
-    /// The answer.
+    /// The response to [`Message::PreVote`].
     PreVoted {
-        /// The term asked for.
+        /// The requested term.
         term: Term,
-        /// Whether it would.
+        /// Whether the sender would grant its vote.
         granted: bool,
-        /// Its promise, so that the next attempt asks for a higher one.
+        /// The highest term that the sender has promised, so that the next attempt can use a higher
+        /// one.
         promised: Term,
-        /// The latest configuration it has accepted.
+        /// The latest configuration that the sender has accepted.
         configuration: Option<Configuration<I>>,
     },
-    /// Promise me this term.
+    /// Requests that the recipient promise `term` to the sender.
     RequestVote {
-        /// The term.
         term: Term,
-        /// The asker is the sitting primary of this (term, version) and takes a voter back that promised a
-        /// higher term: nothing changes but the term.
+        /// Set for a term renewal (rule 9), in which the serving primary of this (term, version)
+        /// raises its term to win back a voter that promised a higher one. Only the term changes.
         renewal: Option<(Term, u64)>,
-        /// The primary of this term told the asker itself that it has stopped.
+        /// The term whose primary sent [`Message::SteppedDown`] directly to the candidate.
         farewell: Option<Term>,
-        /// … that it is about to have. An earlier version doesn't know that, and waits for the farewell.
+        /// The term whose primary has so far sent only [`Message::Stopping`]. Older versions ignore
+        /// this field and wait for the step-down notice.
         #[serde(default)]
         ending: Option<Term>,
     },
-    /// The answer: the promise is kept, and the copy gets nothing from an older primary any more.
+    /// Grants a vote. The sender has persisted its promise and receives no more WAL from an older
+    /// primary.
     Vote {
-        /// The term promised.
+        /// The promised term.
         term: Term,
-        /// The copy, unless it doesn't count as data.
+        /// The sender's WAL, or `None` if its position is unknown or must be ignored.
         copy: Option<Copy>,
-        /// The latest configuration accepted.
+        /// The latest configuration that the sender has accepted.
         configuration: Option<Configuration<I>>,
     },
-    /// Not that term: this one is promised already.
+    /// Rejects a [`Message::RequestVote`] or a [`Message::Accept`].
     Refused {
-        /// The term asked for.
+        /// The requested term.
         term: Term,
-        /// The promise.
+        /// The highest term that the sender has promised.
         promised: Term,
     },
-    /// Coordinator → voter: stream from me up to `end`, then say so.
+    /// Sent by a candidate to a lagging voter, which must stream from the candidate up to `end` and
+    /// then respond.
     Level {
-        /// The term.
         term: Term,
-        /// Its eras, the one about to begin included.
+        /// The candidate's eras, including the one that it is about to begin.
         history: History,
-        /// Up to where.
+        /// The end of the candidate's WAL.
         end: Lsn,
     },
-    /// The answer.
+    /// The response to [`Message::CatchUp`].
     Levelled {
-        /// The term.
         term: Term,
-        /// The end of the copy.
+        /// The WAL position that the sender has reached.
         end: Lsn,
     },
-    /// Accept this configuration.
+    /// Proposes a configuration.
     Accept {
-        /// The configuration.
         configuration: Configuration<I>,
-        /// The eras of its primary's WAL, the one about to begin included.
+        /// The eras of the proposed primary's WAL, including the one that it is about to begin.
         history: History,
     },
-    /// The answer: it's on disk.
+    /// The response to [`Message::Accept`], sent after the configuration is on disk.
     Accepted {
-        /// Its term.
         term: Term,
-        /// Its version.
         version: u64,
     },
-    /// Primary → everybody: my PostgreSQL has ended, and what it left behind is being ended. Whoever cuts himself off now
-    /// needn't do it later; but nobody may be promoted before the farewell, or before the lease is over.
+    /// Broadcast by a primary whose PostgreSQL has exited while leftover processes may still be
+    /// running. Voters can already detach, but no candidate may be promoted until
+    /// [`Message::SteppedDown`] arrives or the lease has expired.
     Ending {
-        /// The term.
         term: Term,
     },
-    /// Primary → everybody: I have stopped. All that anybody was told is on the sync members.
+    /// The step-down notice, broadcast by a primary that has fully stopped. Every commit that it
+    /// acknowledged is on the synchronous standbys.
     Farewell {
-        /// The term.
         term: Term,
-        /// Who should take over.
+        /// The switchover target.
         successor: Option<I>,
-        /// Who streamed from it when it began to stop, as it had last seen, and knew its era.
+        /// The standbys that were last seen streaming from the primary when it began to stop, and
+        /// that knew its era.
         #[serde(default = "BTreeSet::new")]
         followers: BTreeSet<I>,
     },
 }
 
 impl<I: Id> Message<I> {
-    /// The eras that it carries.
+    /// Returns the era history in this message, if it has one.
     pub(super) fn history_mut(&mut self) -> Option<&mut History> {
         match self {
             Self::Heartbeat { history, .. }
@@ -142,192 +141,194 @@ impl<I: Id> Message<I> {
     }
 }
 
-/// A copy as its vote tells it.
+/// The contents of a voter's WAL, as reported in its vote.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Copy {
-    /// The end of the last whole record, once everything it received was replayed. Not the last byte
-    /// received: that may be in the middle of a record that the next primary overwrites, and would make this
-    /// copy look longer than one that holds what was written there instead.
+    /// The end of the last complete record, after all received WAL has been replayed. The receive
+    /// position is not used, because it can be in the middle of a record that the next primary
+    /// overwrites. This voter would then appear to be ahead of one that holds the replacement.
     pub end: Lsn,
-    /// Its eras.
     pub history: History,
 }
 
-/// A standby as its primary sees it.
+/// The replication progress of a standby, as seen by the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Streaming {
-    /// What it has flushed.
     pub flushed: Lsn,
-    /// For how long it has streamed without a break.
+    /// How long the standby has been streaming without interruption.
     pub since: Millis,
 }
 
-/// What the store's object asks the primary for.
+/// The configuration that the store's Kubernetes resource calls for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct WantedConfiguration<I: Id> {
-    /// Who is to vote, the witness included.
+    /// The desired voters, including the witness.
     pub voters: BTreeSet<I>,
-    /// The witness among them.
     pub witness: Option<I>,
-    /// Who may become primary.
+    /// The instances that are eligible for promotion.
     pub may_be_primary: BTreeSet<I>,
-    /// Who may not, as the operator says, whatever was agreed before.
+    /// The instances that the operator forbids to become primary, regardless of the accepted
+    /// configuration.
     pub barred: BTreeSet<I>,
-    /// Whether commits may go on without standbys.
     pub durability: Durability,
 }
 
-/// What happens to an instance.
+/// An input to the state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event<I: Id> {
-    /// Time passed. Comes at least every few milliseconds while something is under way.
+    /// Time has passed. Must be delivered every few milliseconds while an operation is in progress.
     Tick,
-    /// A message came.
+    /// A peer message has arrived.
     Message {
-        /// From whom; known for certain, by its certificate.
+        /// The sender, authenticated by its certificate.
         from: I,
-        /// What.
         message: Message<I>,
     },
-    /// A peer's death was seen: its address refuses connections.
+    /// A peer is known to be down, because its address refuses connections.
     Dead(I),
-    /// PostgreSQL was started: it runs as a standby without an upstream, and has replayed all that it has. Once
-    /// per start, also if it had been told to follow somebody before.
+    /// PostgreSQL has started as a standby without an upstream and has replayed all of its WAL.
+    /// Delivered once per start, even if an earlier [`Effect::Follow`] named an upstream.
     Standby {
-        /// Where that ended.
+        /// The position at which replay ended.
         end: Lsn,
     },
-    /// What a streaming standby has received. Also once it's connected, and again at least every second: a copy
-    /// that was made anew counts only after this says that it's level.
+    /// Reports the receive position of a streaming standby. Also delivered on connection and then
+    /// at least once per second, because a rebuilt standby's WAL counts in elections only after
+    /// this event shows that it has caught up.
     Received {
-        /// From whom.
+        /// The upstream instance.
         from: I,
-        /// Up to where.
+        /// The receive position.
         end: Lsn,
     },
-    /// [`Effect::Cut`] is done: nothing here acknowledges anything to anybody any more.
+    /// [`Effect::Detach`] has completed, so this instance can no longer confirm or acknowledge any
+    /// commit.
     Cut {
-        /// The end of the copy, if it is known when this is handed over (not when the cut was done).
+        /// The end of the local WAL, if it is known when this event is delivered (which can be
+        /// later than the detach).
         end: Option<Lsn>,
     },
-    /// [`Effect::Enforce`] is done.
+    /// [`Effect::EnforceQuorum`] has completed.
     Enforced {
-        /// The rule that PostgreSQL now enforces, in every walsender.
+        /// The quorum that every walsender now enforces.
         rule: Rule<I>,
-        /// The end of the WAL after that.
+        /// The end of the WAL after the quorum took effect.
         position: Lsn,
     },
-    /// [`Effect::Promote`] is done: PostgreSQL accepts writes.
+    /// [`Effect::Promote`] has completed, and PostgreSQL accepts writes.
     Promoted {
         /// The new timeline.
         timeline: u32,
-        /// Where it forked.
+        /// The position at which the new timeline forked.
         start: Lsn,
     },
-    /// What the primary sees of its standbys.
+    /// Reports the primary's view of its standbys.
     Standbys {
-        /// The end of its WAL.
+        /// The end of the primary's WAL.
         position: Lsn,
-        /// Who streams.
+        /// The standbys that are streaming.
         streaming: BTreeMap<I, Streaming>,
     },
-    /// [`Effect::Rebuild`] is done: the copy is whole, of a primary with these eras.
+    /// [`Effect::Rebuild`] has completed.
     Rebuilt {
-        /// The eras.
+        /// The eras of the primary from which the data directory was rebuilt.
         history: History,
     },
-    /// PostgreSQL ended though nobody asked it to, or its volume is gone, or making a new copy failed. Void once
-    /// a [`Effect::Cut`] or [`Effect::Rebuild`] has ended that same PostgreSQL. Of a primary, what it left behind may
-    /// still answer and acknowledge; the cut that follows ends it.
+    /// PostgreSQL exited unexpectedly, its volume was lost, or a rebuild failed. Must not be
+    /// delivered once an [`Effect::Detach`] or [`Effect::Rebuild`] has stopped the same server. On
+    /// a primary, leftover processes can still serve clients and acknowledge commits until the
+    /// subsequent detach kills them.
     Lost {
-        /// Nothing of the copy is left.
+        /// Whether the data directory is gone.
         wiped: bool,
     },
-    /// Following came to nothing: the upstream can't continue this copy, whatever the histories say.
+    /// Streaming failed because the upstream cannot continue the local WAL, regardless of what the
+    /// era histories indicate.
     Stranded,
-    /// What the store asks for (acted upon by the primary only).
+    /// The desired configuration was updated. Only the primary reconfigures the voters in response.
     Wish(WantedConfiguration<I>),
-    /// Hand over to this instance, or to the best one.
+    /// Requests a switchover to the given instance, or to the best candidate if `None`.
     HandOver(Option<I>),
-    /// The hand-over's clean stop is done; this is the end of the WAL, all of it flushed by a sync member.
+    /// [`Effect::StopCleanly`] has completed.
     Stopped {
-        /// The end of the WAL.
+        /// The end of the WAL, all of which a synchronous standby has flushed.
         end: Option<Lsn>,
     },
-    /// Take no part as a candidate (fenced by hand), or take part again.
+    /// An administrator has fenced (`true`) or unfenced this instance. A fenced instance does not
+    /// run for election.
     Fence(bool),
-    /// A person accepts that commits are lost: become primary with what is here.
+    /// An administrator has accepted data loss, which forces the promotion of this instance with
+    /// the WAL that it has.
     AcceptLoss,
 }
 
-/// What an instance does, in this order. What is to be on disk comes before what is said.
+/// An action for the instance manager to execute. Effects must be executed in order, so that state
+/// is on disk before a message that depends on it is sent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect<I: Id> {
-    /// Write this down before anything after it.
+    /// Writes the state to disk. Must complete before any later effect is executed.
     Persist(Durable<I>),
-    /// Send.
+    /// Sends a message to a peer.
     Send(I, Message<I>),
-    /// Make certain that nothing here acknowledges any more, nor admits clients as a primary: end the
-    /// receiver, or, if PostgreSQL is or becomes a primary, stop it at once. Answered by [`Event::Cut`].
+    /// Ensures that this instance no longer confirms commits or serves clients as a primary. Stops
+    /// the WAL receiver, or immediately stops PostgreSQL if it is a primary or is being promoted.
+    /// Completes with [`Event::Detached`].
     Cut,
-    /// Stream from this instance; nothing if PostgreSQL isn't up ([`Event::Standby`] comes when it is).
+    /// Starts streaming from the given instance. Ignored if PostgreSQL is not running, in which
+    /// case [`Event::StandbyStarted`] follows once it is.
     Follow(I),
-    /// Make a new copy of this instance's, or rewind to it, instead of any that is being made. Answered by
-    /// [`Event::Rebuilt`], or [`Event::Lost`] if it fails: wiped unless the old copy is untouched.
+    /// Rewinds or re-clones the data directory, replacing any rebuild in progress. Completes with
+    /// [`Event::Rebuilt`]. A failure is reported as [`Event::PostgresLost`], with `wiped` set
+    /// unless the old data directory is untouched.
     Rebuild {
-        /// From whom.
+        /// The source instance.
         from: I,
-        /// Its eras, for the answer.
+        /// The source's eras, to be returned in [`Event::Rebuilt`].
         history: History,
     },
-    /// Have PostgreSQL enforce this rule. Answered by [`Event::Enforced`].
+    /// Makes PostgreSQL enforce the synchronous quorum. Completes with [`Event::QuorumEnforced`].
     Enforce(Rule<I>),
-    /// Become primary, under the rule enforced. Answered by [`Event::Promoted`].
+    /// Promotes PostgreSQL under the enforced quorum. Completes with [`Event::Promoted`].
     Promote,
-    /// The lease: PostgreSQL may accept writes until then.
+    /// Extends the lease during which PostgreSQL may accept writes.
     Serve {
-        /// On the boot-time clock.
+        /// The expiry time, on the boot-time clock.
         until: Millis,
     },
-    /// Stop PostgreSQL so that the [heir](super::Node::heir) gets all of it, or every standby if there is none. Answered by
-    /// [`Event::Stopped`].
+    /// Shuts PostgreSQL down so that the [switchover target](super::Node::switchover_target), or
+    /// every standby if there is no target, receives all WAL. Completes with
+    /// [`Event::StoppedCleanly`].
     StopCleanly,
-    /// Something worth telling.
+    /// Reports a milestone for the log and the status.
     Tell(Story<I>),
 }
 
-/// A milestone of a failover.
+/// A step in the progress of a failover.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Story<I: Id> {
-    /// The primary counts as dead.
+    /// The primary is considered down.
     Detected {
-        /// Which.
         primary: Option<I>,
-        /// Seen directly, or silent for too long.
+        /// Whether there was direct evidence of the failure, as opposed to a timeout.
         direct: bool,
     },
-    /// Enough voters have cut themselves off.
+    /// Enough voters have detached that the old primary cannot acknowledge commits.
     Fenced {
-        /// The term.
         term: Term,
     },
-    /// A majority accepted.
+    /// A majority has accepted this instance as the primary.
     Elected {
-        /// The term.
         term: Term,
     },
-    /// It accepts writes.
+    /// PostgreSQL accepts writes.
     Promoted {
-        /// The term.
         term: Term,
     },
-    /// A primary stopped serving.
+    /// This instance has stopped serving as the primary.
     SteppedDown {
-        /// The term.
         term: Term,
-        /// Why.
         why: &'static str,
     },
-    /// An election came to nothing.
+    /// An election or switchover failed or cannot proceed, for the given reason.
     Stuck(&'static str),
 }

@@ -1,6 +1,7 @@
-//! Which change of the configuration is due.
+//! Selects the next configuration change, including which standbys join the synchronous quorum and
+//! when.
 //!
-//! Pure. Owns who may join the synchronous rule, and when. Never: begins a change; that is `change`.
+//! These are pure functions. The `reconfiguration` module applies the change.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ use super::timing::Timing;
 use super::types::{Configuration, Durability, Id, Millis, Rule};
 
 impl<I: Id> Primary<I> {
-    /// The next change, if one is due.
+    /// Returns the configuration to change to next, if a change is needed and possible.
     pub(super) fn due_change(
         &self,
         now: Millis,
@@ -24,7 +25,8 @@ impl<I: Id> Primary<I> {
         let kept = |id: &I| wish.is_none_or(|w| w.voters.contains(id));
         let live: BTreeSet<I> = old
             .copies()
-            // One that streams and hasn't heard of this era can't say in which its copy ends.
+            // A standby that streams without having recorded this era cannot report the era in
+            // which its WAL ends.
             .filter(|id| *id != me && kept(id) && (self.informed.contains(*id) || hasty))
             .filter(|id| {
                 self.streaming.get(id).is_some_and(|s| {
@@ -40,14 +42,16 @@ impl<I: Id> Primary<I> {
             durability,
             ..old.clone()
         };
-        // Before anything that PostgreSQL has a part in: until a majority knows, who may be primary no more could be elected.
+        // Change `may_be_primary` before anything that waits for PostgreSQL. Until a majority
+        // accepts it, an instance that is no longer permitted could be elected.
         let may: Option<BTreeSet<I>> = wish.map(|w| {
             w.may_be_primary
                 .intersection(&old.voters)
                 .cloned()
                 .collect()
         });
-        // Never on nobody: that could be taken back by a primary only. Whoever is barred isn't elected all the same.
+        // Never commit an empty list, because only a primary could fill it again. A barred instance
+        // is not elected in any case.
         if let Some(may) = may.filter(|may| !may.is_empty() && *may != old.may_be_primary) {
             return Some(Configuration {
                 may_be_primary: may,
@@ -64,7 +68,8 @@ impl<I: Id> Primary<I> {
         let wish = wish?;
         let joining = wish.voters.difference(&old.voters).filter(|id| {
             if wish.witness.as_ref() == Some(*id) {
-                // Never two of them, and not beside a primary that is still alone: it would depend on it.
+                // There is at most one witness. It does not join while the primary is the only
+                // instance, which would make the primary depend on it.
                 old.witness.is_none() && old.copies().count().is_multiple_of(2)
             } else {
                 self.streaming.contains_key(*id)
@@ -92,7 +97,8 @@ impl<I: Id> Primary<I> {
             new
         });
         let left = left.filter(|new| !new.may_be_primary.is_empty());
-        // A change that was sent can't be withdrawn: one without a majority at hand would end the lease.
+        // A proposed change cannot be withdrawn, so one without a reachable majority would let the
+        // lease expire.
         let mut at_hand: BTreeSet<I> = self
             .answered
             .iter()
@@ -104,7 +110,7 @@ impl<I: Id> Primary<I> {
     }
 }
 
-/// The rule for those who stream now.
+/// Returns the quorum for the `live` standbys, which are currently streaming.
 fn next_rule<I: Id>(new: &Configuration<I>, live: &BTreeSet<I>, obsolete: bool) -> Rule<I> {
     let old = &new.sync;
     if new.durability == Durability::Preferred {
@@ -114,8 +120,9 @@ fn next_rule<I: Id>(new: &Configuration<I>, live: &BTreeSet<I>, obsolete: bool) 
         };
     }
     let acks = new.acks(0);
-    // A rule that shrinks to what is alive would acknowledge commits that one more loss takes away; so under
-    // Required members only change to let more of those that are there acknowledge.
+    // A quorum that shrank to the live standbys would acknowledge commits that one more failure
+    // could lose. With `Required` durability, the members therefore change only so that more live
+    // standbys can confirm commits, or to drop an obsolete member.
     let better = !live.is_subset(&old.members) || old.members.intersection(live).count() < acks;
     if live.len() >= acks && live != &old.members && (better || obsolete) {
         return Rule {
@@ -154,7 +161,8 @@ mod tests {
         }
     }
 
-    /// Primary 1 of these voters, of whom these have just answered, and stream unless they're a witness.
+    /// Returns the voters after primary 1's next change. The `responsive` voters have just
+    /// acknowledged it, and are streaming unless they are a witness.
     fn next(
         voters: &[u8],
         answering: &[u8],
@@ -196,8 +204,9 @@ mod tests {
         Some(to.voters)
     }
 
-    /// An instance whose node has just moved abroad would be taken out of the synchronous rule first, which PostgreSQL has
-    /// to enforce and others to flush; were the primary killed meanwhile, that instance could be elected.
+    /// Removing an out-of-policy instance from the quorum requires PostgreSQL to reload and the
+    /// other standbys to flush. If that came first and the primary failed in the meantime, the
+    /// instance could be elected.
     #[test]
     fn who_may_be_primary_no_more_is_told_before_the_rule_changes() {
         let mut committed = Configuration {
@@ -236,7 +245,8 @@ mod tests {
         assert_eq!(second.sync.members, set(&[3]));
         assert_eq!(second.may_be_primary, set(&[1, 3]));
 
-        // Nobody may any more: agreed on, it could be taken back by a primary only, and there would be none.
+        // An empty list is not proposed. Only a primary could fill it again, and none could be
+        // elected.
         wish.may_be_primary = set(&[]);
         let third = due_by(&committed, &wish).unwrap();
         assert_eq!(third.may_be_primary, set(&[1, 3]));
@@ -268,10 +278,10 @@ mod tests {
     #[test]
     fn no_change_goes_where_the_majority_is_not_at_hand() {
         let one = wish(&[1], None);
-        // The witness wasn't asked for long; the instance that leaves is still there.
+        // The witness has not responded recently, and the departing instance is still reachable.
         assert_eq!(next(&[1, 2, W], &[2], &one), Some(set(&[1, 2])));
         assert_eq!(next(&[1, 2], &[2], &one), Some(set(&[1])));
-        // It is gone, and the witness carries the lease.
+        // The departing instance is gone, and the witness renews the lease.
         assert_eq!(next(&[1, 2, W], &[W], &one), Some(set(&[1, W])));
         assert_eq!(next(&[1, W], &[W], &one), Some(set(&[1])));
     }

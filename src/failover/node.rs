@@ -1,8 +1,7 @@
-//! One instance in the protocol: its state, and what can be read of it.
+//! The protocol state of one instance, its accessors, and helpers that several rules share.
 //!
-//! Owns what is remembered between events, and what several of the rules need.
-//! Never: keeps anything here that has to survive a crash; that is [`Durable`], and it's on disk before any
-//! effect that depends on it.
+//! Only [`PersistentState`] survives a crash. It is written to disk before any effect that depends
+//! on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,46 +14,47 @@ use super::standing_back::Successor;
 use super::timing::Timing;
 use super::types::{Configuration, Durability, Id, Lsn, Millis, Rule, Term};
 
-/// What is known of this instance's PostgreSQL.
+/// The known state of the local PostgreSQL server.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Local<I: Id> {
-    /// It isn't running, or hasn't replayed all that it has. The end is known after a clean stop.
+    /// PostgreSQL is not running, or has not finished replaying its WAL.
     Down {
-        /// The end of its WAL.
+        /// The end of the WAL, which is known after a clean shutdown.
         end: Option<Lsn>,
     },
-    /// A standby without an upstream that has replayed all it has.
+    /// A standby that has no upstream and has replayed all of its WAL.
     Standing {
-        /// The end of its WAL.
+        /// The end of the WAL.
         end: Lsn,
     },
-    /// A standby that streams, or tries to.
+    /// A standby that is streaming or trying to connect.
     Following {
-        /// From whom.
         upstream: I,
-        /// What it has received.
+        /// The receive position.
         end: Lsn,
     },
-    /// It is being, or has been, promoted.
+    /// PostgreSQL is a primary or is being promoted.
     Leading,
 }
 
-/// As what PostgreSQL is to run. The present wish, not an event: whoever starts PostgreSQL looks at it.
+/// The mode in which PostgreSQL should run. This is level-triggered state, which the instance
+/// manager reads before it starts PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Wanted<I: Id> {
     /// A standby, started with no upstream.
     Standby,
-    /// The primary: it runs already, is being promoted, or has just handed over. Never started as one.
+    /// PostgreSQL is the primary, is being promoted, or has just stopped for a switchover. It is
+    /// never started in this mode.
     Primary,
-    /// A new copy of this instance's.
+    /// Rebuild the data directory from the given instance.
     Copy(I),
-    /// A new copy, as soon as somebody serves.
+    /// Rebuild the data directory as soon as a primary is serving.
     CopyOfAnyone,
-    /// Nothing: fenced by hand.
+    /// Stay stopped, because an administrator has fenced the instance.
     Nothing,
 }
 
-/// Why a [`Effect::Cut`] is under way.
+/// Why an [`Effect::Detach`] is in progress, which determines the action that follows it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum CutReason<I: Id> {
     Vote {
@@ -65,10 +65,11 @@ pub(super) enum CutReason<I: Id> {
         configuration: Configuration<I>,
         history: History,
     },
+    /// No action follows the detach.
     Retreat,
 }
 
-/// What the serving primary said last.
+/// The contents of the latest heartbeat from the serving primary.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct PrimarySeen {
     pub term: Term,
@@ -76,7 +77,7 @@ pub(super) struct PrimarySeen {
     pub position: Lsn,
 }
 
-/// An instance in the protocol.
+/// The protocol state machine of one instance.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Node<I: Id> {
     pub(super) me: I,
@@ -84,70 +85,81 @@ pub struct Node<I: Id> {
     pub(super) durable: Durable<I>,
     pub(super) role: Role<I>,
     pub(super) local: Local<I>,
-    /// When the primary was heard last.
+    /// When this instance last had contact with the primary.
     pub(super) heard_at: Millis,
-    /// For the detection time from then on the primary before may still serve, or what it left behind: this instance was restarted
-    /// after it had put itself forward and before it was promoted, and what it knew of that one's end is gone.
+    /// The start time, if this instance restarted between proposing itself as primary and its
+    /// promotion. It no longer knows whether the previous primary has stopped, so it must assume
+    /// that this primary or its leftover processes can serve for another detection timeout.
     pub(super) predecessor_unknown_since: Option<Millis>,
-    /// The primary of this term is known to be down.
+    /// The term whose primary is known to be down.
     pub(super) known_dead: Option<Term>,
-    /// … because it said so itself, or that it was ending; and whom it named.
+    /// The term whose primary announced that it has stopped or is stopping, and the successor that
+    /// it named.
     pub(super) farewell: Option<(Term, Option<I>)>,
-    /// Who followed the primary of this term to its end, as it said then.
+    /// The term and the followers from the latest [`Message::SteppedDown`].
     pub(super) followers: (Term, BTreeSet<I>),
-    /// The primary of which term is known to be ending, who that is, and since when; until it's known to be over. Another
-    /// configuration may be accepted meanwhile.
+    /// The term and identity of a primary that is known to be stopping, and when that became known.
+    /// Cleared once that primary is known to have stopped. A newer configuration can be accepted in
+    /// the meantime.
     pub(super) ending: Option<(Term, I, Millis)>,
-    /// It has handed over, and hasn't been asked for its vote yet; until then.
+    /// After a switchover, PostgreSQL stays stopped until this instance has voted, but at most
+    /// until this time.
     pub(super) yields_until: Option<Millis>,
-    /// It has handed over, and leaves the election to this one.
+    /// Set while this instance leaves the election to its switchover target.
     pub(super) successor: Option<Successor<I>>,
-    /// Since when the primary counts as dead, and how long this candidate waits before it acts on that.
+    /// When the primary was first considered down, and how long after that this instance runs for
+    /// election.
     pub(super) suspected: Option<(Millis, Millis)>,
-    /// How many elections of its own came to nothing since a primary served, as far as that matters.
+    /// The number of this instance's failed elections since a primary last served, capped at the
+    /// backoff limit.
     pub(super) elections_in_vain: u32,
     pub(super) cut_reason: Option<CutReason<I>>,
-    /// When who asked what while this voter still heard the primary, as it seemed.
+    /// The arrival time, sender and content of a vote or pre-vote request that was denied because
+    /// the primary still seemed alive.
     pub(super) postponed_question: Option<(Millis, I, Message<I>)>,
-    /// The promise of this term was made to a primary that serves on meanwhile (rule 9).
+    /// The term that this voter promised to the serving primary in a renewal (rule 9).
     pub(super) renewing: Option<Term>,
-    /// A cut is under way. Until it is done nothing is followed, voted or promoted.
+    /// Whether a detach is in progress. Until it completes, this instance does not follow, vote or
+    /// promote.
     pub(super) cutting: bool,
-    /// The newest configuration heard of, accepted or not: whom to ask.
+    /// The newest known configuration, accepted or not. It determines which voters to contact.
     pub(super) latest_configuration: Option<Configuration<I>>,
     pub(super) primary_seen: Option<PrimarySeen>,
-    /// The highest term heard of.
+    /// The highest term seen so far.
     pub(super) highest_term: Term,
+    /// The candidate, term and target position of the [`Message::CatchUp`] in progress.
     pub(super) levelling: Option<(I, Term, Lsn)>,
     pub(super) wish: Option<WantedConfiguration<I>>,
     pub(super) fenced: bool,
-    /// The term in which this instance was elected and didn't become primary, or was one until PostgreSQL ended, until
-    /// nothing is left of that and the others are told.
+    /// The term in which this instance's promotion failed or its PostgreSQL exited as primary. The
+    /// peers are notified once the detach has stopped all remaining processes.
     pub(super) failure_to_announce: Option<Term>,
-    /// A new copy is being made.
+    /// Whether an [`Effect::Rebuild`] is in progress.
     pub(super) copying: bool,
     pub(super) random: u64,
-    /// How many eras a history keeps.
+    /// The number of eras that a history retains.
     pub(super) eras_kept: usize,
     #[cfg(test)]
     pub(super) planted: Option<Mistake>,
-    /// Does nothing by itself: the model checker chooses when it suspects, asks and beats.
+    /// Disables timer-driven actions as a voter, so that the model checker decides when an election
+    /// starts.
     #[cfg(test)]
     pub(super) passive: bool,
     pub(super) effects: Vec<Effect<I>>,
 }
 
 impl<I: Id> Node<I> {
-    /// An instance that has just started, with what its volume remembers. `seed` makes its random delays.
+    /// Creates the node of a newly started instance from the state on its volume. `seed` determines
+    /// its random delays.
     #[must_use]
     pub fn new(me: I, mut durable: Durable<I>, timing: Timing, now: Millis, seed: u64) -> Self {
-        // An earlier version kept all eras.
+        // Earlier versions retained all eras.
         durable.history = newest(durable.history, KEPT);
-        // An era that was only planned has no timeline yet; the first of all has none ever.
+        // An era that was only planned has no timeline yet. The initial era never has one.
         let began = |era: &&Era| era.timeline > 0 || era.start == 0;
         let began = durable.history.iter().rev().find(began);
         let began = began.map_or(0, |era| era.term);
-        // A primary that has only renewed its term, without a new era, has another version.
+        // A term renewal also raises the term without a new era, but its version is not 1.
         let unfinished = durable
             .configuration
             .as_ref()
@@ -160,7 +172,8 @@ impl<I: Id> Node<I> {
             durable,
             role: Role::Voter,
             local: Local::Down { end: None },
-            // It may have answered a heartbeat just before it was restarted, and the primary counts on that.
+            // This voter may have acknowledged a heartbeat just before the restart, and the
+            // primary's lease relies on that.
             heard_at: now,
             predecessor_unknown_since: unfinished.then_some(now),
             known_dead: None,
@@ -191,7 +204,8 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// What the first instance of a store begins with, once: it alone votes, and it elects itself.
+    /// Returns the initial state of a new store's first instance, which is the only voter and
+    /// elects itself. Used once per store.
     #[must_use]
     pub fn founding(me: &I, durability: Durability) -> Durable<I> {
         let mut configuration = Configuration {
@@ -218,25 +232,23 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// What is on disk, or is in an effect on its way there.
+    /// Returns the state that is on disk or in a pending [`Effect::Persist`].
     #[must_use]
     pub fn durable(&self) -> &Durable<I> {
         &self.durable
     }
 
-    /// What it does.
     #[must_use]
     pub fn role(&self) -> &Role<I> {
         &self.role
     }
 
-    /// What is known of its PostgreSQL.
     #[must_use]
     pub fn local(&self) -> &Local<I> {
         &self.local
     }
 
-    /// Whether it serves: PostgreSQL accepts writes under a configuration with a majority.
+    /// Returns the committed configuration if this instance is serving as the primary.
     #[must_use]
     pub fn serving(&self) -> Option<&Configuration<I>> {
         match &self.role {
@@ -245,7 +257,7 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// To whom this primary hands over, while it does.
+    /// Returns the target of the switchover that this primary is performing.
     #[must_use]
     pub fn heir(&self) -> Option<&I> {
         match &self.role {
@@ -254,7 +266,8 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// The synchronous rule that its PostgreSQL is to have: a primary's, or that of a proposal which waits for it.
+    /// Returns the synchronous quorum that PostgreSQL must enforce: the primary's, or that of this
+    /// candidate's pending proposal.
     #[must_use]
     pub fn rule(&self) -> Option<&Rule<I>> {
         match &self.role {
@@ -267,7 +280,8 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// The serving primary, as far as this instance knows: itself, or one heard within the detection time.
+    /// Returns the serving primary: this instance, or one that sent a heartbeat within the
+    /// detection timeout.
     #[must_use]
     pub fn primary(&self, now: Millis) -> Option<&I> {
         let configuration = self.durable.configuration.as_ref()?;
@@ -279,14 +293,14 @@ impl<I: Id> Node<I> {
         (self.serving().is_some() || heard).then_some(&configuration.primary)
     }
 
-    /// As what PostgreSQL is to run.
+    /// Returns the mode in which PostgreSQL should run.
     #[must_use]
     pub fn wanted(&self) -> Wanted<I> {
         match &self.role {
             _ if self.local == Local::Leading => Wanted::Primary,
             _ if self.fenced => Wanted::Nothing,
-            // Its vote says where its copy ends, which isn't known while PostgreSQL starts. Without that another's vote has
-            // to be waited for, from further away.
+            // The vote must include the WAL end, which is unknown while PostgreSQL starts. Without
+            // it, the candidate would have to wait for a more distant voter.
             _ if self.yields_until.is_some() => Wanted::Primary,
             _ if self.durable.rebuilding && self.copying => self
                 .durable
@@ -312,13 +326,14 @@ impl<I: Id> Node<I> {
         self.effects.push(Effect::Tell(story));
     }
 
-    /// Begins to cut for `reason`. A later reason replaces an earlier one; whoever waits for the earlier asks
-    /// again. A retreat waits for nothing, so it never replaces a vote.
+    /// Starts to detach. A new reason replaces the previous one, whose requester will retry.
+    /// [`DetachReason::Reset`] has no follow-up action, so it never replaces another reason.
     pub(super) fn cut(&mut self, reason: CutReason<I>) {
         if !(reason == CutReason::Retreat && self.cut_reason.is_some()) {
             self.cut_reason = Some(reason);
         }
-        // One that is under way does for this, too: nothing is followed, and nobody promoted, before it is done.
+        // A detach in progress also serves the new reason, because this instance neither follows
+        // nor promotes before it completes.
         if !self.cutting {
             self.cutting = true;
             self.effects.push(Effect::Cut);
@@ -329,7 +344,7 @@ impl<I: Id> Node<I> {
         self.highest_term = self.highest_term.max(term);
     }
 
-    /// One that nobody has been promised yet, as far as this instance knows.
+    /// Returns the lowest term that is not known to have been promised.
     pub(super) fn next_term(&self) -> Term {
         self.highest_term.max(self.durable.promised) + 1
     }
@@ -345,7 +360,8 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// Whether the primary hasn't been heard for the detection time, or is known to be down.
+    /// Returns whether the primary has been silent for the detection timeout or is known to be
+    /// down.
     pub(super) fn silent(&self, now: Millis) -> bool {
         let Some(configuration) = &self.durable.configuration else {
             return true;
@@ -359,8 +375,9 @@ impl<I: Id> Node<I> {
         self.known_dead == Some(configuration.term) || now >= self.heard_at + self.timing.detection
     }
 
-    /// How long the primary may go on unheard until this instance has something to do: to ask whether it would be elected,
-    /// and then to stand. None if the primary counts as dead, or is this instance.
+    /// Returns how much longer the primary can stay silent before this instance must act, first to
+    /// send its pre-vote and then to run for election. Returns `None` if the primary is already
+    /// considered down or is this instance.
     #[must_use]
     pub fn until_due(&self, now: Millis) -> Option<Millis> {
         let configuration = self.durable.configuration.as_ref()?;
@@ -372,8 +389,9 @@ impl<I: Id> Node<I> {
         Some(if now < asks { asks } else { dead } - now)
     }
 
-    /// The witness, if the primary hasn't been heard for two heartbeats: whoever looks at it now needn't watch
-    /// it for the whole detection time once the primary counts as dead. Before, nobody needs to.
+    /// Returns the witness once this eligible standby has missed two heartbeats. Reading the
+    /// witness from then on avoids having to observe it for a full detection timeout after the
+    /// primary is considered down. Earlier reads are unnecessary.
     #[must_use]
     pub fn witness_to_read(&self, now: Millis) -> Option<&I> {
         let configuration = self.durable.configuration.as_ref()?;
@@ -383,23 +401,23 @@ impl<I: Id> Node<I> {
         (follows && unheard).then_some(configuration.witness.as_ref())?
     }
 
-    /// Whether the primary of `term` is known to be down, by a sign and not by silence: so that whoever acts
-    /// for the witness needn't wait either.
+    /// Returns whether there is direct evidence, as opposed to a timeout, that the primary of
+    /// `term` is down. The witness can then vote without waiting for the timeout.
     #[must_use]
     pub fn knows_dead(&self, term: Term) -> bool {
         self.known_dead == Some(term)
     }
 
-    /// A number below `bound` that differs from instance to instance.
+    /// Returns a pseudorandom number below `limit`. The sequence differs between instances.
     pub(super) fn random_below(&mut self, bound: Millis) -> Millis {
-        // xorshift64*: a delay needs no better randomness.
+        // xorshift64* is good enough for jitter.
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
         self.random ^= self.random << 17;
         self.random.wrapping_mul(0x2545_F491_4F6C_DD1D) % bound.max(1)
     }
 
-    /// The end of the copy, if it is known for certain and counts as data.
+    /// Returns the end of the local WAL, if it is stable and the instance is not rebuilding.
     pub(super) fn known_end(&self) -> Option<Lsn> {
         if self.durable.rebuilding {
             return None;
@@ -411,7 +429,7 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// Everybody who gets heartbeats: voters, and those who are to become voters.
+    /// Returns the recipients of heartbeats: all other current and desired voters.
     pub(super) fn audience(&self) -> BTreeSet<I> {
         let mut all = BTreeSet::new();
         if let Some(configuration) = &self.durable.configuration {
@@ -427,7 +445,7 @@ impl<I: Id> Node<I> {
         all
     }
 
-    /// Streams from `upstream`, whose eras are `history`; they are on disk before anything is received.
+    /// Starts streaming from `upstream`. Its `history` is persisted before any WAL is received.
     pub(super) fn follow(&mut self, upstream: &I, history: &History, end: Lsn) {
         if self.durable.history != *history {
             self.durable.history.clone_from(history);
@@ -440,29 +458,29 @@ impl<I: Id> Node<I> {
         self.effects.push(Effect::Follow(upstream.clone()));
     }
 
-    /// The configuration by which an election or a change asks.
+    /// Returns the newest known configuration, whose voters an election contacts.
     pub(super) fn basis(&self) -> Option<&Configuration<I>> {
         self.latest_configuration.as_ref()
     }
 
-    /// The store's timing changed.
     pub fn set_timing(&mut self, timing: Timing) {
         self.timing = timing;
     }
 
-    /// Whether a coordinator waits for this copy to become level.
+    /// Returns whether a candidate is waiting for this instance to catch up.
     #[must_use]
     pub fn levelling(&self) -> bool {
         self.levelling.is_some()
     }
 
-    /// The eras of the serving primary's log, as it said last.
+    /// Returns the serving primary's eras, from its latest heartbeat.
     #[must_use]
     pub fn seen_history(&self) -> Option<&History> {
         self.primary_seen.as_ref().map(|s| &s.history)
     }
 
-    /// Latest streaming, for reading.
+    /// Returns the last reported progress of the streaming standbys. Empty unless this instance is
+    /// the primary.
     #[must_use]
     pub fn streaming(&self) -> BTreeMap<I, super::message::Streaming> {
         match &self.role {
@@ -473,13 +491,13 @@ impl<I: Id> Node<I> {
 }
 
 impl<I: Id> Node<I> {
-    /// Whether this mistake is planted.
+    /// Returns whether a mutation test has enabled this bug.
     #[cfg(test)]
     pub(super) fn errs(&self, mistake: Mistake) -> bool {
         self.planted == Some(mistake)
     }
 
-    /// Whether this mistake is planted: never.
+    /// Always returns false, because mutations exist only in tests.
     #[cfg(not(test))]
     #[allow(clippy::unused_self)]
     pub(super) const fn errs(&self, _: Mistake) -> bool {

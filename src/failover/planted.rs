@@ -1,65 +1,68 @@
-//! Mistakes that the tests plant, one at a time, to see that they are noticed.
+//! Deliberate protocol bugs that mutation tests enable, one at a time, to prove that the test
+//! harnesses detect them.
 //!
-//! Owns their list. Outside of tests `Node::errs` is constantly false, and nothing of this remains.
+//! Outside of tests, `Node::has_mutation` is always false, so the faulty branches are compiled out.
 
-/// A mistake. The first nine each followed from one careless reading of the rules.
+/// A deliberate bug. Each of the first nine results from a plausible misreading of the rules.
+/// `DOMICILE_MISTAKE` selects a mutation by its variant name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(not(test), expect(dead_code, reason = "only tests plant them"))]
 pub(super) enum Mistake {
-    /// A copy that is being made anew is counted as data.
+    /// A rebuilding voter reports a WAL position.
     RebuildingIsData,
-    /// The new members are the voters that live, although they lag.
+    /// Lagging voters become members of the new quorum.
     LaggardsAreMembers,
-    /// A primary that was restarted resumes its term.
+    /// A restarted primary resumes its term without an election.
     ResumedTerm,
-    /// The longest history is that with the highest timeline, whoever has it.
+    /// The candidate takes its WAL from the voter with the highest timeline ID, even a non-member.
     NewestTimelineWins,
-    /// The sitting primary takes a new term with a new rule that it doesn't enforce before.
+    /// A term renewal changes the quorum without enforcing the joint quorum first.
     RenewalWithoutJointRule,
     /// A voter accepts an older version after a newer one.
     OlderVersionAccepted,
-    /// Promotes although it has voted in a higher term.
+    /// The candidate promotes after it has voted in a higher term.
     PromotedAfterHigherVote,
-    /// Gives up a change that was sent.
+    /// The primary withdraws a reconfiguration that it has proposed.
     ChangeWithdrawn,
-    /// Fewer members than acknowledgements: none needs to be heard.
+    /// With fewer members than `acks`, an election requires no member's vote.
     NoneNeedsToBeHeard,
-    /// Votes first, cuts then.
+    /// A voter votes before it detaches.
     VoteBeforeCut,
-    /// A voter that missed an election never takes the new primary for one.
+    /// A voter that missed an election never accepts the new primary.
     MissedElectionIsIgnored,
-    /// Doesn't write its promise down.
+    /// A voter does not persist its promise.
     PromiseForgotten,
-    /// Enforces the new rule alone before it is accepted.
+    /// The primary enforces only the new quorum before the voters have accepted it.
     NewRuleEarly,
-    /// Proposes the new rule before its members have flushed.
+    /// The primary proposes a new quorum before its members have flushed.
     NotFlushed,
-    /// The lease lasts longer than others wait.
+    /// The lease outlasts the detection timeout.
     LeaseTooLong,
-    /// Half of the voters are enough.
+    /// Exactly half of the voters count as a majority.
     HalfIsEnough,
-    /// Becomes primary where none may be.
+    /// An instance is promoted in violation of the residency policy.
     PolicyIgnored,
-    /// Counts on standbys that don't know the era yet.
+    /// Standbys that have not recorded the current era become members.
     UninformedMembers,
-    /// Takes any promise to the former primary for a renewal.
+    /// A voter treats every promise to the former primary as a renewal.
     EveryPromiseIsRenewal,
-    /// Follows a primary again whose renewal isn't accepted yet.
+    /// A voter resumes following the primary before the renewal is accepted.
     FollowsBeforeRenewed,
-    /// Promotes before its rule is enforced.
+    /// The candidate promotes before PostgreSQL enforces its quorum.
     PromotedUnruled,
-    /// Names members that haven't voted, whether or not they were members and enough are level.
+    /// Instances that have not voted become members, even if they were not members before or too
+    /// few voters have caught up.
     AnybodyIsVouchedFor,
-    /// Promotes while the old primary says that something of it is left.
+    /// The candidate promotes while the old primary still has leftover processes.
     PromotedBesideRemains,
-    /// Stands as soon as it can after it has handed over.
+    /// The old primary runs for election immediately after a switchover.
     StandsAgain,
-    /// Believes that the witness hasn't heard from the primary, without looking.
+    /// The witness votes without a check that the primary's heartbeats have stopped.
     WitnessNotWatched,
-    /// Keeps the identity when the volume is lost.
+    /// A voter keeps its identity after it loses its volume.
     IdentityKept,
-    /// Wishes nobody of a cluster that it hasn't heard.
+    /// An instance drops the voters of a cluster from which it has not yet received a status.
     SilenceRemoves,
-    /// Keeps the identity on a volume that was brought back from a snapshot.
+    /// A voter keeps its identity on a volume that was restored from a snapshot.
     SnapshotVotes,
 }

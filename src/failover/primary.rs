@@ -1,7 +1,8 @@
-//! A primary, serving or about to: heartbeats, and the lease.
+//! Heartbeats and the lease (rule 6), for an instance that is the primary or is being promoted.
 //!
-//! Owns rule 6. Never: serves without a majority's answer within the lease, resumes a term, or counts the answer of a
-//! voter that has promised a higher term to somebody else.
+//! The primary serves only while a majority has responded within the lease duration, and never
+//! resumes a term after it stops. Acknowledgments from a voter that has promised a higher term to
+//! another candidate do not count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use super::planted::Mistake;
 use super::role::{Phase, Primary, Role};
 use super::types::{Configuration, Id, Lsn, Millis, Rule, Term};
 
-/// How many heartbeats are remembered.
+/// The number of recent heartbeats whose send times are retained.
 const REMEMBERED: usize = 64;
 
 impl<I: Id> Primary<I> {
@@ -40,7 +41,8 @@ impl<I: Id> Primary<I> {
         }
     }
 
-    /// The same once PostgreSQL is promoted. Whoever answered before hasn't written this era down.
+    /// Returns the state after PostgreSQL has been promoted. Earlier acknowledgments do not prove
+    /// that a peer has persisted the new era.
     pub(super) fn promoted(&self, start: Lsn) -> Self {
         Self {
             position: start,
@@ -52,15 +54,16 @@ impl<I: Id> Primary<I> {
         }
     }
 
-    /// A configuration has its majority.
+    /// Adopts a configuration that a majority has accepted.
     pub(super) fn commit(&mut self, new: Configuration<I>) {
         self.committed = new;
         self.witnessed = (false, self.seq);
         self.due = 0;
     }
 
-    /// Whether a heartbeat to the witness is worth a write: it doesn't know the configuration yet, without
-    /// which it can't tell a primary's end when it's told of it; or the others alone don't carry the lease.
+    /// Returns whether a heartbeat to the witness justifies a write. It does if the other voters
+    /// alone are not renewing the lease, or if the witness lacks the current configuration, which
+    /// it needs to recognize the primary's step-down.
     fn needs_witness(&self, me: &I, now: Millis, lease: Millis) -> bool {
         let others = |c: &Configuration<I>| self.supported(me, now, c, c.witness.as_ref());
         let mut since = others(&self.committed);
@@ -70,8 +73,8 @@ impl<I: Id> Primary<I> {
         !self.witnessed.0 || now >= since + lease / 2
     }
 
-    /// Since when a majority has been with this primary: the lease counts from there. `without`: whose answers
-    /// don't count.
+    /// Returns the latest time since which a majority of `config` has acknowledged this primary.
+    /// The lease starts at that time. Acknowledgments from `excluded` are ignored.
     fn supported(&self, me: &I, now: Millis, of: &Configuration<I>, without: Option<&I>) -> Millis {
         let mut times: Vec<Millis> = of
             .voters
@@ -99,7 +102,7 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// The primary that this instance is, or is being promoted to be.
+    /// Returns the primary state if this instance is the primary or is being promoted.
     fn reign(&mut self) -> Option<&mut Primary<I>> {
         match &mut self.role {
             Role::Primary(primary) => Some(primary),
@@ -111,7 +114,8 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// Whether this instance is a primary, or is being promoted to be one: it votes for nobody then.
+    /// Returns whether this instance is the primary or is being promoted, in which case it grants
+    /// no votes.
     pub(super) fn reigns(&self) -> bool {
         match &self.role {
             Role::Primary(_) => true,
@@ -136,21 +140,22 @@ impl<I: Id> Node<I> {
         self.tick_change(now);
     }
 
-    /// Makes known until when a majority's answers let PostgreSQL be a primary. Whether they still do.
+    /// Extends the lease as far as the majority's acknowledgments allow. Returns whether the lease
+    /// is still valid.
     pub(super) fn renew_lease(&mut self, now: Millis) -> bool {
         let lease = if self.errs(Mistake::LeaseTooLong) {
             self.timing.detection * 2
         } else {
             self.timing.lease
         };
-        // Who votes alone has a longer one at every moment: not each is worth telling.
+        // A sole voter's lease advances on every tick, so small extensions are skipped.
         let worth = self.timing.heartbeat / 2;
         let me = self.me.clone();
         let Some(primary) = self.reign() else {
             return false;
         };
         let mut supported = primary.supported(&me, now, &primary.committed, None);
-        // An election could go by either as soon as the new one was sent.
+        // Once a configuration has been proposed, an election can be based on either one.
         if let Some(proposed) = primary.proposed() {
             supported = supported.min(primary.supported(&me, now, proposed, None));
         }
@@ -187,7 +192,7 @@ impl<I: Id> Node<I> {
             history,
             position: primary.position,
         };
-        // Quiet costs nothing: the witness's object is written only while that is of use.
+        // Write to the witness only when necessary, so that a healthy store causes no writes.
         let needed = primary.needs_witness(&me, now, lease);
         let voting = [Some(&primary.committed), primary.proposed()]
             .into_iter()
@@ -213,7 +218,8 @@ impl<I: Id> Node<I> {
     ) {
         self.note_term(promised);
         let me = self.me.clone();
-        // One that is to join could otherwise never accept.
+        // A joining voter's higher promise also triggers a renewal. Otherwise, it could never
+        // accept a configuration.
         let joining = self.wish.as_ref().is_some_and(|w| w.voters.contains(&from));
         let Some(primary) = self.reign() else {
             return;
@@ -267,11 +273,11 @@ mod tests {
         let mut primary = Primary::new(configuration.clone(), &BTreeSet::from([1]), 0, 0);
         primary.answered.insert(2, 10_000);
         let needs = |p: &Primary<u8>, now| p.needs_witness(&1, now, 2_000);
-        assert!(needs(&primary, 10_001), "it doesn't know who serves");
+        assert!(needs(&primary, 10_001), "the witness lacks the configuration");
         primary.witnessed.0 = true;
         assert!(!needs(&primary, 10_999));
-        assert!(needs(&primary, 11_000), "half the lease is over");
-        // As long as only its own answer carries the lease.
+        assert!(needs(&primary, 11_000), "half of the lease has elapsed");
+        // The witness stays necessary while only its acknowledgments renew the lease.
         primary.answered.insert(9, 11_900);
         assert!(needs(&primary, 12_000));
         primary.answered.insert(2, 11_950);
@@ -280,6 +286,6 @@ mod tests {
             version: 3,
             ..configuration
         });
-        assert!(needs(&primary, 12_000), "it doesn't know the change");
+        assert!(needs(&primary, 12_000), "the witness lacks the new configuration");
     }
 }

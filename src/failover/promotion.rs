@@ -1,8 +1,8 @@
-//! A proposal, and the promotion: from level voters to a primary that serves.
+//! The candidate's proposal and promotion (rule 4), and forced promotion (rule 11).
 //!
-//! Owns rule 4 on the candidate's side, and rule 11.
-//! Never: proposes two configurations in a term, promotes after a higher promise, before the rule is enforced,
-//! or outside `may_be_primary`.
+//! A candidate proposes at most one configuration per term. It is never promoted after it has
+//! promised a higher term, before PostgreSQL enforces the new quorum, or unless it is in
+//! `may_be_primary`.
 
 use std::collections::BTreeSet;
 
@@ -31,9 +31,11 @@ impl<I: Id> Node<I> {
         let mut members = level.clone();
         let (reign, followers) = &self.followers;
         if basis.durability == Durability::Required && *reign == basis.term && level.len() >= acks {
-            // As with those who are vouched for: of any later quorum one is level. The old primary waited for its heir alone,
-            // and can acknowledge nothing before it has started again. Whoever had more to catch up with stays out: he may need
-            // hours for it, in which nobody could be elected without him.
+            // As in `carried_over_members`, any later election includes a member that has caught
+            // up. Lagging followers are added because the old primary waited only for its
+            // successor, and cannot confirm commits until it has restarted. Other lagging voters
+            // are left out: they could need hours to catch up, during which no election could
+            // succeed without them.
             members.extend(behind.intersection(followers).cloned());
         }
         let configuration = Configuration {
@@ -47,7 +49,7 @@ impl<I: Id> Node<I> {
     }
 
     pub(super) fn put_forward(&mut self, now: Millis, configuration: Configuration<I>) {
-        // Not after a higher promise, nor while one is being made.
+        // Do not propose after a higher promise, or while one is being made.
         let own = self.durable.promised == configuration.term
             && self.durable.coordinator.as_ref() == Some(&self.me)
             && !self.cutting;
@@ -72,7 +74,7 @@ impl<I: Id> Node<I> {
     }
 
     pub(super) fn planned(&self, term: Term) -> History {
-        // Without marks of eras of which nothing was ever received.
+        // Omits recorded eras of which no WAL was received.
         self.own_copy()
             .map_or_else(History::new, |own| self.upto(&own, term))
     }
@@ -155,7 +157,8 @@ impl<I: Id> Node<I> {
         if !ruled || !(configuration.majority(accepted) || half) {
             return;
         }
-        // Of the old one something may still answer: until it says that nothing does, or its lease is certainly over.
+        // Leftover processes of the old primary may still serve clients. Wait for its step-down
+        // notice, or until its lease has certainly expired.
         if self.is_ending(now) && !self.errs(Mistake::PromotedBesideRemains) {
             return;
         }
@@ -169,7 +172,7 @@ impl<I: Id> Node<I> {
         primary.due = sent + self.timing.heartbeat;
         let term = configuration.term;
         self.tell(Story::Elected { term });
-        // The era is on disk before its first record is in the log.
+        // The era must be on disk before its first WAL record is written.
         self.durable.history = self.planned(term);
         self.persist();
         self.enter_phase(
@@ -179,19 +182,20 @@ impl<I: Id> Node<I> {
             },
         );
         self.local = Local::Leading;
-        // From the moment PostgreSQL may accept writes, not only from the first heartbeat on.
+        // The lease must apply as soon as PostgreSQL can accept writes, which is before the first
+        // heartbeat.
         self.renew_lease(now);
         self.effects.push(Effect::Promote);
     }
 
     pub(super) fn tick_promotion(&mut self, now: Millis, since: Millis) {
         if now >= since + self.timing.promotion {
-            // A disk that doesn't write would otherwise keep the others from electing one whose disk does.
+            // Otherwise, a hung disk on this instance would block the election of a healthy one.
             self.give_up(now, "the promotion of this instance timed out");
         } else if self.renew_lease(now) {
             self.send_heartbeats(now);
         } else {
-            // Its voters may by now elect another.
+            // The lease has expired, so the voters may be electing another instance.
             self.give_up(now, "no majority of voters responded during the promotion");
         }
     }
@@ -222,25 +226,25 @@ impl<I: Id> Node<I> {
         self.tell(Story::Promoted { term });
         self.tick_primary(now);
         if self.fenced {
-            // By hand, meanwhile.
+            // An administrator fenced this instance during the promotion.
             self.hand_over(now, None);
         }
     }
 
-    // --- by hand
+    // --- Forced promotion
 
-    /// A person goes on with this copy, whatever the others held (rule 11): it becomes the only voter, and
-    /// the others join it anew.
+    /// Promotes this instance at an administrator's request, regardless of the WAL on other
+    /// instances (rule 11). It becomes the only voter, and the other instances rejoin.
     pub(super) fn accept_loss(&mut self, now: Millis) {
         let whole = matches!(self.local, Local::Standing { .. } | Local::Following { .. });
         if matches!(self.role, Role::Primary(_)) || self.durable.configuration.is_none() || !whole {
             return;
         }
-        // A copy that was being made anew is all there is.
+        // Even a data directory that is marked as rebuilding is used, because no other is left.
         self.durable.rebuilding = false;
-        // Far above whatever an election that this instance hasn't heard of may have used.
+        // Jump well past the term of any election that this instance may have missed.
         let term = self.highest_term.max(self.durable.promised) + 1_000;
-        // Nobody else is asked.
+        // No votes are requested from other instances.
         self.begin_election(now, term, true);
     }
 
@@ -253,7 +257,7 @@ impl<I: Id> Node<I> {
         if self.own_copy().is_none() {
             return self.give_up(now, "the data directory of this instance is incomplete");
         }
-        // The configuration may be older than the policy, which then names this instance where that didn't.
+        // The accepted configuration may predate a policy change that permits this instance.
         let wished = self.wish.as_ref();
         let permitted = basis.may_be_primary.contains(&self.me)
             || wished.is_some_and(|w| w.may_be_primary.contains(&self.me));

@@ -1,6 +1,7 @@
-//! A primary that raises its own term, to take back a voter that promised a higher one to a failed candidate.
+//! The primary's side of term renewal (rule 9).
 //!
-//! Owns rule 9 on the primary's side. Never: changes anything but the term.
+//! The primary raises its own term to win back a voter that promised a higher term to a failed
+//! candidate. A renewal changes only the term.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ impl<I: Id> Node<I> {
         };
         if let Some(renewal) = &primary.renewal {
             if now >= renewal.since + self.timing.round {
-                // A voter that refused has named a higher term by now.
+                // Any voter that rejected the renewal has reported its higher term by now.
                 let next = self.highest_term;
                 if let Some(primary) = self.primary_mut() {
                     primary.renewal = None;
@@ -121,8 +122,9 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// The same configuration in a higher term. A change that was sent counts as the configuration: it may
-    /// have a majority already. The rule in force satisfies both until this is accepted.
+    /// Proposes the same configuration in the higher term. A reconfiguration that has been proposed
+    /// counts as that configuration, because a majority may already have accepted it. The enforced
+    /// quorum satisfies both until the renewal is accepted.
     fn propose_renewal(&mut self, now: Millis) {
         let Some(highest) = self.durable.configuration.clone() else {
             return;
@@ -143,7 +145,8 @@ impl<I: Id> Node<I> {
         }
         let configuration = Configuration {
             term: renewal.term,
-            // The first is a candidate's: restarted, an instance has to know whether it was one.
+            // Version 1 is reserved for elections, so that a restarted instance can tell whether it
+            // was a candidate.
             version: 2,
             primary: me,
             ..highest
@@ -155,6 +158,8 @@ impl<I: Id> Node<I> {
         self.ask_renewal(now);
     }
 
+    /// Records that `from` accepted the renewal. Returns false if `term_version` does not identify
+    /// a proposed renewal.
     pub(super) fn renewal_accepted(&mut self, now: Millis, from: &I, at: (Term, u64)) -> bool {
         let Some(primary) = self.primary_mut() else {
             return false;
@@ -170,7 +175,7 @@ impl<I: Id> Node<I> {
         if old.majority(&renewal.accepted) && new.majority(&renewal.accepted) {
             primary.renewal = None;
             primary.change = None;
-            // Heartbeats of the old term may still be answered; they prove nothing for the new one.
+            // Late acknowledgments of the old term's heartbeats must not count for the new term.
             primary.sent.clear();
             primary.commit(new.clone());
             self.enforce(&new.sync);

@@ -1,105 +1,102 @@
-//! What an instance does in the protocol, and what it remembers while it does.
+//! The roles of an instance (voter, candidate and primary) and the in-memory state of each.
 //!
-//! Owns the data of voter, candidate and primary. Never: says what happens to them; that is `candidate`, `election`,
-//! `primary` and `change`.
+//! The transitions are implemented in `candidate`, `election`, `primary` and `reconfiguration`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::message::{Copy, Streaming};
 use super::types::{Configuration, Id, Lsn, Millis, Rule, Term};
 
-/// What this instance does in the protocol.
+/// The current role of an instance in the protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Role<I: Id> {
-    /// Votes and follows.
+    /// Responds to candidates and follows the primary.
     Voter,
-    /// Asks whether it would be elected.
+    /// Checks whether it could win an election.
     PreVoting {
-        /// The term that it would ask for.
+        /// The term in which it would run.
         term: Term,
-        /// Who would.
+        /// The voters that have granted the pre-vote.
         granted: BTreeSet<I>,
-        /// Since when.
         since: Millis,
-        /// When it asked last.
+        /// When the requests were last sent.
         asked: Millis,
     },
-    /// Runs an election.
+    /// Runs for election.
     Electing(Box<Election<I>>),
-    /// Serves.
+    /// Serves as the primary.
     Primary(Box<Primary<I>>),
 }
 
-/// A vote as it came.
+/// A vote that a candidate has received.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Ballot<I: Id> {
-    /// The copy, if it counts as data.
+    /// The voter's WAL, or `None` if its position is unknown or must be ignored.
     pub copy: Option<Copy>,
-    /// The latest configuration accepted.
+    /// The latest configuration that the voter has accepted.
     pub configuration: Option<Configuration<I>>,
 }
 
-/// How far an election is.
+/// The phases of an election.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Phase<I: Id> {
-    /// Collects votes.
+    /// The candidate collects votes.
     Voting {
-        /// Since when there are enough.
+        /// When the candidate first had enough votes.
         enough: Option<Millis>,
     },
-    /// Gets the WAL that it lacks.
+    /// The candidate streams the WAL that it lacks.
     Catching {
-        /// From whom.
+        /// The voter with the most recent WAL.
         source: I,
-        /// Up to where.
+        /// The end of that voter's WAL.
         end: Lsn,
     },
-    /// Waits for others to become level.
+    /// The candidate waits for lagging voters to catch up.
     Levelling {
-        /// Those that are.
+        /// The voters that have caught up.
         level: BTreeSet<I>,
-        /// Those that can become so.
+        /// The voters that were behind and are able to catch up.
         behind: BTreeSet<I>,
     },
-    /// Waits for a majority, and for PostgreSQL to enforce the rule.
+    /// The candidate waits for a majority to accept its proposal, and for PostgreSQL to enforce the
+    /// new quorum.
     Accepting {
-        /// The proposal.
+        /// The proposed configuration.
         configuration: Configuration<I>,
-        /// Who accepted.
+        /// The voters that have accepted it.
         accepted: BTreeSet<I>,
-        /// Whether the rule is enforced.
+        /// Whether PostgreSQL enforces the proposed quorum.
         enforced: bool,
-        /// When it was sent.
+        /// When the proposal was first sent.
         sent: Millis,
     },
-    /// PostgreSQL is being promoted. On a busy machine that takes longer than a lease, so it is renewed meanwhile.
+    /// PostgreSQL is being promoted. On a busy machine this outlasts a lease, so the candidate
+    /// already renews the lease.
     Promoting {
-        /// What it will be.
+        /// The state with which this instance will serve.
         primary: Box<Primary<I>>,
     },
 }
 
-/// An election that this instance coordinates.
+/// The state of an election in which this instance is the candidate.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Election<I: Id> {
-    /// Its term.
     pub term: Term,
-    /// The votes, this instance's own included.
+    /// The votes received, including the candidate's own.
     pub votes: BTreeMap<I, Ballot<I>>,
-    /// How far it is.
     pub phase: Phase<I>,
-    /// Since when it's there.
     pub since: Millis,
-    /// When it last asked those who haven't answered.
+    /// When requests were last sent to the voters that have not responded.
     pub asked: Millis,
-    /// The primary of this term told this instance itself that it has stopped, or is about to have.
+    /// The term whose primary notified this instance directly that it has stopped or is stopping.
     pub farewell: Option<Term>,
-    /// A person has accepted that commits are lost.
+    /// Whether this is a forced promotion (rule 11).
     pub accept_loss: bool,
 }
 
 impl<I: Id> Election<I> {
-    /// Whom it is to catch up with, and what that one voted.
+    /// Returns the voter from which the candidate is fetching WAL, and the WAL state in its vote.
     pub(super) fn catching(&self) -> Option<(&I, &Copy)> {
         let Phase::Catching { source, .. } = &self.phase else {
             return None;
@@ -109,60 +106,61 @@ impl<I: Id> Election<I> {
     }
 }
 
-/// What a primary remembers while it serves.
+/// The in-memory state of a serving primary.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Primary<I: Id> {
-    /// The configuration with a majority.
+    /// The latest configuration that a majority has accepted.
     pub committed: Configuration<I>,
-    /// A change under way.
+    /// The reconfiguration in progress.
     pub change: Option<Change<I>>,
-    /// For each voter, when the latest message that it answered was sent.
+    /// For each voter, the send time of the latest message that it acknowledged.
     pub answered: BTreeMap<I, Millis>,
-    /// Who has answered a heartbeat of this era: their copies' histories name it.
+    /// The peers that have acknowledged a heartbeat of this era, and therefore have the era in
+    /// their history.
     pub informed: BTreeSet<I>,
-    /// When each recent heartbeat was sent.
+    /// The send times of recent heartbeats, by sequence number.
     pub sent: BTreeMap<u64, Millis>,
-    /// Whether the witness has answered a heartbeat with the present configuration; and the first that has it.
+    /// Whether the witness has acknowledged a heartbeat with the committed configuration, and the
+    /// sequence number of the first heartbeat that carries it.
     pub witnessed: (bool, u64),
-    /// The next heartbeat's number.
+    /// The sequence number of the next heartbeat.
     pub seq: u64,
-    /// When it's due.
     pub due: Millis,
-    /// The end of the WAL, as last seen.
+    /// The last reported end of the WAL.
     pub position: Lsn,
-    /// Who streams, as last seen.
+    /// The last reported progress of the streaming standbys.
     pub streaming: BTreeMap<I, Streaming>,
-    /// The lease that was last made known.
+    /// The expiry time in the latest lease extension.
     pub until: Millis,
-    /// A voter has promised this term to somebody else.
+    /// A higher term that a voter has promised to another candidate. Triggers a renewal.
     pub challenged: Option<Term>,
-    /// The term that is being taken instead.
+    /// The term renewal in progress.
     pub renewal: Option<Renewal<I>>,
-    /// The clean stop of a hand-over is under way; for whom.
+    /// Set during the clean shutdown of a switchover. The inner value is the target, if there is
+    /// one.
     pub handing: Option<Option<I>>,
-    /// The rule last asked for.
+    /// The quorum that PostgreSQL was last instructed to enforce.
     pub rule: Rule<I>,
 }
 
-/// Raising the own term.
+/// The state of a term renewal, in which the primary raises its own term (rule 9).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Renewal<I: Id> {
     /// The new term.
     pub term: Term,
-    /// Who promised it.
+    /// The voters that have promised the new term.
     pub votes: BTreeSet<I>,
-    /// The proposal, once there are enough.
+    /// The proposed configuration, once a majority has promised the term.
     pub proposed: Option<Configuration<I>>,
-    /// Who accepted it.
+    /// The voters that have accepted the proposal.
     pub accepted: BTreeSet<I>,
-    /// Since when.
     pub since: Millis,
-    /// When it last asked.
+    /// When the requests were last sent.
     pub asked: Millis,
 }
 
 impl<I: Id> Primary<I> {
-    /// What was sent and has no majority yet.
+    /// Returns the configuration that has been proposed but not yet committed.
     pub(super) fn proposed(&self) -> Option<&Configuration<I>> {
         let renewal = self.renewal.as_ref().and_then(|r| r.proposed.as_ref());
         renewal.or_else(|| {
@@ -174,29 +172,28 @@ impl<I: Id> Primary<I> {
     }
 }
 
-/// A change under way.
+/// A configuration change in progress (rule 5).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Change<I: Id> {
-    /// To what.
     pub to: Configuration<I>,
-    /// How far it is.
     pub stage: Stage<I>,
-    /// Since when it's there.
+    /// When the reconfiguration began or entered the flushing stage.
     pub since: Millis,
 }
 
-/// How far a change is.
+/// The stages of a reconfiguration.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Stage<I: Id> {
-    /// PostgreSQL is being told to satisfy both rules.
+    /// Waiting for PostgreSQL to enforce this joint quorum, which implies both the old and the new
+    /// one.
     Joint(Rule<I>),
-    /// The members of the new rule have to flush up to here.
+    /// Waiting for the members of the new quorum to flush up to this position.
     Flushing(Lsn),
-    /// It was sent.
+    /// Waiting for the voters to accept the proposal.
     Accepting {
-        /// Who accepted.
+        /// The voters that have accepted it.
         accepted: BTreeSet<I>,
-        /// When those who haven't were asked last.
+        /// When the proposal was last sent to the other voters.
         asked: Millis,
     },
 }

@@ -1,31 +1,30 @@
-//! Whoever has handed over leaves the election to its successor.
+//! Keeps the old primary from running for election after a switchover.
 //!
-//! On a busy machine it takes a standby seconds to cut itself off and to replay what it has received. An old primary that has stopped
-//! cleanly has all that behind it: it would be elected again before the other is ready.
-//! Owns how long it stands back: while the successor answers, at most as long as a promotion may take. Never: keeps this instance from
-//! voting, or waits for a successor that is dead.
+//! On a busy machine, a standby needs seconds to detach and replay its WAL. An old primary that has
+//! shut down cleanly needs neither step, and would be reelected before its successor is ready. The
+//! hold-off lasts while the successor responds, and at most for the promotion timeout. It ends when
+//! the successor is known to be down, and does not keep this instance from voting.
 
 use super::message::{Message, Story};
 use super::node::Node;
 use super::planted::Mistake;
 use super::types::{Id, Millis};
 
-/// Who is to take over from this instance.
+/// The state of a hold-off in favor of the switchover target.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Successor<I: Id> {
     id: I,
-    /// When it was heard last.
+    /// When the successor last sent a message.
     heard_at: Millis,
-    /// When it was asked last whether it is there.
+    /// When the last liveness probe was sent.
     asked_at: Millis,
-    /// When its time is over.
     until: Millis,
-    /// This instance would have stood by now, and has said why it doesn't.
+    /// Whether this instance has reported that the hold-off is delaying its candidacy.
     told: bool,
 }
 
 impl<I: Id> Node<I> {
-    /// From now on the election is the successor's, who was heard last at `heard_at`.
+    /// Leaves the election to `successor`.
     pub(super) fn begin_standing_back(&mut self, now: Millis, successor: I, heard_at: Millis) {
         if self.errs(Mistake::StandsAgain) {
             return;
@@ -39,7 +38,8 @@ impl<I: Id> Node<I> {
         });
     }
 
-    /// Asks the successor whether it is there, until its time is over. The question changes nothing, and every version answers it.
+    /// Probes the successor until the hold-off ends. The probe is a pre-vote, because it changes no
+    /// state and every version responds to it.
     pub(super) fn tick_standing_back(&mut self, now: Millis) {
         let Some(successor) = &self.successor else {
             return;
@@ -59,7 +59,8 @@ impl<I: Id> Node<I> {
         self.send(&to, Message::PreVote { term });
     }
 
-    /// Whether this instance, which would stand now, leaves that to its successor.
+    /// Returns whether the hold-off prevents a candidacy that is due, and reports this the first
+    /// time.
     pub(super) fn stands_back(&mut self) -> bool {
         let Some(successor) = &mut self.successor else {
             return false;
@@ -72,14 +73,14 @@ impl<I: Id> Node<I> {
         true
     }
 
-    /// Somebody said something.
+    /// Records the contact if `from` is the successor.
     pub(super) fn note_successor_alive(&mut self, now: Millis, from: &I) {
         if let Some(successor) = self.successor.as_mut().filter(|s| s.id == *from) {
             successor.heard_at = now;
         }
     }
 
-    /// Somebody is dead.
+    /// Ends the hold-off if `peer`, which is down, is the successor.
     pub(super) fn note_successor_dead(&mut self, peer: &I) {
         self.successor.take_if(|successor| successor.id == *peer);
     }

@@ -1,7 +1,5 @@
-//! [`Node::step`]: what happened goes to the rules for it.
-//!
-//! `voter` answers others, `follower` follows, `candidate` suspects, `election`, `levelling` and `promotion` go on from
-//! there, `primary` serves, `change` and `renewal` alter the configuration, `stepping_down` ends it.
+//! [`Node::step`], the entry point of the state machine, which dispatches each event to its
+//! handler.
 
 use super::history::newest;
 use super::message::{Effect, Event, Message};
@@ -10,7 +8,7 @@ use super::role::Role;
 use super::types::{Id, Millis};
 
 impl<I: Id> Node<I> {
-    /// What happened, and what to do about it.
+    /// Processes one event and returns the effects to execute, in order.
     #[must_use]
     pub fn step(&mut self, now: Millis, event: Event<I>) -> Vec<Effect<I>> {
         match event {
@@ -46,7 +44,7 @@ impl<I: Id> Node<I> {
 
     pub(super) fn on_message(&mut self, now: Millis, from: I, mut message: Message<I>) {
         if let Some(history) = message.history_mut() {
-            // An earlier version sends all of them.
+            // Earlier versions send all eras.
             *history = newest(std::mem::take(history), self.eras_kept);
         }
         self.note_successor_alive(now, &from);

@@ -1,6 +1,7 @@
-//! How a primary stops serving: by itself, or to hand over.
+//! Step-down and switchover, and the notices that the primary sends to its peers (rule 10).
 //!
-//! Owns rule 10 on the primary's side: what the others are told of it. Never: says that it's over before nothing of its PostgreSQL is left.
+//! [`Message::SteppedDown`] is sent only after all of the primary's PostgreSQL processes have
+//! exited.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +11,9 @@ use super::role::Role;
 use super::types::{Id, Lsn, Millis, Term};
 
 impl<I: Id> Node<I> {
-    /// Stops serving. `announce`: the others are told, so that they need not wait for silence: at once that it ends, and once
-    /// nothing is left of PostgreSQL that it has. They use the time between to cut themselves off.
+    /// Stops serving as the primary. With `announce`, the peers need not wait for the detection
+    /// timeout: they receive [`Message::Stopping`] immediately, and [`Message::SteppedDown`] once
+    /// all PostgreSQL processes have exited. They detach in between.
     pub(super) fn step_down(&mut self, now: Millis, why: &'static str, announce: bool) {
         let Role::Primary(primary) = &self.role else {
             return;
@@ -31,7 +33,7 @@ impl<I: Id> Node<I> {
         self.suspect(now, announce);
     }
 
-    /// Hands over to `to`, or to the best there is.
+    /// Starts a switchover to `target`, or to the first suitable standby if `None`.
     pub(super) fn hand_over(&mut self, now: Millis, to: Option<&I>) {
         let Role::Primary(primary) = &self.role else {
             return;
@@ -93,17 +95,19 @@ impl<I: Id> Node<I> {
         self.yields_until = end.map(|_| now + self.timing.round);
         self.heard_at = now;
         self.suspected = None;
-        // Without a clean end it may be the only one that has everything.
+        // Hold off only after a clean shutdown. Otherwise, this instance may be the only one with
+        // all WAL.
         if let (Some(successor), Some(heard_at), Some(_)) = (&successor, heard_at, end) {
             self.begin_standing_back(now, successor.clone(), heard_at);
         }
-        // Rank as one who lets the others go first.
+        // Rank this instance behind the other candidates.
         self.farewell = Some((term, successor.clone().filter(|s| *s != self.me)));
         self.suspect(now, true);
         self.bid_farewell(audience, term, successor.as_ref(), &followers);
     }
 
-    /// Tells them that nothing of this instance's reign answers or acknowledges any more.
+    /// Notifies `peers` that this instance can no longer serve clients or acknowledge commits in
+    /// `term`.
     pub(super) fn bid_farewell(
         &mut self,
         audience: BTreeSet<I>,

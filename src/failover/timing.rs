@@ -1,34 +1,34 @@
-//! The intervals of the protocol.
+//! Protocol timeouts and intervals, derived from the failure detection timeout.
 
 use super::types::Millis;
 
-/// The intervals of the protocol, in milliseconds.
+/// The protocol's timeouts and intervals, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Timing {
-    /// Between two heartbeats.
     pub heartbeat: Millis,
-    /// Silence after which a primary counts as dead.
+    /// How long the primary must be silent to be considered down.
     pub detection: Millis,
-    /// How long an answered heartbeat lets the primary serve, counted from its sending.
+    /// How long an acknowledged heartbeat lets the primary serve, measured from when it was sent.
     pub lease: Millis,
-    /// How long an election waits for votes that it could do without.
+    /// How long a candidate that already has enough votes waits for the remaining ones.
     pub gather: Millis,
-    /// How long any round of an election may take.
+    /// The time limit for each phase of an election, before backoff.
     pub round: Millis,
-    /// How long PostgreSQL may take to become a primary. A busy machine takes seconds; a disk that hangs, for ever.
+    /// The time limit for promoting PostgreSQL. Promotion takes seconds on a busy machine, and
+    /// never finishes if the disk hangs.
     pub promotion: Millis,
-    /// Between two askings of those who haven't answered.
+    /// The interval at which unanswered requests are resent.
     pub retry: Millis,
-    /// How much later each next candidate begins.
+    /// The delay between the elections of successive candidates.
     pub stagger: Millis,
-    /// How long before a silent primary counts as dead the first in line asks whether it would be elected.
+    /// How long before the detection timeout expires the first candidate sends its pre-vote.
     pub early: Millis,
-    /// How long a standby streams before a `Preferred` rule counts on it.
+    /// How long a standby must stream before it joins the quorum with `Preferred` durability.
     pub steady: Millis,
 }
 
 impl Timing {
-    /// The intervals that follow from `failover.detectionSeconds`.
+    /// Derives all intervals from the detection timeout (`spec.failover.detectionSeconds`).
     #[must_use]
     pub fn new(detection: Millis) -> Self {
         Self {
@@ -45,8 +45,10 @@ impl Timing {
         }
     }
 
-    /// The same for a store whose manifests differ from cluster to cluster: a primary has to be over before anybody waits for less than
-    /// it does, and nobody may be impatient with one that waits for longer. `shortest`: the smallest detection of all.
+    /// Adapts the timing for a multi-cluster store whose manifests specify different detection
+    /// timeouts, of which `shortest` is the smallest. The lease and the heartbeat interval derive
+    /// from `shortest`, so that the lease expires before any voter times out, and no voter suspects
+    /// a healthy primary that has a longer timeout.
     #[must_use]
     pub fn beside(self, shortest: Millis) -> Self {
         let shortest = Self::new(shortest.min(self.detection));

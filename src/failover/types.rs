@@ -1,8 +1,4 @@
-//! What instances agree about, and what each keeps on its volume.
-//!
-//! Owns the vocabulary: terms, configurations, the synchronous rule, and the arithmetic of quorums. How copies
-//! compare is `history`.
-//! Never: does I/O, or reads a clock.
+//! Core protocol types: terms, configurations, the synchronous quorum and quorum arithmetic.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -10,24 +6,25 @@ use std::hash::Hash;
 
 use serde::{Deserialize, Serialize};
 
-/// Milliseconds on a clock that never goes back and counts suspended time (`CLOCK_BOOTTIME`).
+/// Milliseconds on a monotonic clock that includes system suspend (`CLOCK_BOOTTIME`).
 pub type Millis = u64;
-/// A term: the number of an election. It only ever rises.
+/// The number of an election. Terms only increase.
 pub type Term = u64;
 /// A byte position in the write-ahead log.
 pub type Lsn = u64;
 
-/// The identity of a voter: its volume, not its name. The instance uses `NAME/VOLUME`; model and simulation
-/// use small numbers.
+/// The identity of a voter, which is tied to its volume. The instance manager uses `NAME/VOLUME`,
+/// and the model checker and the simulation use small integers.
 pub trait Id: Clone + Ord + Hash + Debug {}
 impl<T: Clone + Ord + Hash + Debug> Id for T {}
 
-/// Whose acknowledgement a commit waits for.
+/// The synchronous replication quorum: `ANY acks (members)` in `synchronous_standby_names`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Rule<I: Id> {
-    /// Who may acknowledge.
+    /// The synchronous standbys.
     pub members: BTreeSet<I>,
-    /// How many of them must. More than there are members: commits wait until there are.
+    /// The number of members that must confirm a commit. If it exceeds the number of members,
+    /// commits block.
     pub acks: usize,
 }
 
@@ -41,20 +38,22 @@ impl<I: Id> Default for Rule<I> {
 }
 
 impl<I: Id> Rule<I> {
-    /// Whether every set of acknowledgements that satisfies this also satisfies `other`.
+    /// Returns whether every set of confirmations that satisfies this quorum also satisfies
+    /// `other`.
     #[must_use]
     pub fn implies(&self, other: &Self) -> bool {
         if self.acks > self.members.len() {
-            // Nothing satisfies it.
+            // This quorum cannot be satisfied.
             return true;
         }
-        // In the worst case all acknowledgements come from outside the other's members.
+        // In the worst case, the confirmations come first from standbys that are not members of
+        // `other`.
         let outside = self.members.difference(&other.members).count();
         self.acks.saturating_sub(outside) >= other.acks
     }
 
-    /// One rule that satisfies both: the stricter one where there is one, else `n` of the union on the safe
-    /// side.
+    /// Returns a quorum that implies both: the stricter one if either implies the other, or else a
+    /// conservative `acks` over the union of their members.
     #[must_use]
     pub fn joint(&self, other: &Self) -> Self {
         if self.implies(other) {
@@ -71,18 +70,19 @@ impl<I: Id> Rule<I> {
         }
     }
 
-    /// Whether these acknowledgements satisfy it.
+    /// Returns whether confirmations from the `confirmed` standbys satisfy this quorum.
     #[must_use]
     pub fn satisfied(&self, by: &BTreeSet<I>) -> bool {
         self.members.intersection(by).count() >= self.acks
     }
 
-    /// How many members an election must hear, if it doesn't hear the primary, to know every acknowledged
-    /// commit; `None` if no number is enough.
+    /// Returns how many members must vote, if the primary does not, for an election to see every
+    /// acknowledged commit. Returns `None` if there are no members, because then only the primary
+    /// is certain to have every commit.
     ///
-    /// A commit is on at least `acks` members, so it is on one of any `members − acks + 1`. With fewer members
-    /// than `acks` nothing was ever acknowledged under this rule alone, but what was acknowledged before it is
-    /// on all of them: one is needed. Without members only the primary knows.
+    /// A commit is on at least `acks` members, so any `members − acks + 1` members include one that
+    /// has it. With fewer members than `acks`, no commit was acknowledged under this quorum alone,
+    /// and all members have the earlier commits, so one member is enough.
     #[must_use]
     pub fn quorum(&self) -> Option<usize> {
         (!self.members.is_empty())
@@ -90,59 +90,56 @@ impl<I: Id> Rule<I> {
     }
 }
 
-/// Whether commits wait for standbys when there are none.
+/// Whether commits block when too few standbys are available.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Durability {
-    /// They wait.
+    /// Commits block until enough standbys confirm them.
     #[default]
     Required,
-    /// They wait for those that are there.
+    /// Commits wait only for the standbys that are available.
     Preferred,
 }
 
-/// What the voters agree on. Ordered by (term, version).
+/// The record that the voters agree on. Configurations are ordered by (term, version).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Configuration<I: Id> {
-    /// The term: one election, one primary.
     pub term: Term,
-    /// Counts changes within the term, from 1.
+    /// Counts the changes within the term, starting at 1.
     pub version: u64,
-    /// The primary of the term; also the one to whom its voters promised the term.
+    /// The primary of the term, which is also the candidate to which the voters promised the term.
     pub primary: I,
-    /// Who votes, the witness included.
+    /// All voters, including the witness.
     pub voters: BTreeSet<I>,
-    /// The voter without data, if there is one.
+    /// The tie-breaking voter, which has no data.
     pub witness: Option<I>,
-    /// The synchronous rule.
     pub sync: Rule<I>,
-    /// Whether commits may go on without standbys.
     pub durability: Durability,
-    /// Who may become primary: where the residency policy permits one.
+    /// The instances that the residency policy permits to become primary.
     pub may_be_primary: BTreeSet<I>,
 }
 
 impl<I: Id> Configuration<I> {
-    /// Its place in the order of configurations.
+    /// Returns the key by which configurations are ordered.
     #[must_use]
     pub fn at(&self) -> (Term, u64) {
         (self.term, self.version)
     }
 
-    /// Whether these are more than half of its voters.
+    /// Returns whether `ids` contains more than half of the voters.
     #[must_use]
     pub fn majority(&self, of: &BTreeSet<I>) -> bool {
         self.voters.intersection(of).count() * 2 > self.voters.len()
     }
 
-    /// Voters with data.
+    /// Returns all voters except the witness.
     pub fn copies(&self) -> impl Iterator<Item = &I> {
         self.voters
             .iter()
             .filter(|v| self.witness.as_ref() != Some(*v))
     }
 
-    /// How many acknowledgements its durability asks for, given whom it could wait for: half of the copies,
-    /// at least one; under `Preferred` no more than there are.
+    /// Returns how many confirmations a commit needs: half of the data voters, and at least one.
+    /// With `Preferred` durability, the result is capped at `available_members`.
     #[must_use]
     pub fn acks(&self, members: usize) -> usize {
         let wanted = (self.copies().count() / 2).max(1);

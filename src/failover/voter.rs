@@ -1,7 +1,8 @@
-//! A voter: promises and accepts.
+//! The voter's side of the protocol: promising terms (rule 1) and accepting configurations (rule
+//! 4).
 //!
-//! Owns rules 1 and 4: cut first, then write down, then answer.
-//! Never: answers before the effect that makes the answer true.
+//! A voter detaches first, then persists its state, and only then responds. A response is never
+//! sent before the effect that makes it true.
 
 use std::collections::BTreeSet;
 
@@ -13,12 +14,13 @@ use super::role::Role;
 use super::types::{Configuration, Id, Lsn, Millis, Term};
 
 impl<I: Id> Node<I> {
-    // --- votes
+    // --- Vote requests
 
     pub(super) fn on_pre_vote(&mut self, now: Millis, from: &I, term: Term) {
         self.primary_asks(from, term);
         let would = term > self.durable.promised && !self.barred(from) && !self.reigns();
-        // Whoever goes first asks before the time is over, and hears the primary sooner or later than this voter does.
+        // The first candidate sends its pre-vote before the timeout, and its last contact with the
+        // primary can be earlier or later than this voter's.
         let granted = would && self.silent(now + self.timing.early * 2);
         if would && !granted {
             self.postponed_question = Some((now, from.clone(), Message::PreVote { term }));
@@ -34,20 +36,23 @@ impl<I: Id> Node<I> {
         );
     }
 
-    /// Between regions a primary's end is seen at different times. A voter that saw it later than the candidate answers as
-    /// soon as it has, and not when it is asked again.
+    /// Processes the deferred request as soon as this voter also considers the primary down,
+    /// without waiting for a retry. Voters in different regions detect a failure at different
+    /// times.
     pub(super) fn answer_at_last(&mut self, now: Millis) {
         if self.silent(now)
             && !self.is_ending(now)
             && let Some((asked, from, question)) = self.postponed_question.take()
-            // Whoever asked has given up by then, and a promise to him would only stand in another's way.
+            // After a round, the candidate has given up, and a promise to it would only obstruct
+            // other candidates.
             && now < asked + self.timing.round
         {
             self.on_message(now, from, question);
         }
     }
 
-    /// A primary that asks for votes has stopped serving; but not if the question is older than its election.
+    /// Marks the primary as down if it requests votes itself, unless the request predates its own
+    /// election.
     pub(super) fn primary_asks(&mut self, from: &I, term: Term) {
         if let Some(c) = &self.durable.configuration
             && c.primary == *from
@@ -91,13 +96,13 @@ impl<I: Id> Node<I> {
                 self.ending = Some((term, primary, now));
             }
         }
-        // A healthy primary isn't deposed because one link is bad; and while this instance serves, it is the
-        // proof that there is one.
-        // Nor is one elected who wouldn't wait until nothing of it is left, since he hasn't heard that it is ending.
+        // One faulty link must not depose a healthy primary, and an instance that is serving as
+        // primary knows that there is one. A candidate that is unaware of a stopping primary is
+        // also rejected, because it would not wait for the leftover processes to exit.
         let last = self.ending.as_ref().map(|(term, ..)| *term);
         let wont_wait = self.is_ending(now) && last != farewell && last != ending;
         let hears = !mine && (!self.silent(now) || wont_wait);
-        // Nor is one elected who may not be primary any more, even if that isn't agreed on yet.
+        // A barred candidate is rejected even if the configuration does not reflect the bar yet.
         let barred = !mine && self.barred(&from);
         if hears || barred || self.reigns() {
             if hears && !barred && !self.reigns() {
@@ -112,8 +117,9 @@ impl<I: Id> Node<I> {
             return self.send(&from, Message::Refused { term, promised });
         }
         if mine {
-            // Asked again. Cut once more for it, a voter whose cut takes longer than the coordinator waits between two
-            // askings would never answer; and what it has begun to follow since would be taken from it.
+            // This is a retry, which must not trigger another detach. A voter whose detach takes
+            // longer than the retry interval would never respond, and it would lose an upstream
+            // that it has started to follow since.
             if self.durable.at().0 == term {
                 return;
             }
@@ -124,7 +130,7 @@ impl<I: Id> Node<I> {
                 return self.vote(now, term, &from);
             }
         }
-        // Coordinators that are ahead end this one's own attempt.
+        // A candidate with a higher term preempts this instance's own attempt.
         self.give_up_below(now, term);
         if self.errs(Mistake::VoteBeforeCut)
             && let Local::Following { end, .. } = self.local.clone()
@@ -137,8 +143,9 @@ impl<I: Id> Node<I> {
         self.cut(CutReason::Vote { term, to: from });
     }
 
-    /// The sitting primary raises its own term (rule 9). Nothing has to be cut: what this voter acknowledges
-    /// goes to the same primary, and the primary uses the answer for the same configuration only.
+    /// Handles the serving primary's request to raise its own term (rule 9). No detach is needed:
+    /// this voter keeps confirming commits to the same primary, which uses the vote only for the
+    /// same configuration.
     pub(super) fn on_renewal(&mut self, from: I, term: Term, at: (Term, u64)) {
         let promised = self.durable.promised;
         let other_upstream =
@@ -166,9 +173,9 @@ impl<I: Id> Node<I> {
         );
     }
 
-    /// The highest term that this voter has promised, or is about to once its copy is cut. What is asked of it
-    /// meanwhile is answered as if it had: an answer that lets a primary serve, and then a vote against it
-    /// within the detection time, must not both come from here.
+    /// Returns the highest term that this voter has promised or will promise once it has detached.
+    /// Requests during the detach are handled as if the promise had been made. Otherwise this voter
+    /// could extend the primary's lease and then vote against it within the detection timeout.
     pub(super) fn binding_term(&self) -> Term {
         let promised = self.durable.promised;
         match &self.cut_reason {
@@ -183,12 +190,13 @@ impl<I: Id> Node<I> {
         self.note_term(term);
     }
 
-    // --- the cut is done
+    // --- Detach completion
 
     pub(super) fn on_cut(&mut self, now: Millis, end: Option<Lsn>) {
         self.cutting = false;
         if let Some(term) = self.failure_to_announce.take() {
-            // They heard it until a moment ago, and would wait for the whole detection time.
+            // The peers had contact with this instance until just now, and would otherwise wait for
+            // the full detection timeout.
             self.bid_farewell(self.audience(), term, None, &BTreeSet::new());
         }
         self.local = end.map_or(Local::Down { end: None }, |end| Local::Standing { end });
@@ -208,9 +216,10 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// A copy that goes on beyond where it was to become level isn't known: its upstream was promoted, or has
-    /// followed somebody else, without this voter's having accepted it. What it was told to follow ends in an
-    /// era of a term that it hasn't accepted; if there is WAL after that, it's no data.
+    /// Marks this instance as rebuilding if its WAL extends into an era whose term it has not
+    /// accepted. This happens if the instance streamed past its catch-up target because the
+    /// upstream was promoted, or followed another instance, in the meantime. The origin of that WAL
+    /// is unknown, so it must not count in an election.
     pub(super) fn mark_unknown_end(&mut self, end: Option<Lsn>) {
         let accepted = self.durable.at().0;
         let unknown = end.is_some_and(|end| {
@@ -258,17 +267,19 @@ impl<I: Id> Node<I> {
         }
     }
 
-    // --- configurations
+    // --- Configurations
 
-    /// Whether it is newer, and nothing promised stands against it. A promise of the same term to another
-    /// doesn't: whoever proposes has a majority of this term's promises, so nobody else ever can.
+    /// Returns whether `new` is newer than the accepted configuration and no promise rules it out.
+    /// A promise of the same term to another candidate does not: the proposer holds a majority of
+    /// that term's promises, so no other candidate can propose in it.
     pub(super) fn acceptable(&self, new: &Configuration<I>) -> bool {
         let newer = new.at() > self.durable.at()
             || (self.errs(Mistake::OlderVersionAccepted) && new.term == self.durable.at().0);
         newer && new.term >= self.durable.promised
     }
 
-    /// Whether this term is promised to this primary: then the copy was cut for it, and follows nobody else.
+    /// Returns whether this voter has promised the configuration's term to its primary. If so, it
+    /// has already detached and follows no other instance.
     pub(super) fn pledged(&self, to: &Configuration<I>) -> bool {
         to.term == self.durable.promised && self.durable.coordinator.as_ref() == Some(&to.primary)
     }
@@ -285,7 +296,7 @@ impl<I: Id> Node<I> {
         }
         self.note_configuration(&new);
         if self.durable.configuration.as_ref() == Some(&new) {
-            // Said already, and the answer was lost.
+            // Already accepted, but the response was lost.
             let (term, version) = new.at();
             return self.send(from, Message::Accepted { term, version });
         }
@@ -305,7 +316,8 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// A later term has a primary: whatever this instance was at is over.
+    /// Returns to the voter role, because `term` has another primary. A primary steps down only if
+    /// its own term is lower.
     pub(super) fn retire_from(&mut self, term: Term) {
         if let Role::Primary(primary) = &self.role {
             let old = primary.committed.term;
@@ -321,7 +333,8 @@ impl<I: Id> Node<I> {
         }
     }
 
-    /// Accepts, having cut where that is needed.
+    /// Persists and acknowledges a configuration. The caller must have detached if that is
+    /// required.
     pub(super) fn accept_configuration(
         &mut self,
         now: Millis,
@@ -341,12 +354,13 @@ impl<I: Id> Node<I> {
         self.send(&primary, Message::Accepted { term, version });
         if !again {
             self.role = Role::Voter;
-            // The new primary may serve from when it asked: as after a heartbeat, nobody else is voted for
-            // until the detection time is over.
+            // The new primary's lease starts when it sent the proposal. As after a heartbeat, this
+            // voter must not vote for another candidate until the detection timeout has passed.
             self.note_primary_alive(now);
         }
-        // Only once it is primary: a coordinator that fails goes on to follow somebody, and whoever followed it already
-        // would take what comes along for the era that never began.
+        // Follow only after the promotion. A candidate that fails goes on to follow another
+        // instance, and its own followers would record that instance's WAL under an era that never
+        // began.
         if history.last().is_some_and(|era| era.timeline > 0) {
             self.try_follow(&primary, history);
         }

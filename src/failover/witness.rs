@@ -1,32 +1,34 @@
-//! The witness: a voter without data and without a mind of its own.
+//! The witness: a passive tie-breaking voter that exists only as a stored object.
 //!
-//! Owns what an instance does to the witness's object on its behalf: reads it, lets [`Register::answer`] say
-//! what a voter would, and writes it back on the condition that nobody else has written it since. And
-//! [`Watch`], by which each instance knows for itself how long the primary has been silent there.
-//! Never: holds a copy, starts an election, or knows a time: an object in an API server has no clock.
+//! An instance acts on the witness's behalf. It reads the object, computes the response with
+//! [`WitnessState::handle_message`], and writes the object back with compare-and-swap. The witness
+//! holds no data, never starts an election, and has no clock. Each instance therefore uses its own
+//! [`HeartbeatMonitor`] to measure how long the primary has not written a heartbeat to the object.
 
 use serde::{Deserialize, Serialize};
 
 use super::message::Message;
 use super::types::{Configuration, Id, Millis, Term};
 
-/// What the object holds.
+/// The voter state that is stored in the witness object.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Register<I: Id> {
-    /// The witness's own identity: the object's uid.
+    /// The witness's voter ID, which derives from the object's UID.
     pub me: I,
-    /// The highest term promised.
+    /// The highest promised term.
     pub promised: Term,
-    /// To whom.
+    /// The candidate to which that term was promised.
     pub coordinator: Option<I>,
-    /// The latest configuration accepted.
+    /// The latest accepted configuration.
     pub configuration: Option<Configuration<I>>,
-    /// The latest heartbeat written there, or the latest term accepted: its term and number.
+    /// The term and sequence number of the latest heartbeat. Accepting a new term counts as
+    /// heartbeat 0.
     pub beat: (Term, u64),
 }
 
 impl<I: Id> Register<I> {
-    /// A new one. A witness deleted or restored from an old backup is another voter, with another identity.
+    /// Creates an empty state. A witness that was deleted or restored from a backup is a different
+    /// voter with a new ID.
     #[must_use]
     pub fn new(me: I) -> Self {
         Self {
@@ -44,9 +46,11 @@ impl<I: Id> Register<I> {
             .map_or((0, 0), Configuration::at)
     }
 
-    /// What the witness says to `message` from `from`. `silent`: the instance that acts for it has seen no
-    /// new heartbeat here for the detection time, or knows the primary of this configuration to be down. If
-    /// this changed, the answer holds only once it's written back.
+    /// Returns the witness's response to `message`. If the state has changed, the response is valid
+    /// only after the state has been written back.
+    ///
+    /// `primary_silent` means that the calling instance has seen no new heartbeat in the object for
+    /// the detection timeout, or knows that the primary of the stored configuration is down.
     pub fn answer(&mut self, silent: bool, from: &I, message: &Message<I>) -> Option<Message<I>> {
         match message {
             Message::Heartbeat {
@@ -87,7 +91,8 @@ impl<I: Id> Register<I> {
         }
     }
 
-    /// A primary that asks for votes has stopped serving.
+    /// Returns whether the current primary is itself running for a later term, which implies that
+    /// it has stopped serving.
     fn asked_by_primary(&self, from: &I, term: Term) -> bool {
         self.configuration
             .as_ref()
@@ -107,7 +112,8 @@ impl<I: Id> Register<I> {
             return self.refuse(term);
         }
         let granted = match renewal {
-            // The sitting primary raises its own term: nobody else's configuration stands against it.
+            // The serving primary may raise its own term unless a newer configuration has been
+            // accepted.
             Some(at) => self.at() <= at,
             None => {
                 let announced = announced_end.is_some() && announced_end == Some(self.at().0);
@@ -127,13 +133,14 @@ impl<I: Id> Register<I> {
     }
 
     fn accept(&mut self, new: &Configuration<I>) -> bool {
-        // A promise of the same term to another doesn't stand against it; see `Node::acceptable`.
+        // A promise of the same term to another candidate is no obstacle. See
+        // `Node::is_acceptable`.
         let acceptable = new.at() > self.at() && new.term >= self.promised;
         if acceptable {
             self.promised = new.term;
             self.coordinator = Some(new.primary.clone());
             self.configuration = Some(new.clone());
-            // The new primary's first lease counts from when it asked.
+            // The new primary's first lease starts when it sent the proposal.
             self.beat = self.beat.max((new.term, 0));
         }
         acceptable
@@ -165,21 +172,22 @@ impl<I: Id> Register<I> {
     }
 }
 
-/// How long the primary has been silent at the witness, as one instance has seen it with its own clock.
+/// Measures, on the local clock, how long the heartbeat in the witness object has been unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Watch {
     last: Option<((Term, u64), Millis)>,
 }
 
 impl Watch {
-    /// The register's beat, as it was just read.
+    /// Records the heartbeat that was just read from the witness.
     pub fn note_beat(&mut self, now: Millis, beat: (Term, u64)) {
         if self.last.is_none_or(|(last, _)| last != beat) {
             self.last = Some((beat, now));
         }
     }
 
-    /// Whether what was read, in a read that began at `asked`, had not changed for `detection`.
+    /// Returns whether the heartbeat had been unchanged for `detection_timeout` when the latest
+    /// read began.
     #[must_use]
     pub fn silent(&self, asked: Millis, detection: Millis) -> bool {
         self.last

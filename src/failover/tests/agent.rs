@@ -1,4 +1,5 @@
-//! What an instance does with the effects of its node.
+//! The simulated instance manager, which delivers events to its node and executes the resulting
+//! effects.
 
 use super::events::WorldEvent;
 use super::postgres::{PostgresState, V};
@@ -6,6 +7,7 @@ use super::world::World;
 use crate::{Effect, Era, Event, Lsn, Message, Term, Wanted, held};
 
 impl World {
+    /// Delivers an event unless the instance, or the given run of PostgreSQL, has restarted since.
     pub fn tell(&mut self, i: usize, boot: u64, run: Option<u64>, event: Event<V>) {
         let slot = &mut self.slots[i];
         if slot.boot != boot || !slot.up || run.is_some_and(|r| r != slot.pg.run) {
@@ -15,12 +17,13 @@ impl World {
             slot.pg.reported = true;
         }
         if self.clusters.is_some() && matches!(event, Event::Promoted { .. }) {
-            // What it knew as a voter kept those whom it counted then. Others may have joined since.
+            // The desired voters that it computed as a standby are based on an older configuration,
+            // and others may have joined since.
             let wish = self.wish_known_to(i);
             self.step(i, Event::Wish(wish));
         }
         if self.quiet && matches!(event, Event::Wish(_)) {
-            // An older one may have been held up; the latest always follows it.
+            // An older update may have been delayed, but the latest one always follows it.
             let wish = self.wish_known_to(i);
             return self.step(i, Event::Wish(wish));
         }
@@ -47,7 +50,7 @@ impl World {
         if let Some(said) = said {
             self.log(|| format!("{i} <- {said}"));
         }
-        // A crash may come between any two of them.
+        // The instance can crash between any two effects.
         let crash = (!self.quiet
             && self.plan.torn > 0
             && self.rng.one_in(self.plan.torn)
@@ -125,13 +128,15 @@ impl World {
             }
             Effect::Rebuild { from, history } => {
                 self.stop_postgres(i, PostgresState::Down);
-                // A clone leaves nothing of the old copy, a rewind that hasn't begun leaves all.
+                // A clone deletes the old data directory, while a rewind that has not started
+                // leaves it intact.
                 let (kind, share) = (self.rng.range(0, 3), self.rng.range(0, 100) as usize);
                 let pg = &mut self.slots[i].pg;
                 if kind == 0 {
                     pg.copy = false;
                 } else if kind == 1 {
-                    // A rewind that ends half-way leaves something that starts, and lacks what was there.
+                    // An interrupted rewind leaves a data directory that starts but lacks some of
+                    // its WAL.
                     let most = pg.wal.recs.len() * share / 100;
                     pg.wal.recs.truncate(most.max(1));
                     pg.wal
@@ -206,8 +211,9 @@ impl World {
         }
     }
 
-    /// Without eras that never began. A member may have accepted a configuration whose primary then followed
-    /// somebody else instead of being promoted, and passed that on; no copy can hold more of such an era.
+    /// Returns the term and start of each era that actually began. A member can record the era of a
+    /// candidate that then followed another instance instead of being promoted, and can pass that
+    /// era on. No WAL belongs to such an era.
     pub fn begun(&self, history: &[Era]) -> Vec<(Term, Lsn)> {
         let real = |e: &&Era| e.term == 1 || self.oracle.promoted.contains_key(&e.term);
         history
@@ -217,18 +223,21 @@ impl World {
             .collect()
     }
 
-    /// Whether a copy that holds `eras` may name `said`. One may be missing, if nothing was acknowledged in it: a standby
-    /// that streamed on from an upstream without knowing of its promotion can be elected itself, if those that count have
-    /// less (seed 19192). To stand back would leave the store without a primary if nobody else may be it. What it holds
-    /// more is in front of all that is acknowledged later; a copy that differs there is refused by PostgreSQL, which knows
-    /// its timelines, and made anew.
+    /// Returns whether `reported` is a valid history for a WAL that actually holds `eras`.
+    ///
+    /// An era may be missing if no commit was acknowledged in it. A standby that kept streaming
+    /// from an upstream without learning of its promotion can be elected if the voters that count
+    /// have less WAL (seed 19192). Refusing would leave the store without a primary if no other
+    /// instance is eligible. The extra WAL precedes every later acknowledged commit. A standby that
+    /// differs there is rejected by PostgreSQL's timeline check and re-cloned.
     pub fn named(&self, said: &[(Term, Lsn)], eras: &[(Term, Lsn)]) -> bool {
         let counts =
             |era: &&(Term, Lsn)| said.contains(era) || self.oracle.first.contains_key(&era.0);
         eras.iter().filter(counts).eq(said)
     }
 
-    /// What is voted as data has to be what is there.
+    /// Checks an outgoing message. In particular, the WAL state in a vote must match the voter's
+    /// actual WAL.
     pub fn check_sent(&mut self, i: usize, message: &Message<V>) {
         if let Message::Accept { configuration, .. } = message {
             self.oracle.configuration(configuration);
@@ -247,12 +256,13 @@ impl World {
             let wal = &self.slots[i].pg.wal;
             let eras = wal.eras(copy.history.first());
             let said = self.begun(held(&copy.history, copy.end));
-            // Others may have streamed on from an upstream that was promoted, or followed somebody, without
-            // their knowing; that makes them strangers to every later primary, never members.
+            // A non-member may have kept streaming from an upstream that was promoted or followed
+            // another instance. No later primary accepts it as a member, so only members are
+            // checked.
             let same = self.named(&said, &eras) && !said.is_empty();
             if !self.slots[i].pg.copy || !wal.whole() || wal.end() != copy.end || !same {
                 let why = format!(
-                    "{i} votes {copy:?} but holds {eras:?} up to {} (whole: {}, copy: {})",
+                    "{i} votes {copy:?} but holds {eras:?} up to {} (contiguous: {}, has data: {})",
                     wal.end(),
                     wal.whole(),
                     self.slots[i].pg.copy
@@ -262,7 +272,7 @@ impl World {
         }
     }
 
-    /// Starts PostgreSQL if that is wanted and nothing of it runs.
+    /// Starts PostgreSQL if it is stopped and should run as a standby.
     pub fn keep_running(&mut self, i: usize) {
         let slot = &mut self.slots[i];
         let Some(node) = &slot.node else { return };

@@ -1,4 +1,4 @@
-//! Elections on machines that are so busy that nothing ends within a first round.
+//! Elections on machines that are so busy that the first round always times out.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::{Durability, Timing, WantedConfiguration};
 
 const SEEDS: u64 = 100;
 
-/// The primary of three dies, and whoever is cut off needs longer for that than a first round lasts.
+/// The primary of three instances crashes, and every detach takes longer than the first round.
 #[test]
 fn a_primary_is_elected_however_slow_all_are() {
     for seed in 0..SEEDS {
@@ -30,7 +30,7 @@ fn a_primary_is_elected_however_slow_all_are() {
         };
         let plan = Plan::random(&mut rng);
         let mut world = World::new(seed, 3, timing, plan, wish, None);
-        assert_eq!(settle(&mut world, "founding"), None, "seed {seed}");
+        assert_eq!(settle(&mut world, "bootstrap"), None, "seed {seed}");
         let old = world.slots.iter().position(|s| s.pg.leads()).unwrap();
         let term = world.slots[old].pg.term;
         for slot in &mut world.slots {

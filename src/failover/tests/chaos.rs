@@ -1,4 +1,4 @@
-//! What goes wrong, and when.
+//! Fault injection and repair.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ impl World {
         let Some(kind) = self.rng.pick(&kinds) else {
             return;
         };
-        // Half of the time the primary, if there is one.
+        // Target the primary half of the time, if there is one.
         let count = self.slots.len() as u64;
         let leader = self.slots.iter().position(|s| s.pg.leads());
         let any = self.rng.range(0, count) as usize;
@@ -95,7 +95,8 @@ impl World {
                 if !self.wish.voters.remove(&id) {
                     self.wish.voters.insert(id);
                 }
-                // A store of which nobody may be primary stays down by right.
+                // Keep the eligible instances as voters. A store without one would legitimately
+                // stay down.
                 if self.wish.may_be_primary.contains(&id)
                     && self.wish.may_be_primary.len() < self.slots.len()
                     || self.wish.voters.len() < 3
@@ -165,7 +166,7 @@ impl World {
             if j != i && self.rng.one_in(2) && self.reaches(j, i) {
                 let boot = self.slots[j].boot;
                 let delay = self.rng.range(1, 200);
-                // Late news of a death is news of an earlier life.
+                // A late report can arrive after the instance has restarted.
                 if delay > 30 {
                     self.oracle.honest = false;
                 }
@@ -190,7 +191,8 @@ impl World {
         }
     }
 
-    /// The disk is lost: another voter in the same slot. Only while the others hold everything.
+    /// Replaces the volume, which creates a new voter in the same slot. Does nothing unless the
+    /// other instances hold all data.
     fn wipe(&mut self, i: usize) {
         let needless = self.short_of().is_none() || self.spare(i);
         if self.plan.wipes == 0
@@ -221,7 +223,8 @@ impl World {
         self.wish_again();
     }
 
-    /// Whether an instance defines no history: its disk can be lost while a primary serves.
+    /// Returns whether the instance is neither the primary nor a synchronous standby of an
+    /// otherwise stable store, so that its volume can be lost safely.
     fn spare(&self, i: usize) -> bool {
         let wanted = &self.wish.voters;
         self.slots.iter().any(|s| {
@@ -242,7 +245,7 @@ impl World {
         })
     }
 
-    /// Everybody learns what the store asks for.
+    /// Delivers the desired configuration to all instances.
     pub fn wish_again(&mut self) {
         for i in 0..self.slots.len() {
             let wish = self.wish_known_to(i);
@@ -259,7 +262,7 @@ impl World {
         }
     }
 
-    /// Everything is repaired, and nothing breaks any more.
+    /// Repairs all faults and stops injecting new ones.
     pub fn repair(&mut self) {
         self.log(|| "--- repaired".to_owned());
         self.quiet = true;

@@ -1,7 +1,8 @@
-//! A model checker's view of the same `step`: every order of every message and every completion, time left out.
+//! A stateright model of `Node::step` that explores every order of messages and completions,
+//! without time.
 //!
-//! Whoever may consider the primary silent does so at any moment (detection 0), messages stay in flight for
-//! ever (so they are lost, repeated and reordered at will), and no lease runs out.
+//! The detection timeout is 0, so a voter can consider the primary down at any moment. Messages
+//! stay in flight forever, so they can be lost, duplicated and reordered. Leases never expire.
 
 mod actions;
 mod orders;
@@ -44,7 +45,7 @@ impl Model for Scenario {
                 s.failure != Some(Failure::NotPermitted)
             }),
             Property::always(
-                "no promotion before the rule is in force",
+                "no promotion before the quorum is enforced",
                 |_, s: &State| s.failure != Some(Failure::Unruled),
             ),
             Property::sometimes(ANOTHER, |_, s: &State| {

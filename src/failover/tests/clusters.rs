@@ -1,7 +1,9 @@
-//! One store over several Kubernetes clusters.
+//! Simulation of a store that spans several Kubernetes clusters.
 //!
-//! Each cluster's operator wishes for its own instances alone. Instances know the wishes of others as far as they have heard them since
-//! their start, and keep whom they haven't heard of. Whole clusters are cut off, lost, and brought back from last night's disks.
+//! Each cluster's operator specifies only its own instances. An instance knows another cluster's
+//! desired voters only if it has received them since it started, and otherwise keeps that cluster's
+//! current voters. Whole clusters are partitioned, taken down, and restored from older disk
+//! snapshots.
 
 use std::collections::BTreeSet;
 
@@ -14,18 +16,18 @@ use super::world::{WITNESS, World};
 use crate::planted::Mistake;
 use crate::{Configuration, Durability, Durable, Event, Role, Timing, WantedConfiguration};
 
-/// What the simulation knows of clusters.
+/// The multi-cluster state of the simulation.
 #[derive(Default)]
 pub struct Clusters {
     /// The cluster of each slot.
     of: Vec<usize>,
-    /// What each slot has heard of each cluster's wish since it was started.
+    /// For each slot, the desired voters that it has received from each cluster since it started.
     heard: Vec<Vec<Option<BTreeSet<V>>>>,
-    /// Disks as they were, from which a cluster is brought back.
+    /// The disk snapshots from which a cluster is restored.
     kept: Vec<(Durable<V>, Wal)>,
-    /// Whom their own cluster doesn't wish for any more.
+    /// The voters that their own cluster no longer wants.
     dismissed: BTreeSet<V>,
-    /// The latest configuration of a primary that serves.
+    /// The latest configuration of a serving primary.
     latest: Option<Configuration<V>>,
 }
 
@@ -42,7 +44,7 @@ impl Clusters {
         }
     }
 
-    /// Those of a cluster.
+    /// Returns the voters in `all` that belong to `cluster`.
     fn part(&self, cluster: usize, all: &BTreeSet<V>) -> BTreeSet<V> {
         let ours = |id: &&V| self.of.get((**id % 100) as usize) == Some(&cluster);
         all.iter().filter(ours).copied().collect()
@@ -50,7 +52,7 @@ impl Clusters {
 }
 
 impl World {
-    /// What an instance takes for the wish of all clusters.
+    /// Returns the desired configuration of all clusters, as far as instance `i` knows it.
     pub fn wish_known_to(&self, i: usize) -> WantedConfiguration<V> {
         let mut wish = self.wish.clone();
         let Some(clusters) = &self.clusters else {
@@ -67,7 +69,7 @@ impl World {
                 _ if clusters.of[i] == cluster => clusters.part(cluster, &self.wish.voters),
                 Some(part) => part.clone(),
                 None if self.mistake == Some(Mistake::SilenceRemoves) => BTreeSet::new(),
-                // Silence changes nothing.
+                // Without an update from that cluster, keep its current voters.
                 None => present.map_or_else(BTreeSet::new, |c| clusters.part(cluster, &c.voters)),
             };
             copies.extend(part);
@@ -78,7 +80,7 @@ impl World {
         wish
     }
 
-    /// An instance that starts has heard nobody yet.
+    /// Clears what a starting instance knows about other clusters.
     pub fn forget_clusters(&mut self, i: usize) {
         let delay = self.rng.range(20, 1_500);
         let boot = self.slots[i].boot;
@@ -88,7 +90,7 @@ impl World {
         }
     }
 
-    /// Hears of other clusters' wishes, from whoever lives there.
+    /// Receives the desired voters of every cluster that has a reachable instance.
     pub fn hear(&mut self, i: usize, boot: u64) {
         if self.slots[i].boot != boot || !self.slots[i].up {
             return;
@@ -111,7 +113,7 @@ impl World {
         self.at(next, WorldEvent::Hear { slot: i, boot });
     }
 
-    /// Only their own cluster takes instances out.
+    /// Checks that a voter is removed only if its own cluster no longer wants it.
     fn nobody_is_forgotten(&mut self) {
         let serving = self.slots.iter().filter_map(|s| s.node.as_ref());
         let committed = serving.filter_map(|node| match node.role() {
@@ -135,12 +137,12 @@ impl World {
             gone.find(|id| !clusters.dismissed.contains(*id)).copied()
         });
         if let Some(gone) = gone {
-            let why = format!("{gone} was taken out, though its cluster wishes for it");
+            let why = format!("{gone} was removed although its cluster still wants it");
             self.oracle.fail(why);
         }
     }
 
-    /// What happens to the whole cluster of an instance.
+    /// Applies a fault to the whole cluster that contains instance `i`.
     pub fn cluster_fault(&mut self, kind: FaultKind, i: usize) {
         let Some(clusters) = &self.clusters else {
             return;
@@ -174,8 +176,9 @@ impl World {
         }
     }
 
-    /// The cluster is lost, and brought back with disks of earlier. They are other disks, so that their instances are other voters,
-    /// whose copies count for nothing. Only while the others hold everything.
+    /// Takes the cluster down and restores it from snapshots. The restored instances have new
+    /// volumes, so they are new voters whose WAL does not count. Happens only while the other
+    /// clusters hold all data.
     fn set_back(&mut self, inside: &[usize]) {
         if self.short_of().is_some() || self.plan.wipes == 0 {
             self.keep_disks();
@@ -204,7 +207,7 @@ impl World {
         }
     }
 
-    /// As they are now, for a cluster that is brought back.
+    /// Snapshots all disks for a later rollback.
     pub fn keep_disks(&mut self) {
         if let Some(clusters) = &mut self.clusters {
             let disks = self.slots.iter();
@@ -213,7 +216,7 @@ impl World {
     }
 }
 
-/// How many copies are in each cluster, and whether a witness votes.
+/// The number of instances in each cluster, and whether there is a witness.
 const SHAPES: [(&[usize], bool); 6] = [
     (&[1, 1, 1], false),
     (&[1, 1, 1], false),
@@ -235,7 +238,7 @@ const FAULTS: [FaultKind; 10] = [
     FaultKind::Witness,
 ];
 
-/// What went wrong, if anything did.
+/// Runs one schedule and returns its failure, if any.
 fn run(seed: u64, mistake: Option<Mistake>) -> Option<String> {
     let mut rng = Rng::new(seed ^ 0xC105);
     let (sizes, witness) = rng.pick(&SHAPES)?;
@@ -256,7 +259,7 @@ fn run(seed: u64, mistake: Option<Mistake>) -> Option<String> {
     failure.map(|why| format!("{why}; {sizes:?}, witness {witness:?}, {:?}", plan.kinds))
 }
 
-/// `DOMICILE_CLUSTERS=n` runs so many schedules, from `DOMICILE_FROM` on.
+/// `DOMICILE_CLUSTERS=n` runs `n` schedules, starting at the seed `DOMICILE_FROM`.
 #[test]
 fn clusters_are_cut_lost_and_set_back() {
     let from = number("DOMICILE_FROM").unwrap_or(0);
@@ -268,12 +271,12 @@ fn clusters_are_cut_lost_and_set_back() {
     assert!(failed.is_empty(), "{failed:#?}");
 }
 
-/// A new primary that hasn't heard a cluster yet would take it out, and one from last night's disks would elect without what was
-/// committed since.
+/// With these mutations, a new primary removes the voters of a cluster that has not reported yet,
+/// and a restored instance votes without the commits made since its snapshot.
 #[test]
 fn clusters_that_are_forgotten_or_vote_from_snapshots_are_noticed() {
     for (mistake, says) in [
-        (Mistake::SilenceRemoves, "though its cluster wishes for it"),
+        (Mistake::SilenceRemoves, "although its cluster still wants it"),
         (Mistake::SnapshotVotes, "lost"),
     ] {
         let noticed = (0..number("DOMICILE_PLANTED").unwrap_or(4_000)).find_map(|seed| {
@@ -281,6 +284,6 @@ fn clusters_that_are_forgotten_or_vote_from_snapshots_are_noticed() {
             why.contains(says).then_some((seed, why))
         });
         println!("{mistake:?}: {noticed:?}");
-        assert!(noticed.is_some(), "{mistake:?} is missed");
+        assert!(noticed.is_some(), "{mistake:?} was not detected");
     }
 }

@@ -1,4 +1,4 @@
-//! What happens in the simulated world.
+//! The events in the simulation's queue.
 
 use super::postgres::{Rec, V};
 use crate::{Configuration, Event, History, Message, Millis, Register, Rule};
@@ -15,14 +15,16 @@ pub enum WorldEvent {
         to: V,
         message: Message<V>,
     },
-    /// Something that the agent of `boot` learns of its PostgreSQL; void if that has been started anew.
+    /// An event for the node that was started as `boot`. Dropped if the instance, or the given run
+    /// of PostgreSQL, has restarted.
     Tell {
         slot: usize,
         boot: u64,
         run: Option<u64>,
         event: Event<V>,
     },
-    /// What it cut is told at `done`, and never before: an instance that was frozen meanwhile does both late, and in this order.
+    /// Stops the WAL receiver. The completion is reported at `done_at` or later. An instance that
+    /// was frozen in the meantime performs both steps late, but in this order.
     CutReceiver {
         slot: usize,
         boot: u64,
@@ -103,7 +105,8 @@ pub enum WorldEvent {
         run: u64,
         since: Millis,
     },
-    /// A request to the witness's object: read, and written back if nobody else has.
+    /// The first step of a witness request, which reads the object and later writes it back with
+    /// compare-and-swap.
     Read {
         slot: usize,
         boot: u64,
@@ -129,7 +132,7 @@ pub enum WorldEvent {
         slot: usize,
         boot: u64,
     },
-    /// What instances of other clusters say of their wishes.
+    /// The instance receives the desired voters of the other clusters.
     Hear {
         slot: usize,
         boot: u64,
@@ -148,7 +151,8 @@ pub enum WorldEvent {
 }
 
 impl WorldEvent {
-    /// Whose it is: nothing of it happens while that one is frozen.
+    /// Returns the slot that handles this event. The event is postponed while that instance is
+    /// frozen.
     pub fn slot(&self) -> Option<usize> {
         match self {
             Self::Tick { slot, .. }

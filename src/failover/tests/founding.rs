@@ -1,7 +1,10 @@
-//! How a store over several clusters begins: every order of what may happen, with whatever each cluster's manifest lists.
+//! Model-checks the bootstrap of a multi-cluster store, for every order of events and every
+//! combination of manifests.
 //!
-//! The first cluster of a manifest makes the database, unless it hears of one. It is opened once the object of every cluster on the list
-//! names it, and an object names one for good. So a founder that is built anew, or that stood still, never opens a second one.
+//! The first cluster in a manifest creates the database, unless it learns that one exists. The
+//! database opens to clients once the store resource in every listed cluster has recorded it, and
+//! that record is permanent. A bootstrap cluster that was rebuilt or frozen therefore never opens a
+//! second database.
 
 use stateright::{Checker as _, Model, Property};
 
@@ -9,47 +12,49 @@ const CLUSTERS: usize = 3;
 const ONE: &str = "no two databases are open whose manifests share a cluster";
 const OPENED: &str = "a database is opened";
 
-/// The cluster that made it, and how often that had been built.
+/// The cluster that created the database, and that cluster's generation at the time.
 type Database = (usize, u8);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Cluster {
-    /// The clusters on its list, one bit for each.
+    /// The clusters that this cluster's manifest lists, as a bit set.
     manifest: u8,
     built: u8,
-    /// The database that its object names.
+    /// The database that this cluster's store resource records.
     named: Option<Database>,
-    /// Clusters that have said that they know of none.
+    /// The clusters that have reported that they know of no database.
     heard: u8,
-    /// Clusters whose objects were seen to name the database that was made here.
+    /// The clusters that were seen to record the database that this cluster created.
     confirmed: u8,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct State {
     clusters: [Cluster; CLUSTERS],
-    /// One that was lost and built anew, and isn't gone: it only stood still.
+    /// The previous generation of a rebuilt cluster, which was only frozen and can still act.
     ghost: Option<(usize, Cluster)>,
-    /// With the manifest by which they were opened. Others have copies, whatever becomes of the founder.
+    /// The open databases, each with the manifest under which it was opened. They outlive the
+    /// bootstrap cluster, because other clusters have standbys.
     open: Vec<(Database, u8)>,
 }
 
-/// Who makes a database.
+/// An actor that can create a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Founder {
     Cluster(usize),
     Ghost,
 }
 
-/// What may happen at any moment, or never: answers are late, and whoever acts may have stood still since.
+/// Any action can happen at any time, or never. Responses can be late, and the actor may have been
+/// frozen since it received one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Action {
-    /// It hears whether another cluster knows a database.
+    /// The creator learns whether another cluster knows of a database.
     Hear(Founder, usize),
     Make(Founder),
-    /// The object of another cluster names what it made.
+    /// Another cluster's store resource records the creator's database.
     Name(Founder, usize),
-    /// It sees that.
+    /// The creator observes that record.
     Confirm(Founder, usize),
     Open(Founder),
     BuildAnew(usize),
@@ -69,13 +74,13 @@ fn bit(cluster: usize) -> u8 {
     1 << cluster
 }
 
-/// The first on a list makes the database.
+/// Returns the first cluster in the manifest, which creates the database.
 fn first(manifest: u8) -> usize {
     manifest.trailing_zeros() as usize
 }
 
 impl State {
-    /// Which cluster a founder is in, and what it knows.
+    /// Returns the creator's cluster index and state.
     fn founder(&mut self, founder: Founder) -> Option<(usize, &mut Cluster)> {
         match founder {
             Founder::Cluster(c) => Some((c, &mut self.clusters[c])),
@@ -83,7 +88,7 @@ impl State {
         }
     }
 
-    /// What a founder has made.
+    /// Returns the database that the creator has created, if any.
     fn made(&mut self, founder: Founder) -> Option<Database> {
         let (c, it) = self.founder(founder)?;
         it.named.filter(|database| *database == (c, it.built))
@@ -94,7 +99,8 @@ impl Model for Founding {
     type State = State;
     type Action = Action;
 
-    /// Any lists of several clusters, as long as each has its own.
+    /// Returns all combinations of manifests in which each lists its own cluster and at least one
+    /// other.
     fn init_states(&self) -> Vec<State> {
         let lists = 0..1_u32 << (3 * CLUSTERS);
         let all = lists.filter_map(|lists| {
@@ -222,6 +228,6 @@ fn a_second_beginning_is_noticed() {
             mistake: Some(mistake),
         };
         let checker = planted.checker().spawn_bfs().join();
-        assert!(checker.discovery(ONE).is_some(), "{mistake:?} is missed");
+        assert!(checker.discovery(ONE).is_some(), "{mistake:?} was not detected");
     }
 }

@@ -1,4 +1,4 @@
-//! Hand-overs to a successor that is slow, or lost at that moment, where nobody else may be primary.
+//! Simulated switchovers in which the only eligible successor is slow or fails.
 
 use std::collections::BTreeSet;
 
@@ -10,22 +10,23 @@ use super::world::World;
 use crate::planted::Mistake;
 use crate::{Durability, Event, Millis, Term, Timing, WantedConfiguration};
 
-/// Schedules of each kind.
+/// The number of schedules per test.
 const SEEDS: u64 = 200;
 
-/// A store whose primary has handed over, and the only other instance that may be primary has just begun to cut itself off.
+/// A store whose primary has stopped for a switchover, and whose only other eligible instance has
+/// just begun to detach.
 struct HandedOver {
     world: World,
     old: usize,
     successor: usize,
-    /// The term that is over.
+    /// The old primary's term.
     term: Term,
-    /// When that was.
+    /// When the successor began to detach.
     at: Millis,
 }
 
 impl HandedOver {
-    /// `slow`: for so long the successor cuts itself off for the first time.
+    /// `detach_delay` prolongs the successor's first detach.
     fn begin(seed: u64, slow: Millis, mistake: Option<Mistake>) -> Self {
         let mut rng = Rng::new(seed);
         let witness = rng.one_in(2).then_some(99);
@@ -44,7 +45,7 @@ impl HandedOver {
         };
         let plan = Plan::random(&mut rng);
         let mut world = World::new(seed, instances, timing, plan, wish, mistake);
-        assert_eq!(settle(&mut world, "founding"), None, "seed {seed}");
+        assert_eq!(settle(&mut world, "bootstrap"), None, "seed {seed}");
         let old = world.slots.iter().position(|s| s.pg.leads()).unwrap();
         let successor = 1 - old;
         let term = world.slots[old].pg.term;
@@ -63,7 +64,7 @@ impl HandedOver {
         }
     }
 
-    /// Who is elected within this time.
+    /// Returns the slot of the next primary, if one is promoted within `timeout`.
     fn next(&mut self, within: Millis) -> Option<usize> {
         let term = self.term;
         let next = |w: &World| w.oracle.promoted.range(term + 1..).next().map(|p| p.1.0);
@@ -74,7 +75,7 @@ impl HandedOver {
     }
 }
 
-/// Goes on until something is so. False: not within this time.
+/// Runs the simulation until `condition` holds. Returns false if it does not within `timeout`.
 pub fn until(world: &mut World, within: Millis, is: impl Fn(&World) -> bool) -> bool {
     let end = world.now + within;
     while !is(world) {
@@ -92,7 +93,7 @@ fn a_slow_successor_is_elected_and_nobody_before_it() {
         let mut store = HandedOver::begin(seed, slow, None);
         let successor = store.successor;
         assert_eq!(store.next(slow + 2_000), Some(successor), "seed {seed}");
-        assert_eq!(settle(&mut store.world, "hand-over"), None, "seed {seed}");
+        assert_eq!(settle(&mut store.world, "switchover"), None, "seed {seed}");
     }
 }
 
@@ -105,7 +106,8 @@ fn without_standing_back_the_old_primary_would_be_elected_again() {
     assert_eq!(again.count() as u64, SEEDS);
 }
 
-/// After the time that a silent primary has. If its death is seen, only those who are better candidates are waited for.
+/// The old primary waits for the detection timeout. If the successor is known to be down, it waits
+/// only for higher-ranked candidates.
 #[test]
 fn if_the_successor_is_lost_the_old_primary_is_elected_in_time() {
     for seed in 0..SEEDS {
@@ -124,7 +126,7 @@ fn if_the_successor_is_lost_the_old_primary_is_elected_in_time() {
             };
             let next = store.next(within + 1_500);
             let took = store.world.now - store.at;
-            assert_eq!(next, Some(old), "seed {seed}, seen {seen}, {took} ms");
+            assert_eq!(next, Some(old), "seed {seed}, known down {seen}, {took} ms");
         }
     }
 }

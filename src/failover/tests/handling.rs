@@ -1,4 +1,4 @@
-//! What each event does to the simulated world.
+//! Dispatches simulation events to their handlers.
 
 use super::events::WorldEvent;
 use super::postgres::{PostgresState, V};
@@ -11,7 +11,7 @@ impl World {
         if let Some(i) = ev.slot()
             && self.slots[i].frozen
         {
-            // Whatever comes, waits in buffers.
+            // Input for a frozen instance waits in buffers.
             self.slots[i].held.push(ev);
             return;
         }
@@ -127,7 +127,8 @@ impl World {
             WorldEvent::Write { slot, run } => self.write(slot, run),
             WorldEvent::Poll { slot, boot, run } => self.poll(slot, boot, run),
             WorldEvent::Expire { slot, run } => {
-                // The watchdog beside a stalled agent. It leaves nothing.
+                // Models the watchdog of a stalled instance manager, which leaves no processes
+                // behind.
                 let pg = &self.slots[slot].pg;
                 if pg.run == run && pg.leads() && pg.until > 0 && self.now >= pg.until {
                     self.postgres_crash(slot, false);

@@ -1,8 +1,9 @@
-//! Tests of the protocol as a whole: a seeded simulation with a model of PostgreSQL, and a model checker.
+//! Protocol tests: a deterministic simulation with a model of PostgreSQL, a model checker, and
+//! scripted event sequences.
 
 #![allow(
     clippy::disallowed_methods,
-    reason = "they say how long they took, and end in time"
+    reason = "the tests read the clock to report durations and enforce time budgets"
 )]
 
 mod agent;

@@ -1,11 +1,11 @@
-//! What must never happen, checked whenever it could have.
+//! The safety invariants of the simulation, checked at every point where one could be violated.
 
 use std::collections::BTreeMap;
 
 use super::postgres::{V, Wal};
 use crate::{Configuration, Millis, Term};
 
-/// A commit that a client was told of.
+/// A commit that was acknowledged to a client.
 #[derive(Clone, Debug)]
 pub struct Acknowledged {
     pub index: usize,
@@ -16,17 +16,18 @@ pub struct Acknowledged {
 #[derive(Default)]
 pub struct Oracle {
     pub acknowledged: Vec<Acknowledged>,
-    /// Per term: who was promoted, and with what.
+    /// For each term, the promoted instance and its WAL at the time.
     pub promoted: BTreeMap<Term, (V, Wal)>,
     pub configurations: BTreeMap<(Term, u64), Configuration<V>>,
-    /// The latest configuration that certainly has a majority: a primary was promoted, or served, under it. A voter with an
-    /// older one may hold anything: every election hears of this one, and goes by its members.
+    /// The latest configuration that is certain to have a majority, because a primary was promoted
+    /// or served under it. The WAL of a voter with an older configuration is irrelevant: every
+    /// election learns of this configuration and uses its members.
     pub agreed: (Term, u64),
     /// When the first commit of each term was acknowledged.
     pub first: BTreeMap<Term, Millis>,
-    /// False once something happened after which rule 6's timing isn't promised.
+    /// False after a fault that voids the timing guarantee of the lease (rule 6).
     pub honest: bool,
-    /// A person accepted a loss: commits of lower terms may be missing.
+    /// The term of a forced promotion. Commits of lower terms may be missing.
     pub excused: Term,
     pub failure: Option<String>,
 }
@@ -79,7 +80,7 @@ impl Oracle {
         self.promoted.insert(term, (who, wal.clone()));
     }
 
-    /// A client of the primary of `term` is told that a commit is durable.
+    /// Checks and records a commit that the primary of `term` acknowledges to a client.
     pub fn acknowledge(&mut self, now: Millis, who: V, term: Term, index: usize, chain: u64) {
         for (later, (other, wal)) in self.promoted.range(term + 1..) {
             if *later < self.excused || term < self.excused {

@@ -1,21 +1,23 @@
-//! Which faults a schedule has, and how often.
+//! The fault types and fault rates of a schedule.
 
 use super::rng::Rng;
 use crate::planted::Mistake;
 
-/// Faults of a schedule. Each schedule has only some kinds, so that rare ones aren't always masked by others.
+/// The faults of one schedule. Each schedule enables only some types, so that frequent faults do
+/// not always mask rare ones.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub kinds: Vec<FaultKind>,
-    /// Between two faults, at most.
+    /// The maximum time between two faults, in milliseconds.
     pub pause: u64,
-    /// One message in so many is lost, repeated, late.
+    /// One in this many messages is lost. The next two fields do the same for duplicated and
+    /// delayed messages.
     pub loss: u64,
     pub repeat: u64,
     pub late: u64,
-    /// One step in so many is torn by a crash; 0: none.
+    /// One in this many steps is interrupted by a crash. 0 disables such crashes.
     pub torn: u64,
-    /// How many disks may be lost.
+    /// The number of disks that may still be lost.
     pub wipes: u32,
 }
 
@@ -37,15 +39,15 @@ pub enum FaultKind {
     Slow,
     Witness,
     Fence,
-    /// Of a store over several clusters: nothing comes in or goes out.
+    /// One cluster of a multi-cluster store is partitioned from the others.
     ClusterCut,
-    /// All of one is down.
+    /// All instances in one cluster are down.
     ClusterLost,
-    /// It comes back with disks of earlier.
+    /// One cluster is restored from older disk snapshots.
     ClusterSetBack,
 }
 
-/// Those of a store in one cluster.
+/// The fault types for a single-cluster store.
 const KINDS: [FaultKind; 16] = [
     FaultKind::Crash,
     FaultKind::PostgresCrash,
@@ -66,7 +68,7 @@ const KINDS: [FaultKind; 16] = [
 ];
 
 impl Plan {
-    /// Where one kind of mistake shows most often.
+    /// Selects the faults that are most likely to expose `mutation`.
     pub fn provoking(&mut self, mistake: Mistake) {
         use Mistake as M;
         let (kinds, late, torn): (&[FaultKind], u64, u64) = match mistake {

@@ -1,17 +1,17 @@
-//! A model of PostgreSQL: a log of whole records and a torn rest, timelines numbered locally, receivers and
-//! senders, the synchronous rule, and how long things take.
+//! A model of PostgreSQL: WAL with partial records, locally numbered timelines, WAL receivers and
+//! senders, the synchronous quorum, and delays.
 
 use std::collections::BTreeMap;
 
 use crate::{Era, Lsn, Millis, Rule, Term};
 
-/// Voters of the simulation: slot + 100 · generation.
+/// A simulated voter ID: slot + 100 × generation.
 pub type V = u32;
 
-/// Bytes of a record.
+/// The size of a WAL record, in bytes.
 pub const RECORD: u64 = 8;
 
-/// A record. `chain` stands for everything up to and including it.
+/// A WAL record. `chain_hash` identifies the WAL up to and including this record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rec {
     pub chain: u64,
@@ -23,11 +23,11 @@ pub struct Rec {
 #[derive(Clone, Debug, Default)]
 pub struct Wal {
     pub recs: Vec<Rec>,
-    /// Bytes of a record that hasn't come whole.
+    /// The bytes received of an incomplete last record.
     pub torn: u64,
-    /// PostgreSQL's own view: timeline and the record at which it begins.
+    /// PostgreSQL's own history: each timeline ID and the index of its first record.
     pub lines: Vec<(u32, usize)>,
-    /// The highest timeline of which it has a history file.
+    /// The highest timeline for which a history file exists.
     pub newest: u32,
 }
 
@@ -63,7 +63,7 @@ impl Wal {
         });
     }
 
-    /// The eras as they really are, of those that a history keeps which begins with `oldest`.
+    /// Returns the actual eras of this WAL, omitting those that start before `oldest`.
     pub fn eras(&self, oldest: Option<&Era>) -> Vec<(Term, Lsn)> {
         let floor = oldest.map_or(0, |e| e.start);
         let mut eras = self.all_eras();
@@ -81,7 +81,7 @@ impl Wal {
         eras
     }
 
-    /// Whether every record follows the one before it.
+    /// Returns whether every record links to its predecessor.
     pub fn whole(&self) -> bool {
         let mut before = 0;
         self.recs.iter().all(|r| {
@@ -91,7 +91,7 @@ impl Wal {
         })
     }
 
-    /// Forks a timeline, as PostgreSQL does when it's promoted.
+    /// Forks a new timeline, as PostgreSQL does on promotion.
     pub fn fork(&mut self, id: u64, term: Term) -> (u32, Lsn) {
         let start = self.end();
         self.newest += 1;
@@ -100,8 +100,8 @@ impl Wal {
         (self.newest, start)
     }
 
-    /// Whether PostgreSQL would let a standby with this log stream from one with `other`; it knows timelines
-    /// by number only, and can be wrong.
+    /// Returns whether PostgreSQL would let a standby with this WAL stream from `upstream`.
+    /// PostgreSQL compares only timeline IDs, so it can be wrong.
     pub fn accepts(&self, other: &Self) -> bool {
         let Some((line, _)) = self.lines.last() else {
             return false;
@@ -115,7 +115,7 @@ impl Wal {
         }
     }
 
-    /// Takes what `other` holds after this one's end.
+    /// Appends streamed records and adopts the upstream's timeline history.
     pub fn receive(&mut self, recs: &[Rec], torn: u64, lines: &[(u32, usize)], newest: u32) {
         self.recs.extend_from_slice(recs);
         self.torn = torn;
@@ -132,12 +132,12 @@ impl Wal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PostgresState {
     Down,
-    /// Recovers, as a standby without an upstream.
+    /// Recovering, as a standby without an upstream.
     Starting,
     Standby,
     Promoting,
     Primary,
-    /// A clean stop that waits for its standbys.
+    /// Shutting down cleanly and waiting for the standbys.
     Stopping,
     Stopped,
 }
@@ -159,29 +159,30 @@ pub struct Connection {
 
 #[derive(Clone, Debug)]
 pub struct Postgres {
-    /// Which start of it; events of earlier ones are void.
+    /// Incremented on every stop, to invalidate the events of earlier runs.
     pub run: u64,
     pub state: PostgresState,
     pub wal: Wal,
-    /// Whether there is a copy at all.
+    /// Whether a data directory exists.
     pub copy: bool,
     pub upstream: Option<V>,
     pub follow: u64,
     pub connection: Option<Connection>,
     pub refused: Option<Millis>,
     pub senders: BTreeMap<V, Sender>,
-    /// Rules that some backend may still use; the last is the one asked for.
+    /// The quorums that some backend may still use. The last is the one most recently requested.
     pub rules: Vec<Rule<V>>,
     pub enforced_at: Millis,
     pub term: Term,
-    /// Whether clients were let in, and until when.
+    /// The time until which clients are admitted, or 0 without a lease.
     pub until: Millis,
-    /// Everything before this record is acknowledged.
+    /// All records before this index have been acknowledged.
     pub acknowledged: usize,
-    /// Its end was noticed, or is about to be, by an event of its own.
+    /// False while the node has yet to receive the event that reports a crash.
     pub reported: bool,
     pub slow: bool,
-    /// How long what a dead postmaster left behind goes on answering and acknowledging after it's told to end.
+    /// How long the leftover processes of a dead postmaster keep serving and acknowledging after
+    /// they are signaled to exit.
     pub remains: Millis,
 }
 
@@ -235,7 +236,8 @@ impl Postgres {
         matches!(self.state, PostgresState::Primary | PostgresState::Stopping)
     }
 
-    /// Up to which position commits are released, by any rule that a backend may still use.
+    /// Returns the position up to which commits can be acknowledged under any quorum that a backend
+    /// may still use.
     pub fn released(&self) -> Lsn {
         self.rules
             .iter()

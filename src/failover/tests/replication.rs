@@ -1,4 +1,4 @@
-//! Streaming, promotion, commits and their acknowledgement.
+//! Simulated streaming replication, promotion and commit acknowledgment.
 
 use super::events::WorldEvent;
 use super::postgres::{Connection, PostgresState, RECORD, Sender, V, Wal};
@@ -80,7 +80,7 @@ impl World {
             pg.connection = None;
             let follow = pg.follow;
             let me = self.slots[i].id;
-            // Its primary notices later, or never.
+            // The upstream notices the disconnect later, or never.
             self.hang_up(i, me, &c);
             let delay = self.rng.range(20, 150);
             return self.at(delay, WorldEvent::Connect { slot: i, follow });
@@ -123,7 +123,7 @@ impl World {
         );
     }
 
-    /// Tells the primary what is flushed, and the own agent what was received.
+    /// Reports the flush position to the upstream, and the receive position to the local node.
     pub fn report(&mut self, i: usize, connection: u64) {
         let slot = &self.slots[i];
         let Some(c) = slot.pg.connection.clone().filter(|c| c.id == connection) else {
@@ -150,7 +150,8 @@ impl World {
             );
         }
         if let Some(upstream) = upstream {
-            // The agent of this start of PostgreSQL asks it, so that it never hears of an earlier connection.
+            // The instance manager queries the current run of PostgreSQL, so it never sees an
+            // earlier connection.
             let event = Event::Received {
                 from: upstream,
                 end: flushed,
@@ -171,7 +172,7 @@ impl World {
         };
         slot.pg.state = PostgresState::Promoting;
         let (boot, run) = (slot.boot, slot.pg.run);
-        // Longer than a lease, and sometimes than anybody waits.
+        // A slow promotion outlasts a lease, and sometimes the promotion timeout.
         let slow = if slot.pg.slow {
             self.rng.range(0, 8_000)
         } else {
@@ -204,11 +205,11 @@ impl World {
         slot.pg.until = 0;
         slot.pg.acknowledged = slot.pg.wal.recs.len();
         if slot.pg.rules.last() != Some(&configuration.sync) || slot.pg.rules.len() != 1 {
-            let why = format!("{me} promoted before its rule was in force");
+            let why = format!("{me} promoted before its quorum was enforced");
             self.oracle.fail(why);
         }
         self.oracle.promotion(me, configuration, &wal);
-        // Also if it ends before its first heartbeat.
+        // The configuration is committed even if the primary stops before its first heartbeat.
         self.oracle.agreed = self.oracle.agreed.max(configuration.at());
         self.check_promotion(i, configuration, &wal);
         self.log(|| format!("{i} is primary of term {term} from {start}"));
@@ -226,8 +227,8 @@ impl World {
         self.at(5, WorldEvent::Poll { slot: i, boot, run });
     }
 
-    /// Of as many members of the new rule as a later election has to hear, one holds all that the new primary begins with,
-    /// and the others nothing else; and its eras are true.
+    /// Checks that every read quorum of the new members includes one with all of the new primary's
+    /// WAL, that no member has diverged, and that the primary's history matches its WAL.
     pub fn check_promotion(&mut self, i: usize, configuration: &Configuration<V>, wal: &Wal) {
         let (chain, rule) = (wal.chain(), &configuration.sync);
         let mut lagging = 0;
@@ -244,10 +245,10 @@ impl World {
             let differs = counts && !wal.holds(theirs.recs.len() - 1, theirs.chain());
             if differs || lagging > rule.members.len().saturating_sub(rule.acks) {
                 let why = format!(
-                    "{i} is promoted in term {} with member {j}, who lacks something{}",
+                    "{i} is promoted in term {} with member {j}, which lacks WAL{}",
                     configuration.term,
                     if differs {
-                        ", and has something else"
+                        ", and has diverged"
                     } else {
                         ""
                     }
@@ -258,7 +259,7 @@ impl World {
         let known = &self.slots[i].disk.history;
         let history = self.begun(known);
         let mut eras = wal.eras(known.first());
-        // The one that is about to begin.
+        // The era that is about to begin.
         eras.push((configuration.term, wal.end()));
         if !self.named(&history, &eras) || history.len() < 2 {
             let why = format!("{i} is promoted with eras {history:?}, but holds {eras:?}");
@@ -286,7 +287,7 @@ impl World {
         self.at(delay, WorldEvent::Write { slot: i, run });
     }
 
-    /// Acknowledges what the rule lets it.
+    /// Acknowledges the commits that the synchronous quorum has confirmed.
     pub fn release(&mut self, i: usize) {
         let pg = &mut self.slots[i].pg;
         if !pg.leads() {
@@ -312,7 +313,8 @@ impl World {
         }
     }
 
-    /// Whoever else still admits readers when the first commit of a term is acknowledged.
+    /// Checks that no earlier primary still serves reads when the first commit of `term` is
+    /// acknowledged.
     pub fn check_readers(&mut self, i: usize, term: Term) {
         if !self.oracle.honest {
             return;

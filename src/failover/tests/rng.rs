@@ -1,6 +1,6 @@
-//! The randomness of the simulation: a seed makes it the same every time.
+//! A seeded random number generator (SplitMix64) that makes the simulation reproducible.
 
-/// The only source of randomness.
+/// The simulation's only source of randomness.
 #[derive(Clone)]
 pub struct Rng(u64);
 
@@ -15,7 +15,7 @@ impl Rng {
         z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         z ^ (z >> 31)
     }
-    /// From `from` up to, not including, `to`.
+    /// Returns a number in `from..to`.
     pub fn range(&mut self, from: u64, to: u64) -> u64 {
         from + self.next() % (to - from).max(1)
     }

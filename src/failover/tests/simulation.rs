@@ -1,4 +1,5 @@
-//! Seeded schedules: faults of every kind, then repair, after which the store has to be whole again.
+//! Runs seeded schedules, each of which injects faults, repairs them, and requires the store to
+//! become healthy again.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -11,7 +12,7 @@ use super::world::World;
 use crate::planted::Mistake;
 use crate::{Durability, Timing, WantedConfiguration};
 
-/// Within which the store has to be whole after the repair.
+/// The virtual time, in milliseconds, within which the store must be healthy after the repair.
 const REPAIR: u64 = 40_000;
 
 #[derive(Debug)]
@@ -28,8 +29,9 @@ fn run(seed: u64, trace: bool, mistake: Option<Mistake>) -> Report {
     run_at(seed, trace, mistake, 0)
 }
 
-/// As [`run`], with every message so many milliseconds longer under way, and the default detection time then: a shorter
-/// one is for regions that are nearer.
+/// Like [`run_schedule`], but adds `extra_latency` milliseconds to every message. With extra
+/// latency, the default detection timeout is used, because shorter timeouts are meant for nearby
+/// regions.
 fn run_at(seed: u64, trace: bool, mistake: Option<Mistake>, far: u64) -> Report {
     let mut rng = Rng::new(seed ^ 0xABCD);
     let (instances, witness) = rng
@@ -75,7 +77,7 @@ fn run_at(seed: u64, trace: bool, mistake: Option<Mistake>, far: u64) -> Report 
     }
 }
 
-/// So many instances, each of which may be primary.
+/// Returns a desired configuration in which all `instances` may be primary.
 pub fn wish_for(instances: usize, witness: bool, durability: Durability) -> WantedConfiguration<V> {
     let copies: BTreeSet<V> = (0..instances as V).collect();
     let witness = witness.then_some(99);
@@ -88,9 +90,10 @@ pub fn wish_for(instances: usize, witness: bool, durability: Durability) -> Want
     }
 }
 
-/// The store is founded, faults come for so many milliseconds, and all is repaired. What went wrong, and how long the repair took.
+/// Bootstraps the store, injects faults for `fault_duration` milliseconds, and repairs them.
+/// Returns the failure, if any, and the recovery time.
 pub fn live_through(world: &mut World, chaos: u64) -> (Option<String>, u64) {
-    let mut failure = settle(world, "founding");
+    let mut failure = settle(world, "bootstrap");
     if failure.is_none() {
         world.keep_disks();
         world.quiet = false;
@@ -107,6 +110,7 @@ pub fn live_through(world: &mut World, chaos: u64) -> (Option<String>, u64) {
     (settle(world, "repair"), world.now - since)
 }
 
+/// Runs until the store is healthy and has acknowledged a new commit. Returns the failure, if any.
 pub fn settle(world: &mut World, what: &str) -> Option<String> {
     let (begin, commits) = (world.now, world.oracle.acknowledged.len());
     let mut short = None;
@@ -129,7 +133,7 @@ pub fn settle(world: &mut World, what: &str) -> Option<String> {
         let slot = &world.slots[i];
         let pg = &slot.pg;
         let line = format!(
-            "{i} is {}: up {} {:?} copy {} end {} upstream {:?} connection {:?} senders {:?}\n   {:?}",
+            "{i} is {}: up {} {:?} has_data {} end {} upstream {:?} connection {:?} senders {:?}\n   {:?}",
             slot.id,
             slot.up,
             pg.state,
@@ -142,15 +146,16 @@ pub fn settle(world: &mut World, what: &str) -> Option<String> {
         );
         world.log(|| line);
     }
-    Some(format!("{what}: not whole after {REPAIR} ms: {short:?}"))
+    Some(format!("{what}: not healthy after {REPAIR} ms: {short:?}"))
 }
 
 pub fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// `DOMICILE_SEED=n` runs one schedule and prints all of it; `DOMICILE_SCHEDULES=n` runs that many from
-/// `DOMICILE_FROM` on, otherwise as many as fit.
+/// `DOMICILE_SEED=n` runs one schedule and prints its trace. `DOMICILE_SCHEDULES=n` runs `n`
+/// schedules, starting at the seed `DOMICILE_FROM`. By default, schedules run until the time budget
+/// is spent.
 #[test]
 fn schedules() {
     if let Some(seed) = number("DOMICILE_SEED") {
@@ -205,7 +210,7 @@ fn schedules() {
     });
     let t = totals.into_inner().unwrap();
     println!(
-        "{} schedules, {} steps, {} terms, {} commits, longest repair {} ms, {} down by right, {:.1} s; failed: {:?}",
+        "{} schedules, {} steps, {} terms, {} commits, longest repair {} ms, {} expected outages, {:.1} s; failed: {:?}",
         t.0,
         t.1,
         t.2,
@@ -218,7 +223,7 @@ fn schedules() {
     assert!(t.5.is_empty(), "replay with DOMICILE_SEED={}", t.5[0]);
 }
 
-/// Between regions 40 to 80 ms apart, with cuts that take as long as several askings.
+/// Regions are 40 to 80 ms apart, and a detach spans several retry intervals.
 #[test]
 fn far_regions_settle() {
     let most = number("DOMICILE_FAR").unwrap_or(100);
@@ -228,22 +233,23 @@ fn far_regions_settle() {
     assert!(failed.is_empty(), "{failed:#?}");
 }
 
-/// Nor is it overlooked if a store is never whole again.
 #[test]
 fn a_store_that_never_settles_is_noticed() {
     let mistake = Some(Mistake::MissedElectionIsIgnored);
     let failure = (0..200).find_map(|seed| Some((seed, run(seed, false, mistake).failure?)));
     println!("{failure:?}");
-    assert!(failure.is_some_and(|(_, f)| f.starts_with("repair: not whole")));
+    assert!(failure.is_some_and(|(_, f)| f.starts_with("repair: not healthy")));
 }
 
-/// Every planted mistake is noticed. Not in this list are three which an earlier protocol's schedules showed: `UninformedMembers` and
-/// `FollowsBeforeRenewed`, which no seed below 8,000 shows since candidates ask early, and `EveryPromiseIsRenewal`, which none below 80,000
-/// shows since nobody follows a coordinator before it is primary.
+/// Three mutations are not listed, because other rules mask them. No seed below 8,000 exposes
+/// `UninformedMembers` or `FollowsBeforeRenewed`, because candidates send their pre-votes early. No
+/// seed below 80,000 exposes `EveryPromiseIsRenewal`, because standbys follow a candidate only
+/// after its promotion.
 #[test]
 fn planted_mistakes_are_noticed() {
     use Mistake::*;
-    // With the seed that showed it last: any other does when the protocol changes, found from 0 on.
+    // Each mutation has a seed that is known to expose it. If a protocol change invalidates that
+    // seed, the search restarts from 0.
     let all = [
         (RebuildingIsData, 1),
         (LaggardsAreMembers, 3),
@@ -279,7 +285,7 @@ fn planted_mistakes_are_noticed() {
         let begin = Instant::now();
         let found = std::iter::once(last).chain(0..most).find_map(|seed| {
             let failure = run(seed, false, Some(mistake)).failure?;
-            (!failure.starts_with("repair") && !failure.starts_with("founding"))
+            (!failure.starts_with("repair") && !failure.starts_with("bootstrap"))
                 .then_some((seed, failure))
         });
         match found {

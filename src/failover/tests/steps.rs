@@ -1,4 +1,4 @@
-//! One instance, step by step, in orders of events that the simulation seldom makes.
+//! Drives a single node through event sequences that the simulation rarely produces.
 
 mod candidates;
 mod hand_over;

@@ -1,4 +1,4 @@
-//! What the quiet phase has to reach.
+//! The healthy state that a store must reach after all faults are repaired.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,8 @@ use super::world::World;
 use crate::{Local, Node, Role};
 
 impl World {
-    /// Nobody who may be primary has a copy that counts: the store stays down by right (rule 3).
+    /// Returns whether the store may legitimately stay down, because no eligible instance has
+    /// usable WAL (rule 3).
     pub fn down_by_right(&self) -> bool {
         if self.slots.iter().any(|s| s.pg.leads()) {
             return false;
@@ -20,12 +21,12 @@ impl World {
         else {
             return false;
         };
-        // It might also have diverged from those who may not.
+        // An eligible instance may also have diverged from the ineligible ones.
         self.slots.iter().any(|s| !c.may_be_primary.contains(&s.id))
             || self.slots.iter().all(|s| s.disk.rebuilding)
     }
 
-    /// Why the store isn't whole, if it isn't.
+    /// Returns why the store is not fully healthy, or `None` if it is.
     pub fn short_of(&self) -> Option<String> {
         let serving: Vec<usize> = (0..self.slots.len())
             .filter(|i| {
@@ -46,7 +47,7 @@ impl World {
             return Some("none".to_owned());
         };
         if primary.change.is_some() || primary.renewal.is_some() {
-            return Some("a change is under way".to_owned());
+            return Some("a reconfiguration or renewal is in progress".to_owned());
         }
         let c = &primary.committed;
         if c.voters != self.wish.voters
@@ -54,19 +55,19 @@ impl World {
             || c.witness != self.wish.witness
         {
             return Some(format!(
-                "voters {:?}, wished {:?}",
+                "voters {:?}, desired {:?}",
                 c.voters, self.wish.voters
             ));
         }
         if c.may_be_primary != self.wish.may_be_primary {
             return Some(format!(
-                "may be primary {:?}, wished {:?}",
+                "may be primary {:?}, desired {:?}",
                 c.may_be_primary, self.wish.may_be_primary
             ));
         }
         let others: BTreeSet<V> = c.copies().copied().filter(|v| *v != c.primary).collect();
         if c.sync.members != others || c.sync.acks != c.acks(others.len()) {
-            return Some(format!("rule {:?}", c.sync));
+            return Some(format!("sync quorum {:?}", c.sync));
         }
         for (i, slot) in self.slots.iter().enumerate() {
             if i == *p {

@@ -1,4 +1,5 @@
-//! The world of the simulation: virtual time, a network, instances that do what their nodes say.
+//! The core of the simulation: virtual time, the event queue, the network and the instance
+//! lifecycle.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,8 +14,10 @@ use crate::{
     Durable, Event, KEPT, Message, Millis, Node, Register, Timing, WantedConfiguration, Watch,
 };
 
+/// One simulated instance. It keeps its slot when a lost volume gives it a new voter ID.
 pub struct Slot {
     pub id: V,
+    /// Incremented on every start and crash, to invalidate pending events.
     pub boot: u64,
     pub up: bool,
     pub frozen: bool,
@@ -24,17 +27,17 @@ pub struct Slot {
     pub pg: Postgres,
     pub starting: bool,
     pub watch: Watch,
-    /// Until when its agent is busy with cuts, where they take their time (see [`World::far`]).
+    /// When the queued detaches finish, if they are slow (see [`World::extra_latency`]).
     pub cutting: Millis,
 }
 
-/// Slot number of the witness, as the network knows it.
+/// The witness's slot number in the simulated network.
 pub const WITNESS: usize = 9;
 
 pub struct World {
     pub now: Millis,
-    /// What every way over the network takes longer, in milliseconds. If it isn't 0, cuts take longer as well, and one
-    /// begins when the one before is done, as the agent has it.
+    /// Additional latency of every message, in milliseconds. If it is nonzero, detaches also take
+    /// longer and run one after another, as they do in the instance manager.
     pub far: Millis,
     pub rng: Rng,
     pub slots: Vec<Slot>,
@@ -49,9 +52,9 @@ pub struct World {
     pub ids: u64,
     pub steps: u64,
     pub mistake: Option<Mistake>,
-    /// The clusters that the store is in, if there are several.
+    /// Set for a multi-cluster store.
     pub clusters: Option<Clusters>,
-    /// How many eras a history keeps.
+    /// The number of eras that a history retains.
     pub kept: usize,
     queue: BTreeMap<(Millis, u64), WorldEvent>,
     sequence: u64,
@@ -85,7 +88,7 @@ impl World {
             steps: 0,
             mistake,
             clusters: None,
-            // Mostly few, so that they are forgotten soon.
+            // Usually a small limit, so that pruning happens early.
             kept: [4, 5, 8, KEPT][(seed % 4) as usize],
             queue: BTreeMap::new(),
             sequence: 0,
@@ -138,12 +141,12 @@ impl World {
         !self.blocked.contains(&(a, b))
     }
 
-    /// Both ways, as TCP needs it.
+    /// Returns whether both directions work, as TCP requires.
     pub fn connected(&self, a: usize, b: usize) -> bool {
         self.reaches(a, b) && self.reaches(b, a)
     }
 
-    // --- life and death
+    // --- Instance lifecycle
 
     pub fn start(&mut self, i: usize) {
         let seed = self.rng.next();
@@ -200,7 +203,7 @@ impl World {
         self.stop_postgres(i, PostgresState::Down);
     }
 
-    /// Ends PostgreSQL; the connections of others to it are gone.
+    /// Stops PostgreSQL, which drops its replication connections.
     pub fn stop_postgres(&mut self, i: usize, state: PostgresState) {
         let slot = &mut self.slots[i];
         let connection = slot.pg.connection.clone();
@@ -228,15 +231,15 @@ impl World {
         }
     }
 
-    /// PostgreSQL ends by itself under a living agent.
+    /// Crashes PostgreSQL while the instance manager keeps running.
     pub fn postgres_crash(&mut self, i: usize, remains: bool) {
         if !self.slots[i].pg.runs() {
             return;
         }
-        self.log(|| format!("{i} postgres ends"));
+        self.log(|| format!("{i} postgres crashes"));
         let node = self.slots[i].node.as_ref();
         if remains && node.is_some_and(|n| n.serving().is_some()) {
-            // Its processes don't notice at once, and may be held up by a disk.
+            // The backends do not notice the crash immediately, and may be blocked on disk I/O.
             let longest = if self.rng.one_in(4) { 2_500 } else { 100 };
             self.slots[i].pg.remains = self.rng.range(1, longest);
         } else {
@@ -257,7 +260,7 @@ impl World {
         );
     }
 
-    /// The delay of a packet.
+    /// Returns a random network delay for one packet.
     pub fn wire(&mut self) -> Millis {
         let way = if self.quiet || !self.rng.one_in(self.plan.late) {
             self.rng.range(1, 6)
@@ -316,9 +319,10 @@ impl World {
         }
     }
 
-    // --- the loop
+    // --- Event loop
 
-    /// Does what comes next, if it comes before `until`.
+    /// Handles the next event if it is due by `until`. Returns false if there is none or an
+    /// invariant has been violated.
     pub fn next(&mut self, until: Millis) -> bool {
         let Some((&(at, n), _)) = self.queue.first_key_value() else {
             return false;

@@ -1,4 +1,4 @@
-//! What may happen in the model, and what comes of it.
+//! The actions that are enabled in a model state, and their transitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use super::scenario::Scenario;
 use super::state::{Action, Packet, Rec, State, WITNESS};
 use crate::{Event, Message, Role, Streaming, Term};
 
-/// What may happen next.
+/// Collects the actions that are enabled in `state`.
 pub(super) fn possible(s: &State, actions: &mut Vec<Action>) {
     if s.failure.is_some() {
         return;
@@ -75,7 +75,7 @@ fn eras(wal: &[Rec]) -> Vec<Term> {
 }
 
 impl Scenario {
-    /// The state after `action`, unless it changes nothing.
+    /// Returns the state after `action`, or `None` if the action changes nothing.
     pub(super) fn perform(&self, s: &State, action: Action) -> Option<State> {
         let mut next = s.clone();
         match action {
@@ -93,7 +93,8 @@ impl Scenario {
                 if *arrived {
                     next.left.repeats -= 1;
                 }
-                // It goes on sending them.
+                // Heartbeats can be redelivered without using the budget, because the primary keeps
+                // sending them.
                 *arrived = !matches!(*packet.1, Message::Heartbeat { .. });
                 let message = (*packet.1).clone();
                 if to == WITNESS {

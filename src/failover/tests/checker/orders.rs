@@ -1,4 +1,4 @@
-//! What is checked: every order within bounds, and random walks beyond them.
+//! The model checker's tests: exhaustive search within a budget, and random walks beyond it.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use crate::planted::Mistake;
 use crate::tests::rng::Rng;
 use crate::{Durability, WantedConfiguration};
 
-/// Small enough to be followed to their ends wherever this runs, however long that takes there.
+/// The scenarios that are small enough to be searched exhaustively on any machine.
 const TO_THE_END: [&str; 2] = ["3 voters, an election", "2 + witness, an election, a crash"];
 
 fn scenarios(large: bool) -> Vec<(&'static str, Scenario)> {
@@ -93,7 +93,7 @@ fn scenarios(large: bool) -> Vec<(&'static str, Scenario)> {
             },
         ),
         (
-            "3 voters, Preferred, the rule shrinks in flight",
+            "3 voters, Preferred, the quorum shrinks in flight",
             Scenario {
                 durability: Durability::Preferred,
                 left: more(Left { polls: 1, ..left }),
@@ -160,10 +160,11 @@ fn every_order_of_events() {
             if again {
                 ""
             } else {
-                ", nobody after the first primary acknowledges"
+                ", no later primary acknowledges a commit"
             }
         );
-        // Where only the first primary acknowledges, nothing of a later one can be lost, and its absence proves little.
+        // If only the first primary acknowledges commits, the search proves nothing about the
+        // commits of later primaries.
         assert!(again || !all, "{name}: {ANOTHER}: never");
         for (property, path) in checker.discoveries() {
             if property != ANOTHER {
@@ -174,18 +175,18 @@ fn every_order_of_events() {
     }
 }
 
-/// What walks came to.
+/// The results of a series of random walks.
 #[derive(Default)]
 struct Walked {
     walks: u64,
     steps: u64,
-    /// In how many of them another primary than the first acknowledged something.
+    /// The number of walks in which a later primary acknowledged a commit.
     again: u64,
-    /// The walk that ended in a failure.
+    /// The seed of the walk that violated an invariant, and the violation.
     failure: Option<(u64, Failure)>,
 }
 
-/// Random walks through the same states: deeper than every order can be followed.
+/// Runs random walks until `deadline`. They reach deeper states than the exhaustive search can.
 fn walk(scenario: &Scenario, from: u64, until: Instant) -> Walked {
     let mut all = Walked::default();
     while Instant::now() < until {
@@ -193,7 +194,8 @@ fn walk(scenario: &Scenario, from: u64, until: Instant) -> Walked {
         all.walks += 1;
         let mut rng = Rng::new(seed);
         let mut state = scenario.first();
-        // There is a given number of these in all: in some walks later primaries are to have some, too.
+        // Writes and polls have a fixed budget. Some walks use them sparingly, so that later
+        // primaries get a share.
         let sparing = rng.one_in(2);
         for _ in 0..200 {
             let mut actions = Vec::new();
@@ -225,7 +227,8 @@ fn deep(scenario: Scenario, mistake: Option<Mistake>) -> Scenario {
         crashes: 2,
         wipes: u8::from(mistake.is_none()),
         repeats: 2,
-        // Without them a rule never grows again, and a primary that was elected without a member acknowledges nothing.
+        // Without polls, the quorum never grows again, and a primary that was elected without
+        // members acknowledges nothing.
         polls: 3,
         ..scenario.left
     };
@@ -239,7 +242,8 @@ fn deep(scenario: Scenario, mistake: Option<Mistake>) -> Scenario {
 #[test]
 fn random_walks() {
     let limit = Duration::from_secs(seconds("DOMICILE_WALK_SECONDS", 3));
-    // Rare with two copies: a candidate that isn't elected stands there for ever, since no time passes.
+    // A later primary rarely commits with two instances: no time passes, so a candidate that is not
+    // elected never retries.
     let mut later = 0;
     for (name, scenario) in scenarios(false) {
         let all = walk(&deep(scenario, None), 0, Instant::now() + limit);
@@ -253,12 +257,13 @@ fn random_walks() {
     assert!(later > 0, "{ANOTHER}: never");
 }
 
-/// What the simulation is unlikely to hit, walks through every order of events do.
+/// Random walks find the mutations that the simulation is unlikely to expose.
 #[test]
 fn planted_mistakes_are_found_by_walks() {
     let limit = Duration::from_secs(seconds("DOMICILE_WALK_SECONDS", 240));
     let mut missed = Vec::new();
-    // With the scenario in which each shows soonest, and the walk that showed it last: any other does when the protocol changes.
+    // Each mutation has the scenario that exposes it fastest, and a seed that is known to do so. If
+    // a protocol change invalidates that seed, the search continues with the following ones.
     let only = std::env::var("DOMICILE_MISTAKE").ok();
     for (mistake, at, last) in [
         (Mistake::PromotedAfterHigherVote, 0, 2_348),

@@ -1,4 +1,4 @@
-//! What a model begins with, and how much may happen in it.
+//! The initial state of a model and its budget of actions.
 
 use std::collections::{BTreeMap, BTreeSet};
 

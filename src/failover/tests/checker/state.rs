@@ -1,4 +1,4 @@
-//! The state of the model, and what an instance's effects do to it.
+//! The model's state, and how a node's effects change it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,10 +7,10 @@ use crate::{Configuration, Durable, Effect, Event, History, Message, Node, Regis
 
 pub(super) type V = u8;
 pub(super) const WITNESS: V = 9;
-/// The property that shows that the others are worth something.
-pub(super) const ANOTHER: &str = "another primary acknowledges";
+/// The reachability property that shows that the safety properties do not hold vacuously.
+pub(super) const ANOTHER: &str = "a later primary acknowledges a commit";
 
-/// A record: the term in which it was written, and a number that no other has.
+/// A WAL record: the term that wrote it, and a unique number.
 pub(super) type Rec = (Term, u8);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -18,14 +18,13 @@ pub(super) struct Instance {
     pub(super) node: Node<V>,
     pub(super) disk: Durable<V>,
     pub(super) wal: Vec<Rec>,
-    /// From whom it streams.
     pub(super) upstream: Option<V>,
     pub(super) cuts: u8,
     pub(super) enforcing: Vec<Rule<V>>,
     pub(super) promoting: Option<Configuration<V>>,
     pub(super) leads: Option<Lead>,
     pub(super) copying: Option<(V, History)>,
-    /// A copy that can be started at all.
+    /// Whether the instance has a data directory from which PostgreSQL can start.
     pub(super) whole: bool,
 }
 
@@ -48,12 +47,12 @@ pub(super) enum Failure {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct State {
     pub(super) instances: BTreeMap<V, Instance>,
-    /// The rules that each may still use, the one in force first.
+    /// The quorums that each instance may still use, starting with the one that is enforced.
     pub(super) rules: BTreeMap<V, Vec<Rule<V>>>,
     pub(super) witness: Option<Register<V>>,
-    /// What was ever sent, and whether it has arrived once.
+    /// Every message that was sent, and whether it has been delivered.
     pub(super) network: BTreeMap<(V, V, Packet), bool>,
-    /// Acknowledgements on their way: to, from, up to.
+    /// Standby confirmations in flight: recipient, sender and flush position.
     pub(super) acks: BTreeSet<(V, V, usize)>,
     pub(super) acknowledged: BTreeSet<(Term, usize, Rec)>,
     pub(super) promoted: BTreeMap<Term, (V, Vec<Rec>)>,
@@ -62,7 +61,7 @@ pub(super) struct State {
     pub(super) failure: Option<Failure>,
 }
 
-/// What may still happen.
+/// How many more times each kind of action may occur.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Left {
     pub(super) elections: u8,
@@ -74,7 +73,7 @@ pub(super) struct Left {
     pub(super) repeats: u8,
 }
 
-/// A message, ordered by its hash: any total order does.
+/// A message that is ordered by its hash. Any total order would do.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Packet(u64, pub(super) Arc<Message<V>>);
 
@@ -159,7 +158,8 @@ impl State {
                 Effect::Rebuild { from, history } => {
                     i.upstream = None;
                     i.copying = Some((from, history));
-                    // A rewind that is interrupted leaves something that starts, and lacks what was there.
+                    // An interrupted rewind leaves a data directory that starts but lacks some of
+                    // its WAL.
                     i.wal.truncate(1);
                 }
                 Effect::Enforce(rule) => {
@@ -172,8 +172,9 @@ impl State {
         }
     }
 
-    /// What makes no difference without time isn't sent. Of a new primary's heartbeats the first to each is: without it
-    /// nobody follows, and what that primary acknowledges could never be lost.
+    /// Returns whether the model drops a message because it is irrelevant without time. A new
+    /// primary's first heartbeat to each instance is kept. Without it, no standby would follow, and
+    /// the loss of that primary's commits could not be tested.
     pub(super) fn silent(&self, from: V, to: V, message: &Message<V>) -> bool {
         let serving = |m: &Message<V>| match m {
             Message::Heartbeat {
@@ -237,7 +238,7 @@ impl State {
             },
         );
         if led {
-            // It starts again, as a standby.
+            // PostgreSQL restarts as a standby.
             self.step(id, Event::Standby { end });
         }
     }
@@ -271,7 +272,8 @@ impl State {
         if self.promoted.insert(c.term, (id, before)).is_some() {
             self.fail(Failure::TwoPrimaries);
         }
-        // What only the first one writes says nothing about those after it.
+        // Allow at least one write, because the first primary's writes prove nothing about later
+        // primaries.
         self.left.writes = self.left.writes.max(1);
         self.step(id, Event::Promoted { timeline: 1, start });
     }

@@ -1,4 +1,4 @@
-//! A candidate: from its first question to its promotion.
+//! Scripted tests of a candidate, from the pre-vote to the promotion.
 
 use std::collections::BTreeSet;
 
@@ -7,8 +7,8 @@ use crate::{
     Configuration, Copy, Durable, Effect, Era, Event, Message, Node, Timing, WantedConfiguration,
 };
 
-/// Found on the test bed, 40 ms between regions: a voter that asked whether it would be elected, as all do while there is no
-/// primary, heard no coordinator until nobody had answered it for a second and a half.
+/// Every voter sends pre-votes while there is no primary. It must still handle a catch-up request
+/// from the candidate that holds its promise, without waiting for its own pre-vote to time out.
 #[test]
 fn who_asks_for_itself_is_levelled_by_whom_it_has_promised() {
     let mut c = standby("c");
@@ -32,12 +32,13 @@ fn who_asks_for_itself_is_levelled_by_whom_it_has_promised() {
         history: vec![era(1, 1, 0)],
         end: 120,
     };
-    let effects = c.step(asks.expect("it asks") + 1, from(level));
+    let effects = c.step(asks.expect("a pre-vote is sent") + 1, from(level));
     assert!(effects.contains(&Effect::Follow("b")), "{effects:?}");
 }
 
-/// Found on the test bed: another look at the votes while it was cut off from its source made a coordinator fetch
-/// again what it had, from an upstream that the cut took away; the round ran out, and the writers waited three seconds.
+/// Recounting the votes during the detach would make the candidate fetch WAL that it already has,
+/// from an upstream that the detach disconnects. The round would then time out while writes are
+/// blocked.
 #[test]
 fn a_coordinator_that_has_caught_up_fetches_nothing_while_it_is_cut_off() {
     let mut b = standby("b");
@@ -52,7 +53,7 @@ fn a_coordinator_that_has_caught_up_fetches_nothing_while_it_is_cut_off() {
             }
         }
     }
-    let term = asked.expect("it asks whether it would be elected");
+    let term = asked.expect("a pre-vote is sent");
     let granted = Message::PreVoted {
         term,
         granted: true,
@@ -70,7 +71,7 @@ fn a_coordinator_that_has_caught_up_fetches_nothing_while_it_is_cut_off() {
         "{effects:?}"
     );
 
-    // The other has more.
+    // `c` has more WAL.
     let vote = Message::Vote {
         term,
         copy: Some(Copy {
@@ -90,7 +91,7 @@ fn a_coordinator_that_has_caught_up_fetches_nothing_while_it_is_cut_off() {
     );
     assert!(effects.contains(&Effect::Cut), "{effects:?}");
 
-    // Time passes, and the vote comes once more, before the cut is done.
+    // Ticks and a duplicate vote arrive before the detach completes.
     for event in [Event::Tick, from(vote), Event::Tick] {
         let effects = b.step(now + 10, event);
         assert!(!effects.contains(&Effect::Follow("c")), "{effects:?}");
@@ -100,8 +101,8 @@ fn a_coordinator_that_has_caught_up_fetches_nothing_while_it_is_cut_off() {
     assert!(effects.iter().any(accept), "{effects:?}");
 }
 
-/// Others are asked while this one is still being cut; what they answer meanwhile is kept, and counts once this one has
-/// promised itself.
+/// Votes are requested while the candidate is still detaching. Early votes are stored, and count
+/// once the candidate has persisted its own promise.
 #[test]
 fn a_vote_that_comes_before_the_own_one_waits_for_it() {
     let mut b = standby("b");
@@ -120,7 +121,7 @@ fn a_vote_that_comes_before_the_own_one_waits_for_it() {
             Effect::Send("c", Message::RequestVote { term, .. }) => Some(*term),
             _ => None,
         })
-        .expect("it asks at once");
+        .expect("votes are requested immediately");
     let vote = level_vote(term);
     let effects = b.step(
         now + 5,
@@ -129,7 +130,7 @@ fn a_vote_that_comes_before_the_own_one_waits_for_it() {
             message: vote,
         },
     );
-    assert_eq!(effects, [], "it has promised nothing yet");
+    assert_eq!(effects, [], "the candidate has not voted yet");
     let effects = b.step(now + 10, Event::Cut { end: Some(100) });
     let at = |found: fn(&Effect<&'static str>) -> bool| effects.iter().position(found);
     let promised = at(|e| matches!(e, Effect::Persist(d) if d.coordinator == Some("b")));
@@ -140,11 +141,12 @@ fn a_vote_that_comes_before_the_own_one_waits_for_it() {
     );
 }
 
-/// Seen on a busy machine: PostgreSQL took longer than a lease to become a primary and was stopped for that, and so was the
-/// next one; nobody served for half a minute.
+/// On a busy machine, a promotion can outlast a lease. If that aborted it, every following
+/// candidate would fail in the same way.
 #[test]
 fn a_promotion_may_take_longer_than_a_lease_while_a_majority_answers() {
-    // Until when it goes on, if PostgreSQL is promoted then, and a voter answers or doesn't.
+    // Returns when the candidate aborts, given when the promotion completes and whether a voter
+    // responds.
     let lasts = |promoted: u64, answers: bool| {
         let mut b = elected();
         let from = |from, message| Event::Message { from, message };
@@ -175,7 +177,7 @@ fn a_promotion_may_take_longer_than_a_lease_while_a_majority_answers() {
             effects.contains(&Effect::Cut)
         });
         if let Some(now) = given_up {
-            // Nobody waits for it any longer than that.
+            // The candidate notifies the voters, so that they do not keep waiting for it.
             let effects = b.step(now + 50, Event::Cut { end: None });
             let farewell = Message::Farewell {
                 term: 2,
@@ -190,9 +192,9 @@ fn a_promotion_may_take_longer_than_a_lease_while_a_majority_answers() {
         given_up
     };
     assert_eq!(lasts(14_000, true), None);
-    assert_eq!(lasts(14_000, false), Some(12_010), "the lease is over");
+    assert_eq!(lasts(14_000, false), Some(12_010), "the lease expires");
     let hangs = lasts(30_000, true);
-    assert_eq!(hangs, Some(16_010), "another one's disk may be better");
+    assert_eq!(hangs, Some(16_010), "the promotion times out");
 }
 
 #[test]
@@ -206,9 +208,9 @@ fn whoever_goes_first_has_its_answers_when_the_primary_counts_as_dead() {
     let find = |node: &mut Node<&'static str>| {
         (2_000..3_000).find(|now| sends(&node.step(*now, Event::Tick)).0)
     };
-    assert_eq!(find(&mut c), None, "only the first");
+    assert_eq!(find(&mut c), None, "only the first candidate sends an early pre-vote");
     assert_eq!(find(&mut b), Some(2_750));
-    // The far one has heard the primary 40 ms later, and is asked 40 ms later.
+    // The distant voter receives both the heartbeat and the pre-vote 40 ms later.
     let mut c = standby("c");
     let _ = c.step(
         40,
@@ -228,17 +230,18 @@ fn whoever_goes_first_has_its_answers_when_the_primary_counts_as_dead() {
         Effect::Send("b", message @ Message::PreVoted { granted: true, .. }) => Some(message),
         _ => None,
     });
-    let message = answer.expect("it would");
+    let message = answer.expect("the pre-vote is granted");
     let effects = b.step(2_999, Event::Message { from: "c", message });
     assert_eq!(
         sends(&effects),
         (false, false),
-        "the primary may be heard yet"
+        "the detection timeout has not expired yet"
     );
     assert_eq!(sends(&b.step(3_000, Event::Tick)), (false, true));
 }
 
-/// The others, and whoever knew of the policy's latest change, are gone for good.
+/// All other instances, including those that accepted the latest policy change, are permanently
+/// lost.
 #[test]
 fn a_person_goes_on_with_a_copy_that_the_policy_permits_only_since() {
     let goes_on = |permitted: &[&'static str], barred: &[&'static str]| {
@@ -265,8 +268,9 @@ fn a_person_goes_on_with_a_copy_that_the_policy_permits_only_since() {
     assert!(!goes_on(&["b"], &["b"]));
 }
 
-/// It knew that the old primary was ending, or had waited until that one's lease was over; restarted, it doesn't. What a dead
-/// PostgreSQL leaves behind still answers readers for a moment, and nobody is promoted beside it.
+/// After a restart, the candidate no longer knows whether the old primary has stopped or its lease
+/// has expired. Leftover PostgreSQL processes can still serve reads for a moment, and no instance
+/// may be promoted while they do.
 #[test]
 fn a_candidate_that_is_restarted_waits_as_if_it_had_just_heard_the_primary() {
     let restarted = |version: u64, began: Era, detection: u64| {
@@ -283,7 +287,7 @@ fn a_candidate_that_is_restarted_waits_as_if_it_had_just_heard_the_primary() {
             ..Durable::default()
         };
         let mut b = Node::new("b", durable, Timing::new(3_000), 10_000, 7);
-        // Known only once the store's object has been read.
+        // The timing is known only after the store resource has been read.
         b.set_timing(Timing::new(detection));
         let _ = b.step(10_000, Event::Standby { end: 100 });
         let asks = |e: &Effect<_>| matches!(e, Effect::Send(_, Message::PreVote { .. }));
@@ -291,11 +295,11 @@ fn a_candidate_that_is_restarted_waits_as_if_it_had_just_heard_the_primary() {
         times.find(|now| b.step(*now, Event::Tick).iter().any(asks))
     };
     let after = |version, began, detection| restarted(version, began, detection).unwrap() - 10_000;
-    // It had what it needed, or was to fetch it first.
+    // The candidate either had all WAL or had to fetch some first.
     assert!(after(1, era(1, 1, 0), 3_000) >= 2_500);
     assert!(after(1, era(2, 0, 100), 3_000) >= 2_500);
     assert!(after(1, era(2, 0, 100), 9_000) >= 8_000);
-    // It was primary, in this term or in one that it only renewed.
+    // The instance was the primary, either in this term or in one that it had only renewed.
     assert!(after(1, era(2, 2, 100), 3_000) < 2_000);
     assert!(after(2, era(1, 1, 0), 3_000) < 2_000);
 }

@@ -1,4 +1,4 @@
-//! After a primary that said itself that it goes: what others do then, and what they needn't wait for.
+//! Scripted tests of the election that follows a primary's step-down notice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,8 +7,9 @@ use super::instances::{
 };
 use crate::{Configuration, Copy, Effect, Event, Message, Rule, Streaming, Timing, Wanted};
 
-/// Seen at 40 ms between regions: the old primary's vote was there at once, and the time for the others was over just
-/// before the only one came who could acknowledge anything within the next second.
+/// With 40 ms between regions, the old primary's vote arrives immediately. The normal grace period
+/// would end just before the vote of the only standby that can confirm commits within the next
+/// second.
 #[test]
 fn a_rule_names_somebody_who_can_acknowledge_before_the_old_primary_is_back() {
     for late in [true, false] {
@@ -19,7 +20,7 @@ fn a_rule_names_somebody_who_can_acknowledge_before_the_old_primary_is_back() {
             Effect::Send("c", Message::RequestVote { term, .. }) => Some(*term),
             _ => None,
         });
-        let term = term.expect("it stands at once");
+        let term = term.expect("votes are requested immediately");
         let _ = b.step(10_010, Event::Cut { end: Some(100) });
         let vote = || vote_by(term, alone());
         let proposes = |effects: &[Effect<&'static str>]| {
@@ -29,7 +30,7 @@ fn a_rule_names_somebody_who_can_acknowledge_before_the_old_primary_is_back() {
             })
         };
         let effects = b.step(10_010, from("a", vote()));
-        assert_eq!(proposes(&effects), None, "the old primary's alone");
+        assert_eq!(proposes(&effects), None, "only the old primary has voted");
         let mut ticks = (10_015..11_000).step_by(5);
         let found = if late {
             ticks.find_map(|now| Some((now, proposes(&b.step(now, Event::Tick))?)))
@@ -40,9 +41,9 @@ fn a_rule_names_somebody_who_can_acknowledge_before_the_old_primary_is_back() {
             let effects = b.step(10_210, from("c", vote()));
             proposes(&effects).map(|members| (10_210, members))
         };
-        let (now, members) = found.expect("it proposes");
+        let (now, members) = found.expect("a configuration is proposed");
         if late {
-            // Nobody else is there: not for ever.
+            // The wait is limited if no other voter responds.
             assert!((10_400..10_700).contains(&now), "{now}");
             assert_eq!(members, set(&["a"]));
         } else {
@@ -51,7 +52,8 @@ fn a_rule_names_somebody_who_can_acknowledge_before_the_old_primary_is_back() {
     }
 }
 
-/// Its vote is a way there and back away, and says what is known: it has everything, or will before it acknowledges.
+/// The member's vote would cost a round trip and add no information: the member has all WAL, or
+/// will have it before it confirms a commit.
 #[test]
 fn after_a_hand_over_nobody_waits_for_who_was_a_member_already() {
     let proposes = |copy: Option<Copy>, acks: usize| {
@@ -74,7 +76,7 @@ fn after_a_hand_over_nobody_waits_for_who_was_a_member_already() {
                 copy: copy.clone(),
                 configuration: Some(configuration.clone()),
             };
-            assert_eq!(rule, None, "too few are level");
+            assert_eq!(rule, None, "too few voters have caught up");
             let effects = b.step(10_010, from(voter, vote));
             rule = effects.into_iter().find_map(|e| match e {
                 Effect::Enforce(rule) => Some(rule.members),
@@ -90,12 +92,13 @@ fn after_a_hand_over_nobody_waits_for_who_was_a_member_already() {
     assert_eq!(proposes(Some(level.clone()), 1), Some(set(&["a", "c"])));
     let five = proposes(Some(level), 2);
     assert_eq!(five, Some(set(&["a", "c", "d", "e"])));
-    // After a crash the old primary votes without its copy.
+    // After a crash, the old primary votes without a WAL position.
     assert_eq!(proposes(None, 1), None);
 }
 
-/// Of five of which two must acknowledge, the old primary and one whose copy is as long but names another era: he isn't in the new
-/// rule, so that nobody may be who hasn't voted. A later election could go by that one alone, whatever he lacks.
+/// There are five instances with `acks` = 2. The votes come from the old primary and from a voter
+/// with the same WAL end but a different era. That voter is not in the new quorum, so no member may
+/// be carried over: a later election could rely on such a member alone, even if it lacks WAL.
 #[test]
 fn who_is_as_long_but_not_of_the_same_eras_makes_up_for_nobody() {
     let configuration = Configuration {
@@ -124,8 +127,8 @@ fn who_is_as_long_but_not_of_the_same_eras_makes_up_for_nobody() {
     assert!(!effects.iter().any(enforced), "{effects:?}");
 }
 
-/// The old primary waits for its heir alone. Another whose vote comes first would be left out for what it lacks, and then nobody
-/// could acknowledge anything until the old one has started again.
+/// The old primary waits only for its successor. If a lagging follower that votes first were left
+/// out, no standby could confirm commits until the old primary has restarted.
 #[test]
 fn a_rule_also_names_whom_the_old_primary_has_not_waited_for() {
     let proposes = |level: bool| {
@@ -149,11 +152,10 @@ fn a_rule_also_names_whom_the_old_primary_has_not_waited_for() {
         })
     };
     assert_eq!(proposes(true), Some(set(&["a", "c"])));
-    assert_eq!(proposes(false), None, "one of them is to be level first");
+    assert_eq!(proposes(false), None, "one voter must catch up first");
 }
 
-/// Seen on the test bed: PostgreSQL was started again at once, and the vote that came with the cut of it said nothing about
-/// the copy.
+/// If PostgreSQL restarted immediately, the old primary would have to vote without a WAL position.
 #[test]
 fn a_primary_that_has_handed_over_votes_before_it_starts_again() {
     let handed_over = || {
@@ -180,18 +182,19 @@ fn a_primary_that_has_handed_over_votes_before_it_starts_again() {
     assert_eq!(b.wanted(), Wanted::Primary);
     let _ = b.step(11_120, Event::Cut { end: Some(200) });
     assert_eq!(b.wanted(), Wanted::Standby);
-    // Nobody may be there to ask it.
+    // The restart is not deferred forever if no candidate requests a vote.
     let mut b = handed_over();
     let _ = b.step(11_100 + Timing::new(3_000).round, Event::Tick);
     assert_eq!(b.wanted(), Wanted::Standby);
 }
 
-/// Seen on a busy machine: the old primary was elected again while its successor was still being cut off from it, and each further attempt
-/// to hand over cost another gap.
+/// Without the hold-off, a busy machine would reelect the old primary while its successor is still
+/// detaching, and each further switchover attempt would cause another outage.
 #[test]
 fn who_has_handed_over_stands_back_while_its_successor_answers() {
     let timing = Timing::new(3_000);
-    // When it stands, if it hands over at 11,100, its successor asks for its vote at once, and this happens then.
+    // Returns when the old primary runs for election. It stops at 11,100, its successor requests
+    // its vote immediately, and `next_event` follows.
     let stands = |answers: bool, then: Option<Event<&'static str>>| {
         let mut b = elected();
         let said = |message| Event::Message { from: "c", message };
@@ -240,16 +243,16 @@ fn who_has_handed_over_stands_back_while_its_successor_answers() {
         })
     };
     let its_time = 11_100 + timing.promotion;
-    assert_eq!(stands(true, None), Some(its_time), "it isn't elected");
+    assert_eq!(stands(true, None), Some(its_time), "the successor is not elected in time");
     let silent = 11_110 + timing.detection;
-    assert_eq!(stands(false, None), Some(silent), "it may be dead");
-    // Then only those who are better go first.
+    assert_eq!(stands(false, None), Some(silent), "the successor is silent");
+    // If the successor is down, the old primary waits only for higher-ranked candidates.
     let dead = stands(true, Some(Event::Dead("c")));
     let last = 11_100 + timing.stagger * 7;
     assert!(dead.is_some_and(|at| at < last), "{dead:?}");
 }
 
-/// On a busy machine it takes tenths of a second until nothing is left of a PostgreSQL whose postmaster is dead.
+/// On a busy machine, the backends of a dead postmaster take several hundred milliseconds to exit.
 #[test]
 fn while_the_old_primary_ends_another_is_elected_but_not_promoted() {
     let from = |from, message| Event::Message { from, message };
@@ -295,7 +298,7 @@ fn while_the_old_primary_ends_another_is_elected_but_not_promoted() {
         })
     };
     assert_eq!(promoted(Some(10_500)), Some(10_500));
-    assert_eq!(promoted(None), None, "its lease may last as long");
+    assert_eq!(promoted(None), None, "the old lease may still be valid");
 }
 
 #[test]
@@ -303,7 +306,7 @@ fn an_election_that_waits_for_more_than_it_needs_is_not_given_up_for_that() {
     let mut b = standby_of("b", alone());
     let from = |from, message| Event::Message { from, message };
     let _ = b.step(10_000, from("a", farewell()));
-    // A disk that is slow: most of the round is over.
+    // A slow disk uses up most of the round.
     let _ = b.step(11_300, Event::Cut { end: Some(100) });
     let vote = vote_by(2, alone());
     let _ = b.step(11_310, from("a", vote));
@@ -311,5 +314,5 @@ fn an_election_that_waits_for_more_than_it_needs_is_not_given_up_for_that() {
         let effects = b.step(*now, Event::Tick);
         effects.iter().any(|e| matches!(e, Effect::Enforce(_)))
     });
-    assert_eq!(found, Some(11_500), "when the round is over");
+    assert_eq!(found, Some(11_500), "at the round timeout");
 }

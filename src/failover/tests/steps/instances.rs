@@ -1,4 +1,4 @@
-//! Instances in the states that single steps begin with, and what others say to them.
+//! Nodes and peer messages for the scripted tests.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ pub(super) fn era(term: u64, timeline: u32, start: u64) -> Era {
     }
 }
 
-/// What the primary of term 2, which began at 100, says first.
+/// Returns the first heartbeat of the primary of term 2, whose era starts at position 100.
 pub(super) fn serving(configuration: Configuration<&'static str>) -> Message<&'static str> {
     Message::Heartbeat {
         configuration,
@@ -44,7 +44,7 @@ pub(super) fn serving(configuration: Configuration<&'static str>) -> Message<&'s
     }
 }
 
-/// `a` hands over to `b`.
+/// Returns the notice with which `a` switches over to `b`.
 pub(super) fn farewell() -> Message<&'static str> {
     Message::Farewell {
         term: 1,
@@ -53,7 +53,7 @@ pub(super) fn farewell() -> Message<&'static str> {
     }
 }
 
-/// Of one that has followed `a` up to 100, too.
+/// Returns the vote of a standby that has also followed `a` up to position 100.
 pub(super) fn level_vote(term: u64) -> Message<&'static str> {
     vote_by(term, configuration())
 }
@@ -72,7 +72,8 @@ pub(super) fn vote_by(
     }
 }
 
-/// Of `c` it isn't known what it holds, until it says so.
+/// Returns a configuration in which `b` is the only member, so that the WAL of `c` is unknown until
+/// it votes.
 pub(super) fn alone() -> Configuration<&'static str> {
     Configuration {
         sync: Rule {
@@ -83,7 +84,7 @@ pub(super) fn alone() -> Configuration<&'static str> {
     }
 }
 
-/// One that has followed `a` up to 100.
+/// Returns a standby that has followed `a` up to position 100.
 pub(super) fn standby(me: &'static str) -> Node<&'static str> {
     standby_of(me, configuration())
 }
@@ -104,7 +105,7 @@ pub(super) fn standby_of(
     node
 }
 
-/// `b`, at 10,010, with all that it needs to be promoted after `a`.
+/// Returns `b` at time 10,010, elected as the successor of `a` and about to be promoted.
 pub(super) fn elected() -> Node<&'static str> {
     let mut b = standby("b");
     let from = |from, message| Event::Message { from, message };
@@ -116,7 +117,7 @@ pub(super) fn elected() -> Node<&'static str> {
     assert_eq!(
         b.rule(),
         Some(&rule),
-        "asked for again if PostgreSQL isn't there"
+        "the quorum must stay available for a retry if PostgreSQL is down"
     );
     let _ = b.step(10_010, Event::Enforced { rule, position });
     let accepted = Message::Accepted {

@@ -1,12 +1,13 @@
-//! A voter: whom it answers, and what it follows.
+//! Scripted tests of a voter: which requests it grants, and which instance it follows.
 
 use std::collections::BTreeSet;
 
 use super::instances::{configuration, era, serving, set, standby};
 use crate::{Configuration, Effect, Event, Message, Node, Rule, WantedConfiguration};
 
-/// Found on the test bed: every node of a store was abroad for a moment, which all agreed on, so that nobody could be
-/// elected when they were home again; and what is agreed on takes a moment in which one that is abroad could be.
+/// The bar takes effect immediately and is not part of the configuration. If the voters committed
+/// that all instances are out of policy, none could be elected afterward. Committing also takes
+/// time, during which an out-of-policy instance could be elected.
 #[test]
 fn whoever_is_barred_is_not_elected_until_the_operator_says_otherwise() {
     let wish = |barred: &[&'static str]| {
@@ -23,7 +24,7 @@ fn whoever_is_barred_is_not_elected_until_the_operator_says_otherwise() {
         let mut all = effects.iter();
         all.any(|e| matches!(e, Effect::Send(_, Message::RequestVote { .. })))
     };
-    // Whether it stands within half a second in which everybody would vote for it.
+    // Whether the node runs for election within 500 ms if its pre-vote is granted.
     let elected = |node: &mut Node<&'static str>, from: u64| {
         (from..from + 500).step_by(5).any(|now| {
             let effects = node.step(now, Event::Tick);
@@ -51,14 +52,14 @@ fn whoever_is_barred_is_not_elected_until_the_operator_says_otherwise() {
             .iter()
             .any(|e| matches!(e, Effect::Send(_, Message::PreVoted { granted: true, .. })))
     };
-    // A voter gives no vote to one who is barred.
+    // A voter denies a barred candidate.
     let mut b = standby("b");
     let _ = b.step(1, wish(&["c"]));
     let _ = b.step(10_000, Event::Dead("a"));
     assert!(!granted(&mut b, 10_000));
     let _ = b.step(10_001, wish(&[]));
     assert!(granted(&mut b, 10_002));
-    // Who is barred himself doesn't stand, whoever would vote for him.
+    // A barred instance does not run for election, even if it would win.
     let mut b = standby("b");
     let _ = b.step(1, wish(&["b"]));
     let _ = b.step(10_000, Event::Dead("a"));
@@ -67,8 +68,9 @@ fn whoever_is_barred_is_not_elected_until_the_operator_says_otherwise() {
     assert!(elected(&mut b, 11_000) || elected(&mut b, 11_500));
 }
 
-/// Found by seed 47607 of the simulation: a coordinator of too few acceptances followed somebody else, and one that had begun
-/// to follow it took what came along for the coordinator's own era, which never began.
+/// Regression test for simulation seed 47607. A candidate without a majority followed another
+/// instance, and a standby that was already following the candidate recorded that WAL under the
+/// candidate's era, which never began.
 #[test]
 fn nobody_follows_a_coordinator_before_it_is_primary() {
     let mut c = standby("c");
@@ -102,7 +104,8 @@ fn nobody_follows_a_coordinator_before_it_is_primary() {
     let accepted = |e: &Effect<_>| matches!(e, Effect::Send("b", Message::Accepted { .. }));
     assert!(effects.iter().any(accepted), "{effects:?}");
     assert!(!follows(&effects), "{effects:?}");
-    // While PostgreSQL is being promoted the lease needs answers, which follow nobody either.
+    // During the promotion, voters acknowledge heartbeats to renew the lease, but still do not
+    // follow.
     let promoting = Message::Heartbeat {
         configuration: proposal.clone(),
         seq: 1,
@@ -119,8 +122,8 @@ fn nobody_follows_a_coordinator_before_it_is_primary() {
     assert_eq!(c.durable().history.last(), Some(&era(2, 2, 100)));
 }
 
-/// Found on the test bed, 40 ms between regions: each time it was asked again a voter cut once more, the next asking came
-/// before that was done, and it never answered: three minutes without a primary.
+/// With 40 ms between regions, retries arrive faster than a detach completes. A voter that detached
+/// again for each retry would never respond.
 #[test]
 fn a_voter_that_is_asked_again_cuts_once_and_answers_each_time_after_that() {
     let mut c = standby("c");
@@ -159,7 +162,7 @@ fn a_voter_that_is_asked_again_cuts_once_and_answers_each_time_after_that() {
         "{effects:?}"
     );
 
-    // Elected meanwhile: what comes late takes nothing from it.
+    // Once the candidate is elected, a late request must not detach the voter.
     let elected = Configuration {
         term: 2,
         primary: "b",
@@ -179,7 +182,8 @@ fn a_voter_that_is_asked_again_cuts_once_and_answers_each_time_after_that() {
     assert!(!c.step(10_340, ask()).contains(&Effect::Cut));
 }
 
-/// Between regions each sees a primary's end when word of it has come there, and a candidate may be heard before that.
+/// Across regions, a candidate's request can reach a voter before the news of the primary's failure
+/// does.
 #[test]
 fn a_voter_that_still_heard_the_primary_answers_as_soon_as_it_does_not() {
     let from = |message| Event::Message { from: "b", message };
@@ -206,7 +210,7 @@ fn a_voter_that_still_heard_the_primary_answers_as_soon_as_it_does_not() {
     let effects = c.step(1_085, Event::Tick);
     assert!(!effects.iter().any(yes), "once: {effects:?}");
 
-    // The primary was heard meanwhile: the question is void.
+    // A heartbeat from the primary discards the deferred request.
     let mut c = standby("c");
     asked(&mut c);
     let _ = c.step(
@@ -219,7 +223,7 @@ fn a_voter_that_still_heard_the_primary_answers_as_soon_as_it_does_not() {
     let effects = c.step(1_080, Event::Dead("a"));
     assert!(!effects.iter().any(yes), "{effects:?}");
 
-    // Nor does it keep whoever asks later from being elected.
+    // An expired request is not granted, so it cannot obstruct a later candidate.
     let mut c = standby("c");
     asked(&mut c);
     let effects = c.step(2_500, Event::Dead("a"));
@@ -241,8 +245,8 @@ fn a_voter_that_still_heard_the_primary_answers_as_soon_as_it_does_not() {
 #[test]
 fn a_standby_knows_when_it_has_something_to_do() {
     let mut b = standby("b");
-    assert_eq!(b.until_due(1_000), Some(1_750), "it asks");
-    assert_eq!(b.until_due(2_750), Some(250), "it stands");
+    assert_eq!(b.until_due(1_000), Some(1_750), "pre-vote");
+    assert_eq!(b.until_due(2_750), Some(250), "election");
     assert_eq!(b.until_due(3_000), None);
     let _ = b.step(1_000, Event::Dead("a"));
     assert_eq!(b.until_due(1_000), None);
