@@ -1,14 +1,16 @@
-//! Domicile's pure decisions.
+//! Domicile's pure decision logic.
 //!
-//! - [`residency`]: what may be where
-//! - [`placement`]: which instance goes where
-//! - [`deadlines`]: until when a request must be answered
-//! - [`scaling`]: how many workers the deadlines need
-//! - [`drill`]: whether a store may be broken on purpose, and how that went; [`whatif`]: what would happen if instances died
-//! - [`record`]: what is signed of the record of what people do, and whether a copy of it holds
-//! - [`schedule`]: when something is due
+//! - [`residency`]: which data is permitted in which region, and where data is located
+//! - [`placement`]: the assignment of instances to regions and zones
+//! - [`deadlines`]: the legal deadlines of privacy requests
+//! - [`scaling`]: the number of workers needed to meet those deadlines
+//! - [`drill`]: the preconditions, progress and verdict of failover drills
+//! - [`whatif`]: the predicted effect of instance failures
+//! - [`audit_log`]: signed checkpoints and offline verification of the audit log
+//! - [`schedule`]: cron schedules
 //!
-//! Never: does I/O or reads a clock; whoever asks says what was seen, and when.
+//! This crate performs no I/O and never reads the clock. Callers pass in the observed state and the
+//! current time.
 
 pub mod deadlines;
 pub mod drill;

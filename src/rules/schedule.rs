@@ -1,36 +1,27 @@
-//! When something is due that a store has a schedule for.
-//!
-//! Owns what a schedule means: cron's five fields, in UTC. Pure.
+//! Evaluates five-field cron schedules in UTC.
 
 use croner::Cron;
 use jiff::{SignedDuration, Timestamp};
-// Another release than ours is what the schedule speaks in.
+// `croner` uses a different version of `jiff` than the rest of the workspace.
 use jiff_1::civil::DateTime;
 
-/// The last moment up to `now` at which it was due. A schedule that is never due has none.
-///
-/// # Errors
-/// In words, if it can't be understood.
+/// Returns the latest occurrence at or before `now`, or `None` if there is none. Fails with a
+/// user-facing message if the schedule is invalid.
 pub fn last_due(schedule: &str, now: Timestamp) -> Result<Option<Timestamp>, String> {
     let cron = understand(schedule)?;
     let found = cron.find_previous_occurrence(&civil(now)?, true);
     Ok(found.ok().and_then(timestamp))
 }
 
-/// The first moment after `now` at which it is due.
-///
-/// # Errors
-/// As [`last_due`].
+/// Returns the first occurrence after `now`. Fails like [`last_due`].
 pub fn next_due(schedule: &str, now: Timestamp) -> Result<Option<Timestamp>, String> {
     let cron = understand(schedule)?;
     let found = cron.find_next_occurrence(&civil(now)?, false);
     Ok(found.ok().and_then(timestamp))
 }
 
-/// The longest time between two base backups that the schedule has in the next weeks, in whole days and at least one.
-///
-/// # Errors
-/// As [`last_due`].
+/// Returns the longest interval between the next 40 occurrences, rounded up to whole days and at
+/// least one. Fails like [`last_due`].
 pub fn longest_pause(schedule: &str, now: Timestamp) -> Result<u32, String> {
     const LOOKED_AT: usize = 40;
     let (mut at, mut longest) = (now, SignedDuration::from_hours(24));
@@ -38,7 +29,7 @@ pub fn longest_pause(schedule: &str, now: Timestamp) -> Result<u32, String> {
         let Some(next) = next_due(schedule, at)? else {
             break;
         };
-        // The first one began before.
+        // Skip the first interval, which started before `now`.
         if nth > 0 {
             longest = longest.max(next.duration_since(at));
         }
@@ -48,7 +39,7 @@ pub fn longest_pause(schedule: &str, now: Timestamp) -> Result<u32, String> {
     Ok(hours.div_ceil(24))
 }
 
-/// Cron's fields: what each is, and what may be there.
+/// The name and the allowed values of each cron field.
 const FIELDS: [(&str, &str); 5] = [
     ("minute", "0 to 59"),
     ("hour", "0 to 23"),
@@ -64,7 +55,7 @@ fn understand(schedule: &str) -> Result<Cron, String> {
     })
 }
 
-/// Which field is wrong, if it is one: each is tried alone.
+/// Describes the first invalid field, which it finds by parsing each field on its own.
 fn fault(schedule: &str) -> Option<String> {
     let fields: Vec<&str> = schedule.split_whitespace().collect();
     if fields.len() != FIELDS.len() {

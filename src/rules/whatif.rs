@@ -1,8 +1,8 @@
-//! What would happen if some instances died now.
+//! Predicts what would happen to a store if some of its instances failed now.
 //!
-//! Owns the answer, by the protocol's own arithmetic of quorums ([`Configuration`], [`domicile_failover::Rule`]).
-//! Pure. Never promises what a vote could still refuse: an instance counts only if it is well now, and of several
-//! that could be elected it names all.
+//! The prediction uses the failover protocol's own quorum arithmetic ([`Configuration`],
+//! [`domicile_failover::Rule`]). It promises nothing that an election could deny: only currently
+//! healthy instances count, and all possible winners are listed.
 
 use std::collections::BTreeSet;
 
@@ -10,41 +10,39 @@ use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{Durability as Wished, InstanceRole, InstanceStatus};
 use domicile_failover::{Configuration, Durability, Rule};
 
-/// A voter, as `INSTANCE/VOLUME`.
+/// A voter ID, in the form `INSTANCE/VOLUME`.
 pub type Voter = String;
 
-/// The slot of a voter that is named `INSTANCE/VOLUME`.
+/// Returns the instance name of a voter ID.
 #[must_use]
 pub fn instance_of(voter: &str) -> &str {
     voter.split_once('/').map_or(voter, |(name, _)| name)
 }
 
-/// What would come of it.
+/// The predicted state of a store after a failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Forecast {
-    /// The primary goes on.
     Stays(Commits),
-    /// One of these is elected, the likely one first.
+    /// One of these voters is elected. The most likely one is first.
     Elects(Vec<Voter>, Commits),
-    /// Nobody serves until some come back.
+    /// The store has no primary until some voters return.
     Down {
-        /// Why.
         why: String,
-        /// Those who are left can't know all that was acknowledged.
+        /// Whether the survivors may lack acknowledged commits.
         blind: bool,
     },
 }
 
-/// Whether commits are acknowledged.
+/// Whether commits would be acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Commits {
-    /// They are.
     GoOn,
-    /// They wait for so many more standbys.
+    /// Commits wait for this many more standbys.
     Wait(usize),
 }
 
-/// What the instances have agreed on, for the arithmetic.
+/// Converts the quorum configuration in a store's status to the failover protocol's type. Returns
+/// `None` if the store has no primary yet.
 #[must_use]
 pub fn configuration(store: &PrivacyDataStore) -> Option<Configuration<Voter>> {
     let agreed = store.status.as_ref()?.configuration.as_ref()?;
@@ -67,8 +65,8 @@ pub fn configuration(store: &PrivacyDataStore) -> Option<Configuration<Voter>> {
     })
 }
 
-/// The voters that are well: those that serve; while nobody is primary, those that report themselves and are not
-/// failed. The witness is taken to be there.
+/// Returns the voters that are ready and not fenced. If the store is not `serving`, instances that
+/// report a running role count too. The witness is assumed to be healthy.
 #[must_use]
 pub fn well(
     configuration: &Configuration<Voter>,
@@ -80,7 +78,7 @@ pub fn well(
         let Some(entry) = instances.iter().find(|i| i.name == name) else {
             return false;
         };
-        // Another volume in the same slot is another voter.
+        // The same instance with a different volume is a different voter.
         let same = entry
             .id
             .as_ref()
@@ -99,7 +97,7 @@ pub fn well(
         .collect()
 }
 
-/// What happens if of the `well` voters those in `dead` die at once, and stay dead.
+/// Predicts the outcome if the voters in `dead` fail simultaneously and do not return.
 #[must_use]
 pub fn what_if(
     configuration: &Configuration<Voter>,
@@ -151,7 +149,7 @@ pub fn what_if(
         let why = "no remaining instance is eligible for promotion".to_owned();
         return Forecast::Down { why, blind };
     }
-    // Those with every acknowledged commit first: the others would have to catch up from them.
+    // Synchronous standbys come first, because the others would have to catch up from them.
     candidates.sort_by_key(|v| (!configuration.sync.members.contains(v), v.clone()));
     Forecast::Elects(candidates, commits(copies.len().saturating_sub(1)))
 }
@@ -238,7 +236,7 @@ mod tests {
             what_if(&two(Durability::Preferred), &all, &dead),
             elects(Commits::GoOn)
         );
-        // Alone under Preferred, only the primary knows.
+        // Under `Preferred` with no synchronous standby, only the primary has every commit.
         let mut alone = two(Durability::Preferred);
         alone.sync = Rule::default();
         assert!(matches!(
@@ -287,7 +285,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whoever is elected: every way in which a commit could have been acknowledged left it with somebody.
+        /// If a failover is predicted, every set of standbys that could have acknowledged a commit
+        /// includes a survivor.
         #[test]
         fn an_election_knows_every_acknowledged_commit(c in configurations(), well in some(), dead in some(), acked in some()) {
             if let Forecast::Elects(candidates, _) = what_if(&c, &well, &dead) {
@@ -304,7 +303,7 @@ mod tests {
             }
         }
 
-        /// More deaths never bring a store up, and a minority never serves.
+        /// Also checks that a minority never serves.
         #[test]
         fn it_only_gets_worse(c in configurations(), well in some(), dead in some(), more in some()) {
             let before = what_if(&c, &well, &dead);
@@ -319,7 +318,7 @@ mod tests {
             }
         }
 
-        /// Under Required, commits go on only where enough copies beside the primary are left to flush them.
+        /// Under `Required`, commits continue only if enough standbys remain to flush them.
         #[test]
         fn required_never_acknowledges_with_too_few(c in configurations(), well in some(), dead in some()) {
             if c.durability == Durability::Required

@@ -1,43 +1,40 @@
-//! Business days, and holidays by rule.
+//! Business-day calendars and holiday rules.
 //!
-//! Owns which day is a holiday in which list, and the counting of business days. Holidays are rules ("the third Monday
-//! in January"), so that no list of years runs out. Never: moves a calendar day's deadline to a later day.
+//! Holidays are defined by rules ("the third Monday in January") rather than by lists of dates,
+//! which would run out. They affect only periods in business days and never postpone a deadline in
+//! calendar days.
 //!
-//! Written here since the crates that there are either bring a second time library or know the federal list only,
-//! which alone is not what California's Civil Code means by a holiday.
+//! Existing crates either depend on a second date library or know only the US federal holidays,
+//! which differ from the holidays of the California Civil Code.
 
 use jiff::civil::{Date, Weekday};
 
-/// Which day of a year.
+/// The rule that determines a holiday's date in any year.
 #[derive(Clone, Copy, Debug)]
 pub enum Day {
-    /// A date: month and day.
+    /// Month and day.
     Date(i8, i8),
-    /// The n-th of a weekday in a month: month, weekday, n.
+    /// The nth occurrence of a weekday in a month: month, weekday, n.
     Nth(i8, Weekday, i8),
-    /// The last of a weekday in a month.
+    /// The last occurrence of a weekday in a month: month, weekday.
     Last(i8, Weekday),
 }
 
-/// What becomes of a holiday that falls on a weekend.
+/// How a holiday is observed when it falls on a weekend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moved {
-    /// It stays.
+    /// The holiday is not moved.
     No,
-    /// From Sunday to Monday; from Saturday not at all.
+    /// A Sunday holiday is observed on Monday. A Saturday holiday is not moved.
     FromSunday,
-    /// From Sunday to Monday, from Saturday to Friday.
+    /// A Sunday holiday is observed on Monday, and a Saturday holiday on Friday.
     FromWeekend,
 }
 
-/// A holiday.
 #[derive(Clone, Copy, Debug)]
 pub struct Holiday {
-    /// Its name.
     pub name: &'static str,
-    /// When it is.
     pub day: Day,
-    /// What becomes of it on a weekend.
     pub moved: Moved,
 }
 
@@ -56,7 +53,7 @@ impl Holiday {
         }
     }
 
-    /// Whether it is kept on a date: there, or moved there from a weekend.
+    /// Returns whether the holiday falls on `date`, or is moved to `date` from a weekend.
     #[must_use]
     pub fn kept_on(&self, date: Date) -> bool {
         let from = match date.weekday() {
@@ -68,48 +65,45 @@ impl Holiday {
     }
 }
 
-/// The holidays that one law makes.
+/// The holidays that one law defines.
 #[derive(Clone, Copy, Debug)]
 pub struct Holidays {
-    /// Whose.
+    /// The jurisdiction.
     pub name: &'static str,
-    /// Where they are written.
+    /// The legal source of the list.
     pub citation: &'static str,
-    /// Each.
     pub days: &'static [Holiday],
 }
 
 impl Holidays {
-    /// The holiday that is kept on a date.
+    /// Returns the holiday that is observed on `date`, if any.
     #[must_use]
     pub fn on(&self, date: Date) -> Option<&'static Holiday> {
         self.days.iter().find(|h| h.kept_on(date))
     }
 }
 
-/// Which day is the first of a period.
+/// The first day that counts toward a period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FirstDay {
-    /// The day after the receipt: the rule of most laws.
+    /// The day after receipt, as in most laws.
     AfterReceipt,
-    /// The day of the receipt, where the text lets the period begin with it.
+    /// The day of receipt, where the law can be read that way.
     Receipt,
 }
 
-/// On which days business is done.
+/// Defines which days are business days.
 #[derive(Clone, Copy, Debug)]
 pub struct Calendar {
-    /// Its name.
     pub name: &'static str,
-    /// Never on these.
+    /// The weekdays that are never business days.
     pub weekend: &'static [Weekday],
-    /// Nor on a date that is a holiday in every one of these: of one that is a holiday in some only, it can be said
-    /// that business is done on it, and counting it ends the period earlier.
+    /// A date is excluded only if it is a holiday in all of these lists. A holiday in only some of
+    /// them is arguably a business day, and counting it gives the earlier deadline.
     pub holidays: &'static [&'static Holidays],
 }
 
 impl Calendar {
-    /// Whether business is done on a date.
     #[must_use]
     pub fn is_business_day(&self, date: Date) -> bool {
         let holiday =
@@ -117,10 +111,8 @@ impl Calendar {
         !self.weekend.contains(&date.weekday()) && !holiday
     }
 
-    /// The last of `amount` business days.
-    ///
-    /// # Errors
-    /// If it is beyond the last year that there is.
+    /// Returns the last day of a period of `amount` business days. Fails if that date is out of
+    /// range.
     pub fn last_of(
         &self,
         amount: u16,
@@ -150,8 +142,8 @@ const fn holiday(name: &'static str, day: Day, moved: Moved) -> Holiday {
     Holiday { name, day, moved }
 }
 
-/// Of the United States. Days that a president gives once (mourning, a Christmas Eve) are not in it: they are in no
-/// rule, and without them periods end earlier.
+/// US federal holidays. One-off holidays declared by the president (a day of mourning, Christmas
+/// Eve) are omitted: they follow no rule, and omitting them only makes deadlines earlier.
 pub static US_FEDERAL: Holidays = Holidays {
     name: "United States",
     citation: "5 U.S.C. 6103(a), (b); Executive Order 11582",
@@ -182,8 +174,9 @@ pub static US_FEDERAL: Holidays = Holidays {
     ],
 };
 
-/// Of California. Without Lunar New Year and Diwali, which follow the moon, and Good Friday, which is a holiday for
-/// three hours: none of them is a federal holiday, so that none would count.
+/// California state holidays. Omits Lunar New Year and Diwali, which follow lunar calendars, and
+/// Good Friday, which is a holiday for only three hours. None of them is a federal holiday, so none
+/// would affect a deadline.
 pub static CALIFORNIA: Holidays = Holidays {
     name: "California",
     citation: "Gov. Code 6700, 6701; Civ. Code 7",
@@ -207,7 +200,7 @@ pub static CALIFORNIA: Holidays = Holidays {
             Day::Last(5, Weekday::Monday),
             Moved::No,
         ),
-        // Gov. Code 6701 doesn't name it among those that move.
+        // Gov. Code 6701 does not list Juneteenth among the holidays that move.
         holiday("Juneteenth", Day::Date(6, 19), Moved::No),
         holiday("July 4", Day::Date(7, 4), Moved::FromSunday),
         holiday(
@@ -232,15 +225,16 @@ pub static CALIFORNIA: Holidays = Holidays {
     ],
 };
 
-/// Business days in California: Monday to Friday, but not what both the United States and California keep.
+/// Business days in California: Monday to Friday, except days that are both federal and California
+/// holidays.
 pub static CALIFORNIA_BUSINESS: Calendar = Calendar {
     name: "Monday to Friday, excluding days that are both federal and California holidays",
     weekend: WEEKEND,
     holidays: &[&US_FEDERAL, &CALIFORNIA],
 };
 
-/// Monday to Friday, holidays included: for laws that count working days in places whose holidays aren't known here.
-/// Periods end earlier than by a calendar that has them.
+/// Monday to Friday, including holidays. Used for jurisdictions whose holidays are not modeled,
+/// which errs toward earlier deadlines.
 pub static WEEKDAYS: Calendar = Calendar {
     name: "Monday to Friday, holidays included",
     weekend: WEEKEND,

@@ -1,10 +1,11 @@
-//! The deadlines of one request, and their extension.
+//! Computes and extends the deadlines of one request, and selects the governing regime.
 //!
-//! Owns the arithmetic: which day is the last, when it ends, which of several regimes governs. Never: reads a clock;
-//! gives a deadline that some reading of a regime's law calls late (`docs/deadlines.md`).
+//! A computed deadline is never late under any interpretation of a regime's law (see
+//! `docs/deadlines.md`).
 //!
-//! A deadline is the last second of its last day. A last day on a weekend or holiday is left where it is, although
-//! several laws let the period end on the next working day: which days these are differs from place to place.
+//! A deadline is the last second of the period's last day. A last day on a weekend or holiday is
+//! not moved. Several laws allow moving it to the next working day, but working days differ from
+//! place to place.
 
 use jiff::civil::Date;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
@@ -16,142 +17,120 @@ use super::regimes::rules;
 use super::rules::{Kind, Period, Rules, Scope, Unit};
 use domicile_api::rights_workflow::Regime;
 
-/// The deadlines of a request.
+/// The legal deadlines of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Clocks {
-    /// When it was received: every period is counted from here.
+    /// The time of receipt, from which all periods are counted.
     pub received: Timestamp,
-    /// Until when its receipt is to be confirmed; never later than `answer_by`. Absent: no regime asks for it.
+    /// The deadline for acknowledging receipt, never later than `answer_by`. `None` if no regime
+    /// requires an acknowledgment.
     pub acknowledge_by: Option<Timestamp>,
-    /// The regime that asks for confirmation first.
+    /// The regime with the earliest acknowledgment deadline.
     pub acknowledge_governing: Option<Regime>,
-    /// Until when it is to be answered, unless extended.
+    /// The initial response deadline, before any extension.
     pub answer_by: Timestamp,
-    /// The regime whose answer is due first.
+    /// The regime with the earliest response deadline.
     pub governing: Regime,
-    /// How it may be extended. Absent: it can't be.
+    /// `None` if the deadline cannot be extended.
     pub extension: Option<Extendable>,
-    /// Until when it was extended.
+    /// The extended response deadline, once an extension has been recorded.
     pub extended_to: Option<Timestamp>,
-    /// For a deletion: what it reaches, and the regime that reaches so far.
+    /// For a deletion request, the widest scope and the regime that requires it.
     pub deletion: Option<(Scope, Regime)>,
 }
 
 impl Clocks {
-    /// Until when it is to be answered, as things are.
+    /// Returns the response deadline, including any extension.
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
         self.extended_to.unwrap_or(self.answer_by)
     }
 }
 
-/// How the answer may be put off, once.
+/// The one-time extension that is available for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Extendable {
-    /// To when.
+    /// The response deadline after the extension.
     pub to: Timestamp,
-    /// Until when the person must have been told, and that been logged.
+    /// The deadline for notifying the data subject and for recording that notice.
     pub notice_by: Timestamp,
-    /// The regime that doesn't let it be put off further.
+    /// The regime that limits the extension.
     pub governing: Regime,
-    /// Where that regime's limit is written.
+    /// The legal source of that limit.
     pub citation: &'static str,
 }
 
-/// Why there are no clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoClocks {
-    /// Nothing to count by.
     #[error("no regime is specified: specify at least one, because it determines the deadlines")]
     NoRegime,
-    /// No right.
     #[error("none of the specified regimes grants a right to {kind}: specify a regime that does")]
     NoRight {
-        /// To what.
         kind: Kind,
     },
-    /// Beyond the end of time.
+    /// A deadline falls outside the supported date range.
     #[error(
         "failed to calculate the deadlines under {regime} from {received}: the date is out of range"
     )]
     OutOfRange {
-        /// Under which regime.
         regime: &'static str,
-        /// From when.
         received: Timestamp,
     },
-    /// Can't be, unless this program was built without its time zones.
+    /// Occurs only if the binary was built without the bundled time zone database.
     #[error("time zone {0} is missing from the bundled time zone database")]
     NoZone(&'static str),
 }
 
-/// Why a request isn't extended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ExtensionRefusal {
-    /// Once is all.
     #[error(
         "the deadline was already extended to {to} and can be extended only once: respond by that date"
     )]
     Twice {
-        /// To when.
         to: Timestamp,
     },
-    /// The law has none.
     #[error("the deadline cannot be extended under {regime}: respond by {answer_by}")]
     Never {
-        /// Under which regime.
         regime: &'static str,
-        /// Until when.
         answer_by: Timestamp,
     },
-    /// Nobody can be told of it before.
     #[error(
         "the extension notice is dated {notice}, before the request was received ({received}): correct the time of the notice"
     )]
     BeforeReceipt {
-        /// When the person is said to have been told.
         notice: Timestamp,
-        /// When the request came.
         received: Timestamp,
     },
-    /// Will be is not has been.
     #[error(
         "the extension notice is dated {notice}, which is in the future (the current time is {now}): notify the data subject first, then \
          record the extension"
     )]
     Ahead {
-        /// When the person is said to have been told.
         notice: Timestamp,
-        /// What the time is.
         now: Timestamp,
     },
-    /// Told too late.
     #[error(
         "the data subject was notified at {notice}, after the initial response period ended at {notice_by}. An extension is valid only \
          if the data subject is notified of it, with the reason, within the initial period. The response is overdue"
     )]
     Late {
-        /// When the person was told.
         notice: Timestamp,
-        /// Until when they had to be.
         notice_by: Timestamp,
     },
-    /// Told in time, it is said afterwards.
+    /// The notice is dated within the initial period, but was recorded after that period ended.
     #[error(
         "the extension notice dated {notice} was not recorded in Domicile before the initial response period ended at {notice_by} (the \
          current time is {now}). A backdated notice is not accepted as evidence. The response is overdue"
     )]
     LoggedLate {
-        /// When the person is said to have been told.
         notice: Timestamp,
-        /// Until when that had to be logged.
         notice_by: Timestamp,
-        /// What the time is.
         now: Timestamp,
     },
 }
 
-/// The rules of the regimes that give a right to `kind`, each once, in their order.
+/// Returns the rules of the regimes that grant a right to `kind`, deduplicated and in `Regime`
+/// order.
 pub(super) fn granting(regimes: &[Regime], kind: Kind) -> Result<Vec<&'static Rules>, NoClocks> {
     if regimes.is_empty() {
         return Err(NoClocks::NoRegime);
@@ -168,11 +147,11 @@ pub(super) fn granting(regimes: &[Regime], kind: Kind) -> Result<Vec<&'static Ru
     Ok(granting)
 }
 
-/// The deadlines of a request. Of several regimes the earliest deadline holds for each clock, and the widest deletion;
-/// a regime that doesn't give a right to this kind of request has no say.
+/// Computes the deadlines of a request.
 ///
-/// # Errors
-/// If no regime is named, none gives a right to this kind of request, or a deadline would be beyond the year 9999.
+/// With several regimes, the earliest of each deadline and the widest deletion scope apply. Regimes
+/// that grant no right to `kind` are ignored. Fails if no regime remains, or if a deadline would
+/// fall after the year 9999.
 pub fn clocks(regimes: &[Regime], kind: Kind, received: Timestamp) -> Result<Clocks, NoClocks> {
     let regimes = granting(regimes, kind)?;
     let limits = regimes
@@ -180,13 +159,13 @@ pub fn clocks(regimes: &[Regime], kind: Kind, received: Timestamp) -> Result<Clo
         .map(|rules| Limits::of(rules, kind, received))
         .collect::<Result<Vec<_>, _>>()?;
 
-    // Of two that end alike, the one that can't be put off governs, then the one that is listed first: the answer
-    // doesn't depend on their order in a request.
+    // Ties go to the regime with the earliest extended deadline, then to the first in `Regime`
+    // order, so the result does not depend on the order of `regimes`.
     let answer = limits
         .iter()
         .min_by_key(|l| (l.answer, l.extended, l.rules.regime))
         .ok_or(NoClocks::NoRegime)?;
-    // What the others would grant doesn't help: a regime without extension holds for the same answer.
+    // One response must satisfy all regimes, so the strictest one limits the extension.
     let extended = limits
         .iter()
         .min_by_key(|l| (l.extended, l.rules.regime))
@@ -203,14 +182,15 @@ pub fn clocks(regimes: &[Regime], kind: Kind, received: Timestamp) -> Result<Clo
 
     Ok(Clocks {
         received,
-        // A confirmation after the answer would confirm nothing.
+        // An acknowledgment after the response would be pointless.
         acknowledge_by: acknowledge.map(|(by, _)| by.min(answer.answer)),
         acknowledge_governing: acknowledge.map(|(_, regime)| regime),
         answer_by: answer.answer,
         governing: answer.rules.regime,
         extension: (extended.extended > answer.answer).then(|| Extendable {
             to: extended.extended,
-            // Told by then, they are told within the first period of every regime: all others end later.
+            // This is the earliest initial deadline, so a notice by then is timely under every
+            // regime.
             notice_by: answer.answer,
             governing: extended.rules.regime,
             citation: extended
@@ -223,11 +203,11 @@ pub fn clocks(regimes: &[Regime], kind: Kind, received: Timestamp) -> Result<Clo
     })
 }
 
-/// The clocks with the answer put off as far as the law lets it be. For a request that was extended before, set
-/// `extended_to` first.
+/// Returns the deadlines with the response deadline extended as far as the law allows.
 ///
-/// # Errors
-/// If it was extended before, can't be extended, or the person wasn't told, or that wasn't logged, in time.
+/// For a request that was already extended, the caller must set `extended_to` first. Fails if the
+/// request was already extended or cannot be extended, or if the notice to the data subject was not
+/// given and recorded in time.
 pub fn extend(
     clocks: &Clocks,
     notice_given_at: Timestamp,
@@ -269,12 +249,12 @@ pub fn extend(
     })
 }
 
-/// What one regime asks.
+/// The deadlines under a single regime.
 struct Limits {
     rules: &'static Rules,
     acknowledge: Option<Timestamp>,
     answer: Timestamp,
-    /// With an extension, if there is one.
+    /// The extended deadline. Equals `response` if the regime allows no extension.
     extended: Timestamp,
 }
 
@@ -305,14 +285,15 @@ impl Limits {
     }
 }
 
-/// From the program, not from the image's files: a scratch image has none, and two nodes' may differ.
+/// Loads a time zone from the bundled database. System files are not used because a scratch image
+/// has none, and they may differ between nodes.
 pub(super) fn zone(name: &'static str) -> Result<TimeZone, NoClocks> {
     TimeZoneDatabase::bundled()
         .get(name)
         .map_err(|_| NoClocks::NoZone(name))
 }
 
-/// The last day of a period.
+/// Returns the last day of a period, or `None` if it is out of range.
 pub(super) fn last_day(received: Date, period: Period) -> Option<Date> {
     let whole = match period.unit {
         Unit::BusinessDays(calendar) => {
@@ -328,7 +309,7 @@ pub(super) fn last_day(received: Date, period: Period) -> Option<Date> {
     }
 }
 
-/// The last second of a day. Where midnight comes twice or not at all, the earlier end.
+/// Returns the last second of `day`. If midnight is repeated or skipped, the earlier end applies.
 fn end_of(day: Date, zone: &TimeZone) -> Option<Timestamp> {
     let midnight = day.tomorrow().ok()?.at(0, 0, 0, 0);
     let next = zone.to_timestamp(midnight).ok()?;

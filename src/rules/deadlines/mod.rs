@@ -1,17 +1,18 @@
-//! Regimes, clocks and calendars: until when a request must be acknowledged and answered.
+//! Computes the legal deadlines for acknowledging and responding to privacy requests.
 //!
-//! - [`mod@rules`]: what a regime is made of
-//! - [`regimes`]: the regimes, as data, each clock with its citation
-//! - [`calendar`]: business days and holidays by rule
-//! - [`mod@clocks`]: the deadlines of one request, and their extension
-//! - [`proof`]: whether a person may be asked for proof
-//! - [`mod@year`]: when a year begins and ends under a law
+//! - [`mod@rules`]: the types that describe a regime (a privacy law)
+//! - [`regimes`]: the data of each regime, with citations
+//! - [`calendar`]: business days and holidays
+//! - [`mod@compute_deadlines`]: the deadlines of one request, and their extension
+//! - [`identity_verification`]: whether a data subject may be asked to prove their identity
+//! - [`mod@calendar_year`]: dates and calendar years in a regime's time zone
 //!
-//! Pure: never reads a clock and never does I/O; the time-zone database is part of the program, so every replica
-//! gives the same answer whatever its image holds.
+//! The time zone database is bundled into the binary, so all replicas compute the same deadlines
+//! regardless of their image.
 //!
-//! Where a law can be read in more than one way, the reading that ends first is taken: a deadline that is a day too
-//! early costs nothing, one that is a day too late is a breach. `docs/deadlines.md` says which readings these are.
+//! Where a law is ambiguous, the interpretation with the earliest deadline applies: a deadline that
+//! is a day early is harmless, but one that is a day late is a breach. `docs/deadlines.md` lists
+//! these interpretations.
 
 pub mod calendar;
 pub mod clocks;

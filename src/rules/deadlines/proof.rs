@@ -1,16 +1,14 @@
-//! Whether a person may be asked for proof.
-//!
-//! Owns which of several regimes decides that. Never: says what a law is ([`super::regimes`] does).
+//! Decides whether a data subject may be asked to prove their identity, given the regimes of a
+//! request.
 
 use super::clocks::{NoClocks, granting};
 use super::rules::{Kind, Verification};
 use domicile_api::rights_workflow::Regime;
 
-/// What may be asked of the person, and by which regime: the strictest of several holds, since an answer to the person
-/// is one answer.
+/// Returns the strictest verification rule, and the regime that imposes it. The strictest rule
+/// applies because one response must satisfy all regimes.
 ///
-/// # Errors
-/// If no regime is named, or none gives a right to this kind of request.
+/// Fails if no regime grants a right to `kind`.
 pub fn verification(regimes: &[Regime], kind: Kind) -> Result<(Verification, Regime), NoClocks> {
     granting(regimes, kind)?
         .iter()
@@ -19,8 +17,8 @@ pub fn verification(regimes: &[Regime], kind: Kind) -> Result<(Verification, Reg
         .ok_or(NoClocks::NoRegime)
 }
 
-/// Whether a request may wait for a person's approval. Not if any regime forbids to ask for proof: opting out under
-/// the CCPA waits for nobody (11 CCR 7060(b)).
+/// Returns whether a request may be held for manual approval. It may not if any regime forbids
+/// identity verification, as the CCPA does for opt-outs (11 CCR 7060(b)).
 #[must_use]
 pub fn needs_approval_allowed(regimes: &[Regime], kind: Kind) -> bool {
     matches!(verification(regimes, kind), Ok((v, _)) if v != Verification::Never)

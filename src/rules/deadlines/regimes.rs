@@ -1,12 +1,11 @@
-//! The regimes, as data: each clock with its citation, and what is uncertain about it.
+//! The data of all supported regimes: time limits, citations and caveats. This is not legal advice.
 //!
-//! Owns what the laws say, as far as this program acts on it; `docs/deadlines.md` and `docs/privacy-laws.md` show the same to
-//! people, and tests hold them together. Never: computes anything. It is not legal advice.
-//! Another law needs a value of `Regime` in `domicile_api::rights_workflow`, too.
+//! `docs/deadlines.md` and `docs/privacy-laws.md` present the same data, and tests keep them in
+//! sync. A new law also needs a `Regime` variant in `domicile_api::rights_workflow`.
 //!
-//! - `california`: its two laws, which differ from all others
-//! - `states`: other states of the United States
-//! - `americas`, `asia_pacific`, `europe`: the rest, by continent
+//! - `california`: the CCPA and the Delete Act, which differ from all other laws
+//! - `us_states`: the other US states
+//! - `americas`, `asia_pacific`, `europe`: the remaining jurisdictions
 
 mod americas;
 mod asia_pacific;
@@ -18,7 +17,7 @@ use super::calendar::FirstDay;
 use super::rules::{Clock, Extension, Kind, Period, Proof, Rules, Unit, Verification, Zones};
 use domicile_api::rights_workflow::Regime;
 
-/// The rules of a regime.
+/// Returns the rules of a regime.
 #[must_use]
 pub fn rules(regime: Regime) -> &'static Rules {
     match regime {
@@ -63,7 +62,7 @@ pub fn rules(regime: Regime) -> &'static Rules {
     }
 }
 
-/// Every regime, in the order of their listing.
+/// All regimes, in the order of the `Regime` enum.
 pub static ALL: [&Rules; 38] = [
     &california::US_CA_CCPA,
     &california::US_CA_DELETE_ACT,
@@ -123,7 +122,7 @@ const fn from_receipt(amount: u16, unit: Unit) -> Period {
     }
 }
 
-/// So many days after the receipt.
+/// Returns a time limit in calendar days, starting on the day after receipt.
 const fn days(amount: u16, citation: &'static str) -> Clock {
     Clock {
         period: after_receipt(amount, Unit::CalendarDays),
@@ -131,7 +130,8 @@ const fn days(amount: u16, citation: &'static str) -> Clock {
     }
 }
 
-/// So many days after the receipt, the first period included.
+/// Returns an extension to a total of `amount` calendar days after receipt, including the initial
+/// period.
 const fn days_in_all(amount: u16, citation: &'static str) -> Option<Extension> {
     Some(Extension {
         in_all: after_receipt(amount, Unit::CalendarDays),
@@ -139,7 +139,7 @@ const fn days_in_all(amount: u16, citation: &'static str) -> Option<Extension> {
     })
 }
 
-/// Proof may be asked for, whatever is requested.
+/// Returns a rule that allows identity verification for every kind of request.
 const fn proof(citation: &'static str) -> Proof {
     Proof {
         requests: Verification::Allowed,

@@ -1,6 +1,8 @@
-//! What a regime is made of: periods, what may be extended, what may be asked of the person, how far deletion goes.
+//! The types that describe a regime: time limits, extensions, identity verification and deletion
+//! scope.
 //!
-//! Owns the types. Never: says what a law is ([`super::regimes`] does), or counts days ([`mod@super::clocks`] does).
+//! The data of each law is in [`super::regimes`], and the date arithmetic is in
+//! [`mod@super::compute_deadlines`].
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -8,22 +10,23 @@ use std::fmt;
 use super::calendar::{Calendar, FirstDay};
 use domicile_api::rights_workflow::Regime;
 
-/// What a person asks for. Here rather than with requests, since laws tell rights apart before there are requests.
+/// The kind of a privacy request. Defined here because the laws distinguish between these rights.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
-    /// Erase what is held of me.
+    /// Erasure of the data subject's data.
     Deletion,
-    /// Tell me what is held of me.
+    /// A data subject access request (DSAR).
     Access,
-    /// Correct what is held of me.
+    /// Rectification of the data subject's data.
     Correction,
-    /// Don't sell or share it; where a law knows no sale, I object to its use.
+    /// Opt-out of sale or sharing. Under laws with no concept of sale, an objection to processing.
     OptOut,
 }
 
 impl Kind {
-    /// Whether a person must carry it out, since no worker can: only they know what is right, or what is sold.
+    /// Returns whether staff must fulfill the request, because a worker cannot know which data is
+    /// correct or what is sold.
     #[must_use]
     pub fn is_by_hand(self) -> bool {
         match self {
@@ -44,25 +47,20 @@ impl fmt::Display for Kind {
     }
 }
 
-/// What periods are counted in.
 #[derive(Clone, Copy, Debug)]
 pub enum Unit {
-    /// Days, whatever they are.
     CalendarDays,
-    /// Calendar months: to the same date, or to the last day of a month that doesn't have it.
+    /// Calendar months. The period ends on the same day of the month, or on the last day of a
+    /// shorter month.
     Months,
-    /// Days on which business is done.
     BusinessDays(&'static Calendar),
 }
 
 /// A period of time, counted from the receipt of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Period {
-    /// How many.
     pub amount: u16,
-    /// Of what.
     pub unit: Unit,
-    /// Beginning when.
     pub first: FirstDay,
 }
 
@@ -78,60 +76,51 @@ impl fmt::Display for Period {
     }
 }
 
-/// A period that a law sets, and where.
+/// A statutory period and its legal source.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// How long.
     pub period: Period,
-    /// Where that is written.
     pub citation: &'static str,
 }
 
-/// How far the answer may be put off: once, and only if the person is told, with the reason, before the first period
-/// ends. Every law here asks for that, so it isn't data.
+/// The limit for extending the response deadline.
+///
+/// Every supported law allows only one extension, and only if the data subject is notified of it,
+/// with the reason, within the initial period. These conditions are therefore not part of the data.
 #[derive(Clone, Copy, Debug)]
 pub struct Extension {
-    /// All the time there is with it, counted from the receipt.
+    /// The total period from receipt, including the initial period.
     pub in_all: Period,
-    /// Where that is written.
     pub citation: &'static str,
 }
 
-/// Another clock than `answer`, for some kinds of request.
+/// Time limits that replace a regime's defaults for some kinds of request.
 #[derive(Clone, Copy, Debug)]
 pub struct Apart {
-    /// Which kinds.
     pub kinds: &'static [Kind],
-    /// Until when these are answered.
     pub answer: Clock,
-    /// How far that may be put off.
     pub extension: Option<Extension>,
 }
 
-/// Whether a person may be asked to prove who they are before a request is carried out. The strictest is least.
+/// Whether a data subject may be asked to prove their identity before a request is fulfilled.
+/// Ordered from strictest to most permissive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verification {
-    /// Not at all.
     Never,
-    /// Only where there is reasonable doubt.
     OnDoubt,
-    /// Yes.
     Allowed,
 }
 
-/// Whether proof may be asked for, and where that is written.
+/// A regime's rule on identity verification, and its legal source.
 #[derive(Clone, Copy, Debug)]
 pub struct Proof {
-    /// For deletion, access and correction.
+    /// Applies to deletion, access and correction requests.
     pub requests: Verification,
-    /// For opting out.
     pub opt_out: Verification,
-    /// Where that is written.
     pub citation: &'static str,
 }
 
 impl Proof {
-    /// For one kind of request.
     #[must_use]
     pub fn of(&self, kind: Kind) -> Verification {
         match kind {
@@ -141,78 +130,73 @@ impl Proof {
     }
 }
 
-/// What a deletion reaches. The widest is greatest.
+/// The data that a deletion must cover. Ordered from narrowest to widest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
-    /// What was collected from the person.
+    /// Data collected from the data subject.
     FromThePerson,
-    /// What is held about the person, from whatever source.
+    /// All data held about the data subject, from any source.
     AboutThePerson,
-    /// That, what was inferred from it, and whatever of it comes back later.
+    /// All data held about the data subject, including inferences and data that is acquired again
+    /// later.
     AboutThePersonForGood,
 }
 
-/// What a deletion reaches, and where that is written.
+/// A regime's deletion scope, and its legal source.
 #[derive(Clone, Copy, Debug)]
 pub struct Deletion {
-    /// What it reaches.
     pub scope: Scope,
-    /// Where that is written.
     pub citation: &'static str,
 }
 
-/// Where days begin and end. One zone, or the two edges of a law's territory: a request is received on the day that it
-/// is in the west, where the date is the older one, and the last day ends when it does in the east, where it ends
-/// first. Whichever zone inside a controller's clocks are in, their day doesn't end before that.
+/// The time zones in which a regime's days are counted.
+///
+/// If a jurisdiction spans several zones, the date of receipt is taken in the westernmost zone,
+/// where the date is earliest, and the last day ends in the easternmost zone, where it ends first.
+/// The deadline is then not late in any zone in which a controller may be located.
 #[derive(Clone, Copy, Debug)]
 pub struct Zones {
-    /// The zone that says on which day a request was received.
+    /// The zone that determines the date of receipt.
     pub received_in: &'static str,
     /// The zone in which the last day ends.
     pub ends_in: &'static str,
 }
 
-/// A regime.
+/// The rules of one regime (a privacy law).
 #[derive(Clone, Copy, Debug)]
 pub struct Rules {
-    /// Which.
     pub regime: Regime,
-    /// Its id, as in `spec.regimes`.
+    /// The ID used in `spec.regimes`.
     pub id: &'static str,
-    /// Where it holds, as people look for it.
+    /// The display name of the jurisdiction.
     pub place: &'static str,
-    /// The law's name.
     pub title: &'static str,
-    /// The kinds of request that it gives a person a right to.
+    /// The kinds of request to which the law grants a right.
     pub grants: &'static [Kind],
-    /// Until when a request is answered.
+    /// The default time limit for responding.
     pub answer: Clock,
-    /// How far `answer` may be put off.
+    /// The limit for extending `response`.
     pub extension: Option<Extension>,
-    /// The kinds of request that have other clocks, each kind once.
+    /// Time limits for specific kinds of request. Each kind appears at most once.
     pub apart: &'static [Apart],
-    /// Until when the receipt of a request other than opting out is confirmed.
+    /// The time limit for acknowledging receipt. Does not apply to opt-outs.
     pub acknowledge: Option<Clock>,
-    /// What may be asked of the person.
     pub proof: Proof,
-    /// What deletion reaches.
     pub deletion: Deletion,
-    /// Where days begin and end.
     pub zones: Zones,
-    /// How days are counted, and where that is written.
+    /// How days are counted, with the legal source.
     pub counting: &'static str,
-    /// What is uncertain about the above, and which reading was taken.
+    /// What is uncertain about these rules, and which interpretation was chosen.
     pub uncertain: Option<&'static str>,
 }
 
 impl Rules {
-    /// The clock by which a kind of request is answered.
+    /// Returns the time limit for responding to a request of this kind.
     #[must_use]
     pub fn answer_to(&self, kind: Kind) -> Clock {
         self.apart(kind).map_or(self.answer, |apart| apart.answer)
     }
 
-    /// How far the answer to a kind of request may be put off.
     #[must_use]
     pub fn extension_of(&self, kind: Kind) -> Option<Extension> {
         self.apart(kind)
@@ -223,7 +207,7 @@ impl Rules {
         self.apart.iter().find(|apart| apart.kinds.contains(&kind))
     }
 
-    /// The clock by which the receipt of a kind of request is confirmed.
+    /// Returns the time limit for acknowledging a request of this kind, if there is one.
     #[must_use]
     pub fn acknowledgement_of(&self, kind: Kind) -> Option<Clock> {
         match kind {

@@ -1,6 +1,9 @@
-//! `examples`: requests with their dates, counted apart. `golden`: the program counts them alike, and what else has one
-//! right answer. `properties`: what holds for every instant and every choice of regimes. `document`: docs/deadlines.md and
-//! docs/privacy-laws.md say what the data say.
+//! Tests of the deadline computation.
+//!
+//! - `examples`: requests with independently computed deadlines
+//! - `golden`: checks against those examples and other known values
+//! - `properties`: invariants for any time of receipt and any set of regimes
+//! - `docs_sync`: checks that `docs/deadlines.md` and `docs/privacy-laws.md` match the data
 
 mod document;
 mod examples;
@@ -19,7 +22,7 @@ fn regimes() -> Vec<Regime> {
     ALL.iter().map(|rules| rules.regime).collect()
 }
 
-/// An instant said as people of a place say it: `2026-01-31T12:00[Europe/Berlin]`.
+/// Parses a local time with its zone, such as `2026-01-31T12:00[Europe/Berlin]`.
 fn at(local: &str) -> Timestamp {
     local.parse::<Zoned>().unwrap().timestamp()
 }

@@ -1,6 +1,6 @@
-//! When days and years begin where a law holds: for letters, and for reports on a year.
+//! Dates and calendar years in a regime's time zone, for letters and annual reports.
 //!
-//! Owns in whose time that is: a request is received on the day that it is in the law's west, as for its deadline.
+//! Like the deadlines, these use the westernmost time zone of the jurisdiction.
 
 use std::ops::Range;
 
@@ -14,7 +14,8 @@ use super::clocks::{clocks, zone};
 use super::regimes::{ALL, rules};
 use super::rules::{Kind, Rules};
 
-/// The day on which a request was received, as the law counts it by which it is due. `laws`: their ids. None that is known here: in UTC.
+/// Returns the date of receipt in the time zone of the governing regime. Uses UTC if none of
+/// `regime_ids` is known and applicable.
 #[must_use]
 pub fn received_on(laws: &[String], kind: Kind, received: Timestamp) -> Date {
     let known = ALL.iter().filter(|law| laws.iter().any(|id| id == law.id));
@@ -26,14 +27,15 @@ pub fn received_on(laws: &[String], kind: Kind, received: Timestamp) -> Date {
     zone.unwrap_or(TimeZone::UTC).to_datetime(received).date()
 }
 
-/// The calendar year that it is.
+/// Returns the calendar year of `at` in the regime's time zone.
 #[must_use]
 pub fn year_of(law: &Rules, at: Timestamp) -> i16 {
     let zone = zone(law.zones.received_in).unwrap_or(TimeZone::UTC);
     zone.to_datetime(at).year()
 }
 
-/// From the first moment of a calendar year to that of the next one. None: there is no such year.
+/// Returns the half-open time range of a calendar year in the regime's time zone, or `None` if the
+/// year is out of range.
 #[must_use]
 pub fn year(law: &Rules, year: i16) -> Option<Range<Timestamp>> {
     let zone = zone(law.zones.received_in).ok()?;
@@ -51,7 +53,7 @@ mod tests {
     use crate::deadlines::rules;
     use domicile_api::rights_workflow::Regime;
 
-    /// As the desk files what came by letter.
+    /// The desk submits requests that arrived by letter with such timestamps.
     #[test]
     fn a_day_that_was_written_down_stays_that_day() {
         for (law, at) in [
@@ -75,7 +77,7 @@ mod tests {
         }
     }
 
-    /// The ledger keeps the hour in which a request was received, and nothing finer.
+    /// The ledger keeps the time of receipt only to the hour.
     #[test]
     fn every_year_begins_at_a_full_hour() {
         for law in ALL {

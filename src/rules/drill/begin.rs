@@ -1,6 +1,7 @@
-//! Whether a drill may begin: nothing is broken that isn't whole.
+//! Checks the preconditions for starting a drill.
 //!
-//! Pure. Never: takes what isn't known yet for good.
+//! A fault is injected only into a fully healthy store. State that is not yet known blocks the
+//! start.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,27 +18,28 @@ use super::copies::{absent, condition, primary, projected_late, resting_on, says
 use super::victims;
 use crate::whatif::instance_of;
 
-/// Whoever must answer people so soon has no time for a drill.
+/// No drill starts if a privacy request is due within this period.
 const DUE_SOON: SignedDuration = SignedDuration::from_hours(48);
 
-/// What is around a store that is to be broken.
+/// The inputs, besides the store itself, that determine whether a drill may start.
 #[derive(Clone, Copy, Debug)]
 pub struct Surroundings<'a> {
     /// The RightsWorkflows of the store's namespace.
     pub workflows: &'a [Arc<RightsWorkflow>],
-    /// Days on which no drill begins: the drill's `spec.except`.
+    /// The days on which no drill starts (`spec.except`).
     pub except: &'a [DayRange],
-    /// What is to be broken.
     pub fault: &'a DrillFault,
-    /// The run that asks, once it has a name: what it has made itself is in nobody's way.
+    /// The name of this run, once it has one. Its own resources do not count as leftovers.
     pub run: Option<&'a str>,
-    /// Names of other runs of which something is left in the cluster: objects with the label `domicile.dev/failover-drill`.
+    /// The names of other runs that still have objects with the label
+    /// `domicile.dev/failover-drill`.
     pub left_over: &'a [String],
-    /// Whether a test restore of the store's backups is under way: a pod whose label `domicile.dev/drill-of` names the store.
+    /// Whether a restore test is running, that is, a pod's `domicile.dev/drill-of` label names the
+    /// store.
     pub test_restore: bool,
 }
 
-/// What is missing before the store may be broken, a sentence each. Empty: it may be.
+/// Returns one message for each unmet precondition. The drill may start if the result is empty.
 #[must_use]
 pub fn to_begin(
     store: &PrivacyDataStore,
@@ -69,7 +71,7 @@ pub fn to_begin(
     missing
 }
 
-/// Whether no drill begins today.
+/// Returns a blocker if `spec.except` covers the current UTC date.
 fn excepted(except: &[DayRange], now: Timestamp) -> Option<String> {
     let today = now.strftime("%Y-%m-%d").to_string();
     let mut all = except.iter();
@@ -80,7 +82,8 @@ fn excepted(except: &[DayRange], now: Timestamp) -> Option<String> {
     ))
 }
 
-/// What of the store isn't as specified. The condition Ready has most of it: an instance that is missing, a rollout, an older release.
+/// Returns the ways in which the store does not match its spec. The `Ready` condition covers most
+/// of them: a missing instance, a rollout, an older release.
 fn not_whole(store: &PrivacyDataStore, status: &PrivacyDataStoreStatus) -> Vec<String> {
     let name = store.name_any();
     let generation = store.metadata.generation;
@@ -91,7 +94,7 @@ fn not_whole(store: &PrivacyDataStore, status: &PrivacyDataStoreStatus) -> Vec<S
     }
     let alone = wanted(store) < 2;
     for kind in [READY, RESIDENT, AVAILABLE, DURABLE] {
-        // What becomes of a single copy is a matter of the forecast.
+        // The forecast handles single-instance stores.
         if kind == DURABLE && alone {
             continue;
         }
@@ -106,7 +109,7 @@ fn not_whole(store: &PrivacyDataStore, status: &PrivacyDataStoreStatus) -> Vec<S
             None => return vec![format!("store {name} has no {kind} condition yet")],
         }
     }
-    // Instances speak for themselves sooner than conditions do.
+    // Instance statuses are updated sooner than conditions.
     let absent = absent(store).into_iter();
     let mut missing: Vec<String> = absent
         .map(|e| format!("instance {} is not ready{}", e.name, says(e)))
@@ -119,7 +122,7 @@ fn not_whole(store: &PrivacyDataStore, status: &PrivacyDataStoreStatus) -> Vec<S
     missing
 }
 
-/// The copies that no commit waits for, though they serve: they have yet to catch up.
+/// Returns a blocker for each standby that is ready but has yet to catch up and become synchronous.
 fn out_of_step(store: &PrivacyDataStore, status: &PrivacyDataStoreStatus) -> Vec<String> {
     let Some(agreed) = &status.configuration else {
         return vec![format!(
@@ -136,13 +139,13 @@ fn out_of_step(store: &PrivacyDataStore, status: &PrivacyDataStoreStatus) -> Vec
         .collect()
 }
 
-/// What is being done to the store, or has been asked for.
+/// Returns a blocker for each requested or running operation on the store.
 fn busy(
     store: &PrivacyDataStore,
     status: &PrivacyDataStoreStatus,
     around: &Surroundings<'_>,
 ) -> Vec<String> {
-    // The operator takes them off when they are done with.
+    // The operator removes these annotations when the operation has finished.
     let asked = [
         labels::PROMOTE,
         labels::ACCEPT_DATA_LOSS,
@@ -177,13 +180,14 @@ fn busy(
     all
 }
 
-/// What is left of earlier drills: two at once would be taken for one.
+/// Returns a blocker for each earlier run that left resources behind, because two runs could not be
+/// told apart.
 fn left_over(
     store: &PrivacyDataStore,
     status: &PrivacyDataStoreStatus,
     around: &Surroundings<'_>,
 ) -> Vec<String> {
-    // A standby may still say what it saw as primary.
+    // Use only the primary's status: a standby may still report what it saw as a former primary.
     let entry = status.instances.iter();
     let entry = entry.filter(|e| Some(e.name.as_str()) == primary(store));
     let databases = entry.flat_map(|e| &e.drills);
@@ -197,7 +201,7 @@ fn left_over(
         .collect()
 }
 
-/// Why people's requests forbid a drill.
+/// Returns a blocker if the workflow's backlog is unknown, or if a request is late or due soon.
 fn requests_in_the_way(workflow: &RightsWorkflow, now: Timestamp) -> Option<String> {
     let name = workflow.name_any();
     let status = workflow.status.as_ref();

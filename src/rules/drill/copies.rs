@@ -1,6 +1,4 @@
-//! How a store's copies are, as its status says.
-//!
-//! Pure.
+//! Helpers that read the status of a store and its workflows for drill decisions.
 
 use std::sync::Arc;
 
@@ -12,12 +10,11 @@ use kube::ResourceExt;
 
 use crate::whatif::instance_of;
 
-/// The condition of that type.
 pub(super) fn condition<'a>(conditions: &'a [Condition], kind: &str) -> Option<&'a Condition> {
     conditions.iter().find(|c| c.type_ == kind)
 }
 
-/// The primary, as the instances have agreed.
+/// Returns the primary from the quorum configuration, or else from `status.primary`.
 pub(super) fn primary(store: &PrivacyDataStore) -> Option<&str> {
     let status = store.status.as_ref()?;
     let agreed = status.configuration.as_ref();
@@ -25,12 +22,11 @@ pub(super) fn primary(store: &PrivacyDataStore) -> Option<&str> {
     agreed.map(instance_of).or(status.primary.as_deref())
 }
 
-/// How many instances the store is to have.
 pub(super) fn wanted(store: &PrivacyDataStore) -> usize {
     usize::try_from(store.spec.instances()).unwrap_or(0)
 }
 
-/// The instances that are to stay and don't serve.
+/// Returns the instances that are not serving, except those that are being removed.
 pub(super) fn absent(store: &PrivacyDataStore) -> Vec<&InstanceStatus> {
     let Some(status) = &store.status else {
         return Vec::new();
@@ -40,32 +36,34 @@ pub(super) fn absent(store: &PrivacyDataStore) -> Vec<&InstanceStatus> {
         .collect()
 }
 
-/// Whether an instance serves. What a dead one said last stands for a while: it doesn't know of the present term.
+/// Returns whether an instance is ready in the current term. A dead instance's last status remains
+/// for a while, but has an older term.
 fn serves(status: &PrivacyDataStoreStatus, entry: &InstanceStatus) -> bool {
     let term = status.configuration.as_ref().map(|c| c.term);
     entry.ready == Some(true) && entry.term >= term
 }
 
-/// Whether as many instances serve as there are to be.
+/// Returns whether the desired number of instances exists and all of them are serving.
 pub(super) fn all_serve(store: &PrivacyDataStore) -> bool {
     let there = store.status.as_ref().map_or(0, |s| s.instances.len());
     there >= wanted(store) && absent(store).is_empty()
 }
 
-/// Which copy is where it may not be. What isn't certain is no reason yet.
+/// Describes a confirmed residency violation. An `Unknown` condition does not count.
 pub(super) fn outside(store: &PrivacyDataStore) -> Option<String> {
     let conditions = &store.status.as_ref()?.conditions;
     let resident = condition(conditions, RESIDENT).filter(|c| c.status == "False")?;
     Some(format!("residency violation: {}", resident.message))
 }
 
-/// What an instance says of itself, for the end of a sentence.
+/// Returns the instance's status message as `: message`, or an empty string.
 pub(super) fn says(entry: &InstanceStatus) -> String {
     let said = entry.message.as_deref().filter(|m| !m.is_empty());
     said.map_or_else(String::new, |m| format!(": {m}"))
 }
 
-/// The workflows whose requests are kept in the store, or which erase from it. Nobody asks the twin of a drill in earnest.
+/// Returns the workflows that keep their ledger in the store or erase from it. Excludes shadow
+/// workflows, which have no real requests.
 pub(super) fn resting_on<'a>(
     store: &'a PrivacyDataStore,
     workflows: &'a [Arc<RightsWorkflow>],
@@ -79,7 +77,7 @@ pub(super) fn resting_on<'a>(
     all.filter(move |w| w.spec.ledger_ref.name == store.name_any() || named(w))
 }
 
-/// Requests that will miss their legal deadline.
+/// Returns the number of requests that are projected to miss their legal deadline.
 pub(super) fn projected_late(workflow: &RightsWorkflow) -> i64 {
     let backlog = workflow.status.as_ref().and_then(|s| s.backlog.as_ref());
     backlog.map_or(0, |b| b.projected_late)

@@ -1,6 +1,4 @@
-//! When a drill with a schedule is due.
-//!
-//! Pure; what a schedule means is [`crate::schedule`]'s.
+//! Computes when a scheduled drill is next due. The cron syntax is handled by [`crate::schedule`].
 
 use domicile_api::failover_drill::DayRange;
 use jiff::civil::Date;
@@ -9,11 +7,13 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::schedule;
 
-/// When the next run is due: since then, if that isn't later than `now`. `last` is when the run before was due, or when the drill was made;
-/// `within` is the drill's `startWithinMinutes`: a run that was missed for longer isn't made up for.
+/// Returns the time at which the next run is due. If that time is not after `now`, the run is
+/// already due.
 ///
-/// # Errors
-/// If the schedule can't be understood or is never due, with how to write it.
+/// `last` is the due time of the previous run, or the drill's creation time. A run that was missed
+/// by more than `start_window` (`startWithinMinutes`) is skipped.
+///
+/// Fails with a user-facing message if the schedule is invalid or never due.
 pub fn next_due(
     schedule: &str,
     except: &[DayRange],
@@ -35,7 +35,7 @@ pub fn next_due(
     {
         return Ok(missed);
     }
-    // A clock that was set back doesn't bring a run twice.
+    // Start no earlier than `last`, so that a clock that was set back does not repeat a run.
     let mut after = now.max(last);
     while let Some(next) = schedule::next_due(schedule, after)? {
         let Some((_, to)) = excepted(next) else {
@@ -50,7 +50,6 @@ pub fn next_due(
     ))
 }
 
-/// A range of days, read.
 fn days(range: &DayRange) -> Result<(Date, Date), String> {
     let day = |text: &str| {
         text.parse::<Date>().map_err(|_| {
@@ -60,7 +59,7 @@ fn days(range: &DayRange) -> Result<(Date, Date), String> {
     Ok((day(&range.from)?, day(&range.to)?))
 }
 
-/// The last second of a day.
+/// Returns the last second of `day` in UTC.
 fn end_of(day: Date) -> Option<Timestamp> {
     let end = day.at(23, 59, 59, 0).to_zoned(TimeZone::UTC).ok()?;
     Some(end.timestamp())

@@ -1,7 +1,7 @@
-//! What is to be expected of a fault, before it is made.
+//! Predicts whether a store would survive a fault, before the fault is injected.
 //!
-//! Owns the words; the arithmetic is [`crate::whatif`]'s, which `kubectl domicile explain` shows, too.
-//! Pure.
+//! The quorum arithmetic is in [`crate::whatif`], which `kubectl domicile explain` also uses. This
+//! module turns the result into messages.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +15,11 @@ use super::copies::primary;
 use super::{RunEnd, victims};
 use crate::whatif::{Commits, Forecast, Voter, configuration, instance_of, well, what_if};
 
-/// What is to be expected if this is done to the store's primary now: who takes over.
+/// Returns a message that names the instances that could take over if the fault hit the primary
+/// now.
 ///
-/// # Errors
-/// Why it wouldn't end well, in a sentence: nobody could take over, or commits would wait. Then nothing may be broken.
+/// Fails with the reason if no instance could take over or commits would block. The fault must not
+/// be injected in that case.
 pub fn forecast(store: &PrivacyDataStore, fault: &DrillFault) -> Result<String, String> {
     if !store.spec.other_clusters().is_empty() {
         return Err("failover drills are not supported for multi-cluster stores".to_owned());
@@ -61,8 +62,11 @@ pub fn forecast(store: &PrivacyDataStore, fault: &DrillFault) -> Result<String, 
     }
 }
 
-/// How a drill ends that has waited in vain for a good moment, for want of what is `missing`. That a store wouldn't survive even then,
-/// such as one whose standby lags, is what the drill was to find. But not if a person has it stand aside, or the primary is elsewhere.
+/// Returns how a run ends when `blockers` kept it from starting within its start window.
+///
+/// If the store would not survive the fault, for example because its standby lags, that is the
+/// drill's finding. The run is merely skipped if the store is paused or being deleted, or if the
+/// primary is outside the fault's zone or region.
 #[must_use]
 pub fn waited_in_vain(
     store: &PrivacyDataStore,
@@ -79,13 +83,13 @@ pub fn waited_in_vain(
     }
 }
 
-/// Whether a person deletes it, or has it left alone.
 fn stands_aside(store: &PrivacyDataStore) -> bool {
     let paused = store.annotations().get(labels::PAUSE);
     store.metadata.deletion_timestamp.is_some() || paused.is_some_and(|value| value == "true")
 }
 
-/// Who could take over from the primary, the likely one first; not those who are hit as well.
+/// Returns the instances that could replace the primary, most likely first. Excludes those that the
+/// fault affects.
 fn successors(
     store: &PrivacyDataStore,
     agreed: &Configuration<Voter>,
@@ -110,18 +114,17 @@ fn successors(
     names.collect()
 }
 
-/// Whether a voter is one of these instances.
 fn is_of(voter: &str, instances: &[String]) -> bool {
     instances.iter().any(|name| name == instance_of(voter))
 }
 
-/// The voters that are well, the witness included.
+/// Returns the healthy voters, including the witness.
 fn alive(store: &PrivacyDataStore, agreed: &Configuration<Voter>) -> BTreeSet<Voter> {
     let status = store.status.as_ref();
     well(agreed, status.map_or(&[], |s| &s.instances), true)
 }
 
-/// Why no other copy may be primary.
+/// Explains why no other instance can become primary.
 fn nobody(
     store: &PrivacyDataStore,
     agreed: &Configuration<Voter>,
@@ -141,7 +144,7 @@ fn nobody(
     let region = primary.and_then(|e| e.region.as_deref()).unwrap_or("?");
     let policy = &store.spec.residency_policy_ref.name;
     let closer = match fault.kind {
-        // It would be lost, too.
+        // Another instance in the same region would be lost too.
         FaultKind::RegionLost => "Permit".to_owned(),
         _ => format!("Place another instance in {region}, or permit"),
     };

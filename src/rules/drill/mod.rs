@@ -1,10 +1,19 @@
-//! Every decision of a failover drill.
+//! The decision logic of failover drills. The operator's drill controller calls these functions and
+//! acts on the results.
 //!
-//! Owns the questions in the order in which they come: when it is due ([`next_due`]), whether it may begin ([`to_begin`]) and how it ends
-//! if it never may ([`waited_in_vain`]), whether the store would survive ([`forecast`]), whom the fault hits ([`victims`]), whether it must
-//! end early ([`must_end`]), whether the failover is over ([`is_over`]), and how it went ([`verdict`]). `operator::drills` asks them, and
-//! acts. How what is kept of it holds together is in [`reports`].
-//! Never: does I/O, reads a clock, or takes what isn't known for good.
+//! In the order of a run:
+//!
+//! - [`next_due`]: when the next run is due
+//! - [`start_blockers`]: what prevents the run from starting, and [`end_after_start_timeout`] if it
+//!   never can
+//! - [`forecast()`]: whether the store would survive the fault
+//! - [`affected_instances()`]: which instances the fault hits
+//! - [`abort_reason`]: whether the run must end early
+//! - [`is_failover_complete`]: whether the store has recovered
+//! - [`verdict()`]: the result
+//! - [`reports`]: the signed chain of reports
+//!
+//! Unknown state is never treated as healthy.
 
 mod begin;
 mod copies;

@@ -1,8 +1,7 @@
-//! The signed reports of a drill: how one is bound to the one before, and how a file of them is checked.
+//! The export format and verification of a drill's signed, hash-chained reports.
 //!
-//! Owns the payload's type, the link (each names the digest of the one before) and the file. They are signed with the key of the
-//! attestations, in the same envelope.
-//! Never reads a clock.
+//! Each report contains the digest of the previous one. Reports are signed with the same key and in
+//! the same DSSE envelope as attestations.
 
 use std::collections::BTreeMap;
 
@@ -14,25 +13,25 @@ use crate::residency::attestation::chain::{
 };
 use crate::residency::attestation::seal::{Envelope, NamedKey, PublicKey};
 
-/// DSSE's `payloadType` of a drill's report.
+/// The DSSE `payloadType` of a drill report.
 pub const PAYLOAD_TYPE: &str = "application/vnd.domicile.drill-report.v1+json";
-/// The format of a file of reports.
+/// The format identifier of a [`ReportFile`].
 pub const FORMAT: &str = "domicile.dev/drill-reports.v1";
 
-/// Reports of one drill, one behind the other, with the keys that they are signed with.
+/// The exported reports of one drill, with the public keys needed to verify them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReportFile {
     /// Always [`FORMAT`].
     pub format: String,
-    /// The keys with which the reports are signed, and no others, by id.
+    /// Exactly the keys that signed the reports, sorted by ID.
     pub keys: Vec<NamedKey>,
     /// The reports, oldest first.
     pub reports: Vec<Envelope>,
 }
 
 impl ReportFile {
-    /// Of these reports, with those of the keys that they are signed with.
+    /// Creates a file from `reports`, including only those of `keys` that signed a report.
     #[must_use]
     pub fn new(reports: Vec<Envelope>, keys: &BTreeMap<String, PublicKey>) -> Self {
         let used = |id: &String| reports.iter().any(|r| r.keyid() == id);
@@ -48,21 +47,17 @@ impl ReportFile {
     }
 }
 
-/// A report that holds.
+/// A report whose signature and chain link have been verified.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CheckedReport {
-    /// SHA-256 of its payload, in hex: by this the next one names it.
+    /// The hex SHA-256 of the payload, by which the next report refers to this one.
     pub digest: String,
-    /// Id of the key that it is signed with.
     pub key: String,
-    /// What it says.
     pub record: DrillRecord,
 }
 
-/// Checks a whole file: every signature, every link, every number, every key.
-///
-/// # Errors
-/// The first thing that doesn't hold.
+/// Verifies all signatures, links, sequence numbers and keys in a file. Returns the first error
+/// found.
 pub fn verify(file: &ReportFile, known: &KnownElsewhere) -> Result<Vec<CheckedReport>, Broken> {
     if file.format != FORMAT {
         return Err(Broken::File(format!(
@@ -98,7 +93,7 @@ pub fn verify(file: &ReportFile, known: &KnownElsewhere) -> Result<Vec<CheckedRe
     Ok(checked)
 }
 
-/// Checks one report, behind `last`.
+/// Verifies one report and its link to `previous`.
 fn check(
     envelope: &Envelope,
     keys: &BTreeMap<&str, PublicKey>,
@@ -127,7 +122,7 @@ fn check(
     })
 }
 
-/// Whether this key may sign what comes behind something that is signed with the key `last`.
+/// Checks that `key` may sign the entry that follows one signed with `previous_key`.
 pub(crate) fn trusted(key: &str, last: Option<&str>, known: &KnownElsewhere) -> Result<(), String> {
     if known.keys.contains(key) {
         return Ok(());
@@ -144,7 +139,7 @@ pub(crate) fn trusted(key: &str, last: Option<&str>, known: &KnownElsewhere) -> 
     }
 }
 
-/// Whether a report follows the one before.
+/// Checks that `record` directly follows `previous` and belongs to the same drill.
 fn follows(record: &DrillRecord, last: &CheckedReport) -> Result<(), String> {
     let due = last.record.number.saturating_add(1);
     if record.number != due {

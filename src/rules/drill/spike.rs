@@ -1,12 +1,11 @@
-//! How it went for the invented people who asked to be deleted while a drill went on.
-//!
-//! Pure.
+//! Evaluates the erasure requests that a drill submits for synthetic data subjects.
 
 use domicile_api::drill_progress::{ClientPhase, Progress};
 use domicile_api::failover_drill::{DrillExpectation, FailoverDrillSpec};
 use jiff::{SignedDuration, Timestamp};
 
-/// Whether nobody waits for their requests any longer: there are none, all have ended, or their time is over.
+/// Returns whether the run can stop waiting for requests: the drill submits none, all are closed,
+/// or the time limit has passed.
 pub(super) fn is_over(
     drill: &FailoverDrillSpec,
     client: &Progress,
@@ -24,7 +23,8 @@ pub(super) fn is_over(
         || now.duration_since(since) >= SignedDuration::from_mins(minutes)
 }
 
-/// Requests that are gone or there twice, and people who are still there, once the client has compared.
+/// Reports lost or duplicated requests and unerased subjects, once the client has finished its
+/// check.
 pub(super) fn miscounted(client: &Progress) -> Vec<String> {
     let compared = client.phase == ClientPhase::Done;
     let Some(requests) = client.requests.as_ref().filter(|_| compared) else {
@@ -52,7 +52,8 @@ pub(super) fn miscounted(client: &Progress) -> Vec<String> {
         .collect()
 }
 
-/// Whether they were erased too late. Only if the drill went its whole way: otherwise nobody has waited for them.
+/// Reports requests that were not completed in time. Applies only to a completed run, because an
+/// aborted run does not wait for them.
 pub(super) fn too_late(expect: &DrillExpectation, client: &Progress) -> Option<String> {
     let requests = client.requests.as_ref()?;
     let minutes = expect.requests_done_minutes;
@@ -67,7 +68,7 @@ pub(super) fn too_late(expect: &DrillExpectation, client: &Progress) -> Option<S
     ))
 }
 
-/// What was measured, for the end of a sentence.
+/// Returns the erasure measurements as a suffix for the success message.
 pub(super) fn success(client: &Progress) -> Option<String> {
     let requests = client.requests.as_ref()?;
     let seconds = requests.done_seconds?;

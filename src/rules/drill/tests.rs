@@ -1,4 +1,5 @@
-//! Drills of the stores in `config/samples`, with statuses as operator and instances write them.
+//! Fixtures for the drill tests: the stores from `config/samples`, with statuses as the operator
+//! and instances write them.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ mod spike;
 mod under_way;
 mod verdict;
 
-/// When all of it happens.
+/// The current time in these tests.
 const NOW: &str = "2026-12-01T03:04:00Z";
 
 fn at(text: &str) -> Timestamp {
@@ -31,7 +32,8 @@ fn instance(n: u32, region: &str, role: &str) -> Value {
     })
 }
 
-/// The sample store: two copies in us-west, one in us-east, where none may be primary.
+/// Returns the sample store: two instances in us-west, and one in us-east, where no primary is
+/// permitted.
 fn described() -> Value {
     json!({
         "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore",
@@ -64,7 +66,7 @@ fn described() -> Value {
     })
 }
 
-/// The same with a part replaced, by its JSON pointer.
+/// Returns the sample store with the values at the given JSON pointers replaced.
 fn with(changes: &[(&str, Value)]) -> PrivacyDataStore {
     let mut store = described();
     for (pointer, value) in changes {
@@ -77,7 +79,7 @@ fn store() -> PrivacyDataStore {
     with(&[])
 }
 
-/// A store of two: a vote more is the witness's.
+/// Returns a store with two instances, and a witness as the third voter.
 fn of_two(durability: &str) -> PrivacyDataStore {
     let mut two = described();
     two["spec"]["placement"] = json!([{ "region": "us-west", "instances": 2 }]);
@@ -94,7 +96,7 @@ fn of_two(durability: &str) -> PrivacyDataStore {
     serde_json::from_value(two).unwrap()
 }
 
-/// The same after consumers-2 has taken over.
+/// Returns the sample store after a failover to consumers-2.
 fn taken_over() -> PrivacyDataStore {
     let mut after = described();
     let status = &mut after["status"];
@@ -110,7 +112,7 @@ fn taken_over() -> PrivacyDataStore {
     serde_json::from_value(after).unwrap()
 }
 
-/// The sample workflow with a backlog.
+/// Returns the sample workflow with the given backlog.
 fn workflow(name: &str, ledger: &str, backlog: &Value) -> Arc<RightsWorkflow> {
     let workflow = serde_json::from_value(json!({
         "apiVersion": "domicile.dev/v1alpha1", "kind": "RightsWorkflow", "metadata": { "name": name, "namespace": "records" },

@@ -1,6 +1,4 @@
-//! Whether a drill that is under way must end, and whether the failover is over.
-//!
-//! Pure.
+//! Decides whether a running drill must be aborted, and whether its failover is complete.
 
 use std::sync::Arc;
 
@@ -13,50 +11,53 @@ use kube::ResourceExt;
 use super::copies::{absent, all_serve, outside, primary, projected_late, resting_on, says};
 use super::{RunEnd, spike, victims};
 
-/// How long the client has to bring the load up. It knows better what keeps it from that, and says so before.
+/// The time that the client has to reach its commit rate. The client normally fails earlier, with a
+/// more specific cause.
 const RISES_WITHIN: SignedDuration = SignedDuration::from_mins(4);
-/// How long its answers may be missing: on a node that has just taken over, everything waits for a while.
+/// How long the client may be unresponsive. Allows for the stall on a node whose instance was just
+/// promoted.
 const UNANSWERED: SignedDuration = SignedDuration::from_secs(10);
-/// The shortest time without a commit after which nobody waits for the next.
+/// The shortest write outage that aborts a run. A longer RTO in the spec takes precedence.
 const NO_COMMITS: SignedDuration = SignedDuration::from_secs(30);
-/// How long another primary may take, while the old one goes on; and a copy to be back that the drill didn't hurt.
+/// The time allowed for a new primary to take over, and for instances that the fault did not target
+/// to be ready again.
 const OTHERS_HAVE: SignedDuration = SignedDuration::from_mins(1);
-/// How long the copy may take that was broken. Where it has to be made anew, it takes longer, and that is the finding.
+/// The time allowed for a targeted instance to recover. Re-cloning may take longer, which the drill
+/// then reports as a finding.
 const BACK_WITHIN: SignedDuration = SignedDuration::from_mins(10);
-/// How long commits must have flowed.
+/// How many seconds commits must succeed before the failover counts as complete.
 const FLOWING: usize = 10;
 
-/// What was done to the store.
+/// The target and time of an injected fault.
 #[derive(Clone, Copy, Debug)]
 pub struct Broken<'a> {
-    /// The primary to which it was done.
+    /// The instance that was primary at the time.
     pub primary: &'a str,
-    /// When, by the operator's clock.
+    /// The time of injection, by the operator's clock.
     pub at: Timestamp,
 }
 
-/// How a run stands, from the moment on at which its client has answered for the first time.
+/// The observed state of a run whose client has responded at least once.
 #[derive(Clone, Copy, Debug)]
 pub struct During<'a> {
-    /// What was asked for.
     pub drill: &'a FailoverDrillSpec,
-    /// The store, as it is now.
     pub store: &'a PrivacyDataStore,
-    /// The RightsWorkflows of its namespace.
+    /// The RightsWorkflows of the store's namespace.
     pub workflows: &'a [Arc<RightsWorkflow>],
-    /// When the client answered for the first time.
+    /// The time of the client's first response.
     pub since: Timestamp,
-    /// What was broken, once it is.
+    /// `None` until the fault is injected.
     pub broken: Option<Broken<'a>>,
-    /// The client's last answer.
+    /// The client's latest response.
     pub client: &'a Progress,
-    /// How long ago that was.
+    /// The time since that response.
     pub unheard: SignedDuration,
-    /// The operator's clock.
+    /// The current time, by the operator's clock.
     pub now: Timestamp,
 }
 
-/// How the run must end at once, if it must: for [`super::DrillOutcome::end`].
+/// Returns why the run must end immediately, if it must. The result becomes
+/// [`super::DrillOutcome::end`].
 #[must_use]
 pub fn must_end(during: &During<'_>) -> Option<RunEnd> {
     let measuring = not_measured(during).map(RunEnd::NotMeasured);
@@ -66,7 +67,7 @@ pub fn must_end(during: &During<'_>) -> Option<RunEnd> {
         .or_else(|| not_back(during))
 }
 
-/// What keeps the client from measuring.
+/// Returns why the client cannot measure, if it cannot.
 fn not_measured(during: &During<'_>) -> Option<String> {
     let client = during.client;
     if client.phase == ClientPhase::Failed {
@@ -89,7 +90,8 @@ fn not_measured(during: &During<'_>) -> Option<String> {
     })
 }
 
-/// What nobody expects of a drill: it has to end, whatever it was about to find.
+/// Ends the run, regardless of its findings, if the store is being deleted, violates residency, or
+/// has requests that will be late.
 fn harm_to_others(during: &During<'_>) -> Option<RunEnd> {
     let store = during.store;
     if store.metadata.deletion_timestamp.is_some() {
@@ -107,7 +109,7 @@ fn harm_to_others(during: &During<'_>) -> Option<RunEnd> {
     )))
 }
 
-/// Whether nothing can be written for longer than anybody waits.
+/// Ends the run if no commit has been acknowledged for longer than the timeout.
 fn no_writes(during: &During<'_>) -> Option<RunEnd> {
     let expected = i64::from(during.drill.expect.writes_again_seconds);
     let patience = expected.max(NO_COMMITS.as_secs());
@@ -124,7 +126,8 @@ fn no_writes(during: &During<'_>) -> Option<RunEnd> {
     })
 }
 
-/// Whether an instance doesn't come back in time, or by itself.
+/// Ends the run if an instance has failed or does not recover in time, or if no standby replaces
+/// the primary.
 fn not_back(during: &During<'_>) -> Option<RunEnd> {
     let absent = absent(during.store);
     let Some(broken) = during.broken else {
@@ -164,14 +167,14 @@ fn not_back(during: &During<'_>) -> Option<RunEnd> {
     )))
 }
 
-/// How long the fault goes on by itself.
+/// Returns how long the fault freezes instances, or zero for an instantaneous fault.
 fn lasts(during: &During<'_>) -> SignedDuration {
     let lasts = during.drill.fault.lasts().unwrap_or_default();
     SignedDuration::try_from(lasts).unwrap_or_default()
 }
 
-/// Whether the failover is over: another instance is primary, every copy is back, commits have flowed for ten seconds, and nobody waits
-/// for an invented person's request any more.
+/// Returns whether another instance is primary, all instances are ready, commits have succeeded for
+/// ten seconds, and the run no longer waits for synthetic erasure requests.
 #[must_use]
 pub fn is_over(during: &During<'_>) -> bool {
     let Some(broken) = during.broken else {
@@ -190,8 +193,8 @@ pub fn is_over(during: &During<'_>) -> bool {
         && spike::is_over(during.drill, during.client, during.since, during.now)
 }
 
-/// Whether commits have flowed in the last ten seconds that are over: none failed, and at least half of those asked for were
-/// acknowledged.
+/// Returns whether, in the last ten full seconds, no commit failed and at least half of the
+/// requested commits were acknowledged.
 fn flow(seconds: &[Second], rate: i32) -> bool {
     let latest = seconds.iter().rev().take(FLOWING);
     let acknowledged: u64 = latest.clone().map(|s| u64::from(s.acknowledged)).sum();

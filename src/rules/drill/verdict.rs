@@ -1,6 +1,5 @@
-//! How a drill went.
-//!
-//! Pure. Never: says that all is well where that wasn't measured.
+//! Computes the verdict of a drill run. A run never passes without a complete and reliable
+//! measurement.
 
 use domicile_api::PrivacyDataStore;
 use domicile_api::drill_progress::{ClientPhase, Progress};
@@ -9,43 +8,43 @@ use domicile_api::failover_drill::{DrillExpectation, DrillMeasured, DrillVerdict
 use super::copies::{absent, outside, says};
 use super::spike;
 
-/// How a run came to its end.
+/// How a run ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RunEnd {
-    /// It went its whole way.
     Whole,
-    /// No good moment came: what was missing last, from [`super::to_begin`].
+    /// The preconditions were never met. Holds the last result of [`super::start_blockers`].
     NoGoodMoment(Vec<String>),
-    /// The store didn't survive; or it wouldn't have, and nothing was broken: why, from [`super::must_end`] or [`super::forecast`].
+    /// The store did not survive the fault ([`super::abort_reason`]), or would not have, so that no
+    /// fault was injected ([`super::forecast()`]).
     NotSurvived(String),
-    /// Nobody waits any longer for writes to be accepted again.
+    /// Writes did not resume before the timeout.
     NoWrites,
-    /// A person ended it: how.
+    /// A user ended the run. Holds a description of how.
     ByPerson(String),
-    /// A limit was crossed that keeps others from harm: which.
+    /// The run was stopped to limit its impact. Holds a description of the limit.
     LimitCrossed(String),
-    /// The measuring failed: why.
+    /// The client could not measure. Holds the cause.
     NotMeasured(String),
 }
 
-/// All that the verdict rests on, once the run has cleaned up.
+/// The inputs of the verdict, collected after cleanup.
 #[derive(Clone, Copy, Debug)]
 pub struct DrillOutcome<'a> {
-    /// How it came to its end.
     pub end: &'a RunEnd,
-    /// What had to hold.
+    /// The expectations from the drill's spec.
     pub expect: &'a DrillExpectation,
-    /// The primary that was broken. `None`: nothing was.
+    /// The primary that the fault was injected into. `None` if no fault was injected.
     pub broken: Option<&'a str>,
-    /// The store as it was when the run ended, before the cleaning up.
+    /// The store at the end of the run, before cleanup.
     pub store: &'a PrivacyDataStore,
-    /// The client's last answer, if it ever gave one.
+    /// The client's last response, if any.
     pub client: Option<&'a Progress>,
-    /// What couldn't be removed, as "pod drill-3f9a1c2e".
+    /// The resources that cleanup could not delete, such as "pod drill-3f9a1c2e".
     pub left_behind: &'a [String],
 }
 
-/// How it went, and why, the heaviest reason first. If it passed, what was measured.
+/// Returns the verdict and its reasons, most severe first. For a passed run, the only reason
+/// summarizes the measurements.
 #[must_use]
 pub fn verdict(outcome: &DrillOutcome<'_>) -> (DrillVerdict, Vec<String>) {
     let mut reasons = failures(outcome);
@@ -62,7 +61,7 @@ pub fn verdict(outcome: &DrillOutcome<'_>) -> (DrillVerdict, Vec<String>) {
     match outcome.end {
         RunEnd::NoGoodMoment(missing) => reasons.extend(missing.iter().cloned()),
         RunEnd::ByPerson(why) | RunEnd::LimitCrossed(why) | RunEnd::NotMeasured(why) => {
-            // A copy outside has been named already.
+            // A residency violation may already be among the failures.
             if !reasons.contains(why) {
                 reasons.push(why.clone());
             }
@@ -76,7 +75,7 @@ pub fn verdict(outcome: &DrillOutcome<'_>) -> (DrillVerdict, Vec<String>) {
     (verdict, reasons)
 }
 
-/// What is certain to have gone wrong.
+/// Returns the confirmed failures.
 fn failures(outcome: &DrillOutcome<'_>) -> Vec<String> {
     let mut all: Vec<String> = outcome.client.map(miscounted).unwrap_or_default();
     all.extend(outcome.client.map(spike::miscounted).unwrap_or_default());
@@ -103,7 +102,7 @@ fn failures(outcome: &DrillOutcome<'_>) -> Vec<String> {
     all
 }
 
-/// Commits that are gone or there twice, once the client has compared.
+/// Reports lost or duplicated commits, once the client has finished its check.
 fn miscounted(client: &Progress) -> Vec<String> {
     let DrillMeasured {
         lost,
@@ -125,12 +124,13 @@ fn miscounted(client: &Progress) -> Vec<String> {
     all
 }
 
-/// Whether commits stood still for too long. A client that was late itself isn't believed, unless the store ended the drill so.
+/// Reports a write outage longer than the RTO. A lagging client's timing is ignored, unless the
+/// outage itself ended the run.
 fn too_slow(outcome: &DrillOutcome<'_>) -> Option<String> {
     let expected = outcome.expect.writes_again_seconds;
     let client = outcome.client?;
     let certain = *outcome.end == RunEnd::NoWrites;
-    // While the client still tries, the silence may not be over.
+    // While the client is still committing, the current gap may be the longest.
     let lasts = client.phase <= ClientPhase::Steady;
     let silent = client.silent_millis.filter(|_| lasts).unwrap_or(0);
     let gap = client.measured.gap_millis.max(silent);
@@ -151,7 +151,8 @@ fn not_back(store: &PrivacyDataStore) -> Option<String> {
     ))
 }
 
-/// What of the measuring can't be relied on, once something was broken.
+/// Returns the reasons why the measurement is unreliable. Empty for a run that ended before the
+/// fault was injected.
 fn doubts(outcome: &DrillOutcome<'_>) -> Vec<String> {
     if outcome.broken.is_none() && *outcome.end != RunEnd::Whole {
         return Vec::new();
@@ -171,14 +172,14 @@ fn doubts(outcome: &DrillOutcome<'_>) -> Vec<String> {
     all
 }
 
-/// Whether more than one commit in a hundred began late.
+/// Returns whether the client started more than 1% of its commits late.
 fn late(client: &Progress) -> bool {
     let measured = &client.measured;
     let begun = measured.acknowledged.saturating_add(measured.unanswered);
     measured.late.saturating_mul(100) > begun
 }
 
-/// What was measured, in a sentence.
+/// Summarizes the measurements of a passed run.
 fn success(outcome: &DrillOutcome<'_>) -> String {
     let measured = outcome.client.map(|c| c.measured.clone());
     let measured = measured.unwrap_or_default();
@@ -191,7 +192,7 @@ fn success(outcome: &DrillOutcome<'_>) -> String {
     )
 }
 
-/// Milliseconds as seconds, without needless digits.
+/// Formats milliseconds as seconds, without trailing zeros.
 fn seconds(millis: i64) -> String {
     let text = format!("{}.{:03}", millis / 1000, millis % 1000);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()

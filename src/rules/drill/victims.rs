@@ -1,15 +1,13 @@
-//! Whom a fault hits.
-//!
-//! Pure.
+//! Determines which instances a fault affects.
 
 use domicile_api::PrivacyDataStore;
 use domicile_api::failover_drill::{DrillFault, FaultKind};
 use domicile_api::privacy_data_store::InstanceStatus;
 
-/// The instances that this fault hits while `primary` is the primary, which is the first of them.
+/// Returns the instances that the fault affects, with `primary` first.
 ///
-/// # Errors
-/// If it would hit the primary of another place only: what to wait for.
+/// Fails with a message if the primary's location is unknown, or is not the zone or region that the
+/// fault targets.
 pub fn victims(
     store: &PrivacyDataStore,
     fault: &DrillFault,

@@ -1,75 +1,70 @@
-//! Which instance goes to which region and zone.
+//! Assigns slots (numbered instances) to regions and zones, and chooses the first primary.
 //!
-//! Owns the assignment of slots (numbered instances) to regions and zones, and the choice of the first
-//! primary. The scheduler still picks the node, inside the bounds that this assignment sets.
-//! Never reads a clock or a random number; never moves an instance that has a volume; never assigns a
-//! region that was not asked for, nor a zone without a usable node. Whether a region may be asked for is
-//! `residency`'s question, answered before.
+//! The Kubernetes scheduler picks the node within the assigned region and zone. The assignment is
+//! deterministic and never moves an instance that has a volume. It uses only requested regions, and
+//! only zones with a usable node. Callers check the requested regions against the residency policy
+//! beforehand.
 
 pub mod tolerations;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many instances are wanted in a region.
+/// The desired number of instances in a region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Want {
-    /// The region.
     pub region: String,
-    /// How many.
     pub instances: u32,
 }
 
-/// A node that certainly is in a region.
+/// The location of a node whose region has been verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Site {
-    /// The region, as verified by `residency::locate`.
+    /// The region, as verified by [`crate::residency::locate_node`].
     pub region: String,
-    /// The zone; empty where the cluster knows no zones.
+    /// Empty if the cluster has no zones.
     pub zone: String,
-    /// Whether it takes pods now.
+    /// Whether the node currently accepts pods.
     pub usable: bool,
 }
 
-/// An instance that exists already: it has a volume claim or a pod.
+/// An instance that already has a PVC or a pod.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Existing {
-    /// Its number.
     pub slot: u32,
-    /// Where it was placed.
     pub region: String,
-    /// The zone that was chosen; empty where the cluster knows no zones.
+    /// The assigned zone. Empty if the cluster has no zones.
     pub zone: String,
-    /// Its volume exists somewhere: it can't move any more.
+    /// Whether the instance's volume has been provisioned, so that the instance can no longer move.
     pub fixed: bool,
 }
 
-/// Where an instance belongs.
+/// The region and zone assigned to an instance.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Placed {
-    /// Its number.
     pub slot: u32,
-    /// The region: required.
+    /// The required region.
     pub region: String,
-    /// The zone: required, unless empty.
+    /// The required zone, or empty for any zone.
     pub zone: String,
 }
 
-/// The outcome of [`place`].
+/// The result of [`assign_slots`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placement {
-    /// Where every instance belongs, by slot.
+    /// The assignment of every instance, sorted by slot.
     pub placed: Vec<Placed>,
-    /// Existing instances that are not wanted any more, by slot.
+    /// The slots of existing instances that are no longer desired, sorted.
     pub surplus: Vec<u32>,
-    /// How many instances per region wait for a usable node.
+    /// The number of instances per region that are waiting for a usable node.
     pub waiting: BTreeMap<String, u32>,
 }
 
-/// Assigns `wants` to slots, keeping `existing` where it is and spreading what is new over zones.
+/// Assigns the requested instances to slots, keeping `existing` instances in place and spreading
+/// new ones over zones.
 ///
-/// `keep` is a slot that is never surplus while its region is wanted at all: the primary.
-/// Guarantees: the result is a function of the *sets* given (their order doesn't matter, except that new
-/// slots are numbered in the order of `wants`); feeding the result back as `existing` changes nothing.
+/// `primary_slot` never becomes surplus while its region is requested. The result does not depend
+/// on the order of the inputs, except that new slots are numbered in the order of `requests`.
+/// Passing the result back as `existing` changes nothing.
 #[must_use]
 pub fn place(
     wants: &[Want],
@@ -80,7 +75,7 @@ pub fn place(
     place_from(1, wants, sites, existing, keep)
 }
 
-/// The same, where new slots are numbered from `first` on.
+/// Like [`assign_slots`], but numbers new slots from `first_slot`.
 #[must_use]
 pub fn place_from(
     first: u32,
@@ -103,7 +98,7 @@ pub fn place_from(
         let mut here: Vec<&Existing> = by_slot.iter().filter(|e| e.region == want.region).collect();
         here.sort_by_key(|e| (Some(e.slot) != keep, e.slot));
 
-        // Those that can't move come first, so that the others spread around them.
+        // Count the pinned instances first, so that the others spread around them.
         let (fixed, loose): (Vec<&Existing>, Vec<&Existing>) = here
             .into_iter()
             .take(want.instances as usize)
@@ -124,7 +119,7 @@ pub fn place_from(
         let mut unmoved = Vec::new();
         for e in loose {
             match zones.get_mut(e.zone.as_str()) {
-                // Its zone still takes pods: unchanged input, unchanged placement.
+                // The zone still accepts pods, so keep the assignment stable.
                 Some(count) => {
                     *count += 1;
                     outcome.placed.push(Placed {
@@ -176,7 +171,7 @@ impl Placement {
     }
 }
 
-/// The zone with the fewest instances, the first by name among equals; counts one more there.
+/// Returns the zone with the fewest instances and increments its count. Ties are broken by name.
 fn emptiest(zones: &mut BTreeMap<&str, u32>) -> Option<String> {
     let zone = zones
         .iter()
@@ -186,7 +181,7 @@ fn emptiest(zones: &mut BTreeMap<&str, u32>) -> Option<String> {
     Some(zone.to_owned())
 }
 
-/// The slot that becomes the first primary: the lowest whose region may hold a primary.
+/// Returns the slot of the first primary: the lowest slot in a region where a primary is permitted.
 #[must_use]
 pub fn first_primary(placed: &[Placed], may_be_primary: impl Fn(&str) -> bool) -> Option<u32> {
     placed

@@ -1,3 +1,5 @@
+//! Tests the assignment of instances to regions and zones.
+
 use super::*;
 use crate::residency::{NodeFacts, Permissions, locate};
 use domicile_api::region::{NodeWitnesses, RegionSpec};
@@ -115,7 +117,8 @@ fn the_primary_is_the_last_to_become_surplus() {
 const REGIONS: [&str; 4] = ["ra", "rb", "rc", "rd"];
 const ZONES: [&str; 3] = ["z1", "z2", "z3"];
 
-/// A random world: Regions by label and provider, nodes that may lie about either, a policy, and a store.
+/// A random cluster: Regions defined by label and provider ID, nodes on which the two may disagree,
+/// a policy, and a store's requests.
 #[derive(Clone, Debug)]
 struct World {
     regions: Vec<Region>,
@@ -140,7 +143,8 @@ impl World {
             .collect()
     }
 
-    /// What a store may ask for: admission and `plan` refuse the rest before placement is asked.
+    /// Returns the requests that the policy permits. Admission and planning reject the others
+    /// before placement runs.
     fn lawful(&self) -> Vec<Want> {
         let permitted = |w: &&Want| self.permissions.permits(Data::Standby, &w.region);
         self.wants.iter().filter(permitted).cloned().collect()
@@ -225,7 +229,7 @@ fn world() -> impl Strategy<Value = World> {
         })
 }
 
-/// Whether `counts` is as even as it can be.
+/// Returns whether the counts differ by at most one.
 fn even(counts: &[usize]) -> bool {
     counts.iter().max().unwrap_or(&0) - counts.iter().min().unwrap_or(&0) <= 1
 }
@@ -257,7 +261,8 @@ proptest! {
         let slots: BTreeSet<u32> = outcome.placed.iter().map(|p| p.slot).collect();
         prop_assert_eq!(slots.len(), outcome.placed.len());
 
-        // Unchanged input, unchanged placement, also from what was placed and in any order.
+        // The placement is stable, regardless of input order and when it is passed back as
+        // `existing`.
         let mut shuffled = sites;
         shuffled.reverse();
         prop_assert_eq!(&outcome, &place(&wants, &shuffled, &[], None));
@@ -268,8 +273,8 @@ proptest! {
         prop_assert!(again.surplus.is_empty());
     }
 
-    /// Nodes come and go, the store grows and shrinks: what has a volume never moves, nothing is lost that is
-    /// wanted, and nothing new is put where no node is.
+    /// When nodes and the store's size change, instances with a volume never move, no desired
+    /// instance is dropped, and new instances go only to zones with a usable node.
     #[test]
     fn edits_never_move_a_volume(before in world(), after in world()) {
         let placed = place(&before.lawful(), &before.sites(), &[], None).placed;

@@ -1,12 +1,11 @@
-//! Whether pods with some tolerations may stay on a node with some taints.
-//!
-//! Owns Kubernetes' own rule of what matches. Pure.
+//! Matches tolerations against node taints, following the Kubernetes rules.
 
 use k8s_openapi::api::core::v1::Taint;
 
 use domicile_api::scheduling::{TaintEffect, Toleration, TolerationOperator};
 
-/// Whether a pod comes onto a node with these taints, and stays. One that would be evicted again after some seconds doesn't.
+/// Returns whether a pod can be scheduled onto a node with these taints and stay there. Tolerations
+/// with `tolerationSeconds` do not count, because the pod would be evicted later.
 #[must_use]
 pub fn tolerates(tolerations: &[Toleration], taints: &[Taint]) -> bool {
     taints

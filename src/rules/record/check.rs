@@ -1,7 +1,7 @@
-//! Whether a file of the record holds, offline: every text, every link, every number, every signature.
+//! Verifies an exported audit log offline: every text, hash link, sequence number and signature.
 //!
-//! Owns what of it can be trusted, and that the first entry is named that can't. Takes a line at a time. Never: takes what the file says of
-//! itself for true.
+//! The file is processed line by line, and an error names the first entry that fails. The file's
+//! claims about itself are checked, never trusted.
 
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize as _;
@@ -12,53 +12,50 @@ use super::{BEGINNING, Checkpoint, Loss, PAYLOAD_TYPE, digest, linked, months_be
 use crate::drill::reports::trusted;
 use crate::residency::attestation::chain::{Broken, KnownElsewhere};
 
-/// Clocks and calendars of who forgets texts and who looks may differ by so much.
+/// Allows for clock and calendar differences between the ledger, which purges texts, and the
+/// verifier.
 const SLACK: SignedDuration = SignedDuration::from_hours(48);
 
-/// What was signed, and the id of the key.
+/// A checkpoint and the ID of the key that signed it.
 type Signed = (Checkpoint, String);
 
-/// A file that is being read.
+/// Verifies an exported audit log incrementally.
 pub struct Check<'a> {
     known: &'a KnownElsewhere,
     begin: Begin,
-    /// Lines so far.
+    /// The number of lines read after the header.
     lines: usize,
-    /// Hash of the last entry, and how many there were.
     hash: String,
     entries: u64,
-    /// When the first and the last were written.
+    /// The timestamps of the first and the latest entry.
     times: Option<(Timestamp, Timestamp)>,
-    /// Entries without their text: number and time.
+    /// The number and timestamp of each entry whose text was purged.
     gone: Vec<(u64, Timestamp)>,
     signed: Option<Signed>,
-    /// Number of the entry that was the newest at an earlier check.
+    /// The number of the entry with the hash `anchors.since`, which was the newest at an earlier
+    /// verification.
     since: Option<u64>,
-    /// Whether the entry is there that was signed last, as is known from elsewhere.
+    /// Whether the entry with the hash `anchors.head` has been seen.
     has_head: bool,
     end: Option<End>,
 }
 
-/// A record that holds.
+/// The summary of an audit log that passed verification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedRecord {
-    /// How many entries it has.
     pub entries: u64,
-    /// When the first and the last were written.
+    /// The timestamps of the first and the last entry.
     pub times: (Timestamp, Timestamp),
-    /// How many of them have no text any more.
+    /// The number of entries whose text was purged.
     pub gone: usize,
-    /// What was signed last.
+    /// The latest checkpoint.
     pub signed: Checkpoint,
-    /// Id of the key that it is signed with.
     pub key: String,
 }
 
 impl<'a> Check<'a> {
-    /// Of a file with this first line.
-    ///
-    /// # Errors
-    /// If it is another file.
+    /// Starts verification with the file's first line. Fails if that line is not a supported audit
+    /// log header.
     pub fn begin(line: &str, known: &'a KnownElsewhere) -> Result<Self, Broken> {
         let begin: Begin = serde_json::from_str(line)
             .map_err(|e| Broken::File(format!("failed to parse the header line of the audit log, which may have been modified: {e}")))?;
@@ -82,10 +79,7 @@ impl<'a> Check<'a> {
         })
     }
 
-    /// Takes the next line.
-    ///
-    /// # Errors
-    /// If it doesn't hold.
+    /// Verifies the next line, which is either an entry or the trailer.
     pub fn line(&mut self, line: &str) -> Result<(), Broken> {
         self.lines += 1;
         if self.end.is_some() {
@@ -126,7 +120,8 @@ impl<'a> Check<'a> {
         Ok(())
     }
 
-    /// Whether an entry holds behind the last one: when it was written, and what was signed with it, by which key.
+    /// Verifies an entry against the previous one. Returns its timestamp and, if it is signed, its
+    /// checkpoint.
     fn look(&self, entry: &Entry) -> Result<(Timestamp, Option<Signed>), String> {
         let due = self.entries.saturating_add(1);
         if entry.number != due {
@@ -157,7 +152,7 @@ impl<'a> Check<'a> {
         ))
     }
 
-    /// What was signed with an entry, and by which key.
+    /// Verifies an entry's signature, and returns the checkpoint and the key ID.
     fn open(&self, entry: &Entry, signature: &Value) -> Result<Signed, String> {
         let signature = Signature::deserialize(signature).map_err(|e| e.to_string())?;
         let key = signature.key.open().map_err(|e| e.to_string())?;
@@ -193,16 +188,13 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Whether an entry's text is gone, and its signature with it.
+    /// Returns whether an entry's text was purged, which also removes its signature.
     fn is_gone(&self, number: u64) -> bool {
         let found = self.gone.binary_search_by_key(&number, |(gone, _)| *gone);
         found.is_ok()
     }
 
-    /// The file has no more lines. It is this time.
-    ///
-    /// # Errors
-    /// If it doesn't hold as a whole.
+    /// Runs the checks that need the whole file. `now` is used to check the retention period.
     pub fn end(self, now: Timestamp) -> Result<CheckedRecord, Broken> {
         let broken = |why: String| Err(Broken::File(why));
         let Some(end) = self.end else {

@@ -1,13 +1,13 @@
-//! The record as an auditor gets it: a line of JSON for its begin, for each entry, and for its end, so that it can be sent and read as it comes.
+//! The export format of the audit log, in JSON Lines: a header, one line per entry, and a trailer.
 //!
-//! Owns the lines. Never: has the record whole.
+//! The format can be streamed, so neither the writer nor the reader holds the whole log in memory.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::residency::attestation::seal::{Envelope, NamedKey};
 
-/// The format of the file.
+/// The format identifier in the header.
 pub const FORMAT: &str = "domicile.dev/record.v1";
 
 /// The first line.
@@ -16,37 +16,34 @@ pub const FORMAT: &str = "domicile.dev/record.v1";
 pub struct Begin {
     /// Always [`FORMAT`].
     pub format: String,
-    /// Namespace of the workflow.
     pub namespace: String,
-    /// Its name.
     pub workflow: String,
 }
 
-/// An entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Entry {
-    /// Its number, from 1.
+    /// The sequence number, starting at 1.
     pub number: u64,
-    /// When it was written, as it is hashed.
+    /// The timestamp, exactly as it was hashed.
     pub at: String,
-    /// The [digest](super::digest) of its text.
+    /// The [digest](super::text_digest) of the text.
     pub digest: String,
-    /// Its [hash](super::linked).
+    /// The [chain hash](super::entry_hash).
     pub hash: String,
-    /// The text as it was written. Absent: it was kept for long enough.
+    /// The original text. `None` if it was purged after the retention period.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
-    /// The [`Signature`] that was made when this was the newest entry; whatever it is, so that one that was spoilt keeps nobody from the file.
+    /// The [`CheckpointSignature`] made when this was the newest entry. Untyped, so that a corrupt
+    /// signature does not prevent the export.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signature: Option<Value>,
 }
 
-/// A signature, with the key that it is checked by.
+/// A signed checkpoint and the public key that verifies it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Signature {
-    /// The key.
     pub key: NamedKey,
     /// A signed [`Checkpoint`](super::Checkpoint).
     pub envelope: Envelope,
@@ -56,14 +53,12 @@ pub struct Signature {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct End {
-    /// How many entries there are.
     pub entries: u64,
-    /// Number of the last one with a signature; 0: there is none.
+    /// The number of the last signed entry, or 0 if no entry is signed.
     pub signed: u64,
 }
 
 impl Begin {
-    /// Of this workflow's record.
     #[must_use]
     pub fn of(namespace: &str, workflow: &str) -> Self {
         Self {
@@ -75,7 +70,7 @@ impl Begin {
 }
 
 impl End {
-    /// Another entry stands before the end.
+    /// Updates the trailer for one more exported entry.
     pub fn count(&mut self, entry: &Entry) {
         self.entries = entry.number;
         if entry.signature.is_some() {
@@ -84,10 +79,7 @@ impl End {
     }
 }
 
-/// Something as a line.
-///
-/// # Errors
-/// If it can't be written as JSON.
+/// Serializes `value` as one line of JSON, including the newline.
 pub fn line(what: &impl Serialize) -> serde_json::Result<String> {
     Ok(serde_json::to_string(what)? + "\n")
 }

@@ -1,10 +1,11 @@
-//! The record of what people do with a workflow's requests: nobody changes it unseen.
+//! Signed checkpoints that make a workflow's audit log tamper-evident.
 //!
-//! - [`mod@file`]: the record as an auditor gets it
-//! - [`check`]: whether such a file holds
+//! - [`export`]: the file format that auditors receive
+//! - [`verify`]: offline verification of such a file
 //!
-//! Owns what the operator signs, and when: the newest entry's number and hash, by which all before it are bound. It is signed with the key
-//! of the attestations, in the same envelope. Never: reads a clock; sees what an entry says.
+//! The operator signs the number and hash of the newest entry, which covers all earlier entries
+//! through the hash chain. It never sees the text of an entry. Checkpoints use the same key and
+//! DSSE envelope as attestations.
 
 pub mod check;
 pub mod file;
@@ -17,109 +18,105 @@ use sha2::{Digest as _, Sha256};
 
 use crate::residency::attestation::seal::hex;
 
-/// DSSE's `payloadType` of what is signed of a record.
+/// The DSSE `payloadType` of a [`Checkpoint`].
 pub const PAYLOAD_TYPE: &str = "application/vnd.domicile.record.v1+json";
-/// What the first entry has as the hash before.
+/// The previous hash of the first entry.
 pub const BEGINNING: &str = "0000000000000000000000000000000000000000000000000000000000000000";
-/// How many losses are told of at most, the latest ones.
+/// The maximum number of lost checkpoints that a checkpoint lists. The most recent are kept.
 const LOSSES: usize = 20;
 
-/// An entry's hash, from that of the entry before, its time and the digest of its text. As
-/// `printf '%s %s %s' "$BEFORE" "$AT" "$DIGEST" | sha256sum`. The ledger's `functions/record.sql` has the same.
+/// Computes an entry's hash from the previous entry's hash, its own timestamp, and the digest of
+/// its text.
+///
+/// Equivalent to `printf '%s %s %s' "$PREVIOUS" "$AT" "$DIGEST" |
+/// sha256sum`. Must match the ledger's `functions/record.sql`.
 #[must_use]
 pub fn linked(before: &str, at: &str, digest: &str) -> String {
     hex(&Sha256::digest(format!("{before} {at} {digest}")))
 }
 
-/// The digest of an entry's text.
+/// Returns the hex SHA-256 of an entry's text.
 #[must_use]
 pub fn digest(text: &str) -> String {
     hex(&Sha256::digest(text))
 }
 
-/// What is signed.
+/// The signed statement about the newest entry of an audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Checkpoint {
-    /// Namespace of the workflow.
     pub namespace: String,
-    /// Its name.
     pub workflow: String,
-    /// Number of the newest entry.
+    /// The number of the newest entry.
     pub number: u64,
-    /// Its hash.
+    /// The hash of that entry.
     pub hash: String,
-    /// When, by the operator's clock.
+    /// The time of signing, by the operator's clock.
     pub signed_at: Timestamp,
-    /// Number of the entry that was signed before. Absent: none was, or it is lost.
+    /// The number of the previously signed entry. `None` if there was none or it was lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<u64>,
-    /// For how many months texts of entries are kept at least.
+    /// The minimum number of months for which entry texts are retained.
     pub months: i32,
-    /// Older texts may be gone, also if they are to be kept for longer by now.
+    /// Texts older than this may have been purged, even if the retention period has since been
+    /// increased.
     pub gone_before: Timestamp,
-    /// Entries that were signed, and that the ledger didn't have any more.
+    /// Earlier checkpoints whose entries disappeared from the ledger.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub losses: Vec<Loss>,
 }
 
-/// An entry that was signed, and that the ledger didn't have any more at the next look.
+/// A signed entry that was no longer in the ledger at the next poll.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Loss {
-    /// Its number.
     pub number: u64,
-    /// Its hash.
     pub hash: String,
-    /// When it was signed.
     pub signed_at: Timestamp,
-    /// Number of the newest entry that the ledger had then: from there the record goes on.
+    /// The number of the ledger's newest entry at that time, from which the audit log resumed.
     pub goes_on: u64,
 }
 
-/// What a ledger says of its record.
+/// The end of the audit log, as the ledger reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Head {
-    /// The newest entry. None: there is none.
+    /// The newest entry. `None` if the log is empty.
     #[serde(default)]
     pub newest: Option<Place>,
-    /// The entry that was signed last, if there is one of its number.
+    /// The entry that has the number of the last checkpoint, if it exists.
     #[serde(default)]
     pub signed: Option<SignedPlace>,
 }
 
-/// An entry's place.
+/// The number and hash of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Place {
-    /// Its number.
     pub number: u64,
-    /// Its hash.
     pub hash: String,
 }
 
-/// What there is in the place of the entry that was signed last.
+/// The entry that the ledger currently holds at the number of the last checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct SignedPlace {
-    /// The entry's hash.
     pub hash: String,
-    /// The signature that is kept with it.
+    /// The signature that is stored with the entry.
     #[serde(default)]
     pub signature: Option<Value>,
 }
 
-/// Whose record it is.
+/// The workflow that an audit log belongs to.
 #[derive(Clone, Copy, Debug)]
 pub struct Owner<'a> {
-    /// Namespace of the workflow.
     pub namespace: &'a str,
-    /// Its name.
     pub workflow: &'a str,
-    /// For how many months it keeps records.
+    /// The workflow's retention period for entry texts.
     pub months: i32,
 }
 
-/// What to sign now. None: nothing is new. What doesn't go on from `last` is signed as well, and says so: a ledger may have been restored
-/// without its end.
+/// Returns the next checkpoint to sign, or `None` if nothing has changed.
+///
+/// A log that does not continue from `last` is still signed, because the ledger may have been
+/// restored without its latest entries. The checkpoint then records the loss.
 #[must_use]
 pub fn next(
     last: Option<&Checkpoint>,
@@ -162,7 +159,7 @@ pub fn next(
     Some(next)
 }
 
-/// So many months ago.
+/// Returns the time `months` months before `now`, saturating at the minimum timestamp.
 fn months_before(now: Timestamp, months: i32) -> Timestamp {
     let months = Span::new().try_months(months);
     let then = months.and_then(|months| now.to_zoned(TimeZone::UTC).checked_sub(months));

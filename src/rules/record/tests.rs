@@ -1,3 +1,5 @@
+//! Tests the signing and verification of the audit log.
+
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
@@ -20,7 +22,7 @@ fn now() -> Timestamp {
     "2026-12-24T09:00:00Z".parse().unwrap()
 }
 
-/// A ledger's record, as far as it is seen from outside.
+/// An in-memory audit log, with the operator's last checkpoint.
 #[derive(Clone, Default)]
 struct Ledger {
     entries: Vec<Entry>,
@@ -28,7 +30,7 @@ struct Ledger {
 }
 
 impl Ledger {
-    /// With so many entries, each third of which was signed, and the last.
+    /// Creates a log in which every third entry and the last entry are signed.
     fn of(entries: u64) -> Self {
         let mut ledger = Self::default();
         for n in 1..=entries {
@@ -71,7 +73,7 @@ impl Ledger {
         }
     }
 
-    /// What the operator does. Whether anything was new.
+    /// Signs a checkpoint as the operator does. Returns `false` if there was nothing new to sign.
     fn sign(&mut self) -> bool {
         let Some(next) = next(self.signed.as_ref(), &self.head(), OWNER, now()) else {
             return false;
@@ -97,7 +99,7 @@ impl Ledger {
         text + &line(&end).unwrap()
     }
 
-    /// Writes the chain anew over what was changed, as somebody would who knows how.
+    /// Recomputes the hash chain after a modification, as an attacker could.
     fn link_again(&mut self) {
         let mut before = BEGINNING.to_owned();
         for entry in &mut self.entries {
@@ -211,7 +213,7 @@ fn who_knows_how_to_hash_cannot_sign() {
         said.contains("One of entries 4 to 6 was modified"),
         "{said}"
     );
-    // Nor is it signed unseen.
+    // Signing again does not hide the modification.
     changed.write("{}");
     assert!(changed.sign());
     for entry in &mut changed.entries[..12] {
@@ -260,7 +262,7 @@ fn texts_go_when_they_were_kept_for_long_enough() {
     let checked = check(&old.file(), &KnownElsewhere::default()).unwrap();
     assert_eq!(checked.gone, 2);
     assert!(refused(&forget(&mut ledger, 23).file()).contains("the text of entry 1"));
-    // Those that went by a shorter time stay gone.
+    // Texts purged under a shorter retention period remain acceptable after it is increased.
     let shorter = Owner {
         months: 12,
         ..OWNER
@@ -279,7 +281,7 @@ fn texts_go_when_they_were_kept_for_long_enough() {
 static FILE: LazyLock<String> = LazyLock::new(|| Ledger::of(9).file());
 
 proptest! {
-    /// Whatever byte is another: nothing in the file says nothing.
+    /// Verification covers every byte of the file.
     #[test]
     fn any_change_of_a_byte_is_found(place in any::<prop::sample::Index>(), byte in b'!'..=b'~') {
         let mut file = FILE.clone().into_bytes();

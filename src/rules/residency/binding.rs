@@ -1,10 +1,12 @@
-//! On which nodes a pod of a labelled namespace may be, and the words in which it is kept off the others.
+//! Decides which nodes the pods of a residency-labeled namespace may be bound to.
 //!
-//! Owns what a policy's status publishes for admission, and the same decision that the admission policy
-//! `domicile-binding` makes from it (a test compares the two, to the letter).
-//! Never asks what a pod is for where that can't be seen: at binding, the API server shows the Binding and not the
-//! pod, so that every pod of such a namespace may be wherever the policy permits any pod at all. Which instance may
-//! be where is required of the scheduler by affinity, and checked again in every pass.
+//! This module computes the data that a policy's status publishes for admission. It also mirrors
+//! the decision of the `domicile-binding` admission policy, and a test checks that the messages are
+//! identical.
+//!
+//! At binding time, the API server shows admission the Binding but not the pod. Any pod of the
+//! namespace is therefore admitted wherever the policy permits any kind of pod. Per-instance
+//! placement is enforced by node affinity, and checked again in every reconciliation.
 
 use std::collections::BTreeSet;
 
@@ -12,24 +14,26 @@ use super::{NodeFacts, Permissions, locate};
 use domicile_api::residency_policy::{Data, ResidencyPolicyStatus, ResolvedPermit};
 use domicile_api::{Region, ResidencyPolicy, labels};
 
-/// The kinds of data that a pod may hold or touch. Backup, Snapshot and Export say where copies at rest lie, which
-/// is no place to run.
+/// The kinds of data that a pod may hold or process. `Backup`, `Snapshot` and `Export` describe
+/// data at rest, and do not permit pods.
 pub const POD_KINDS: [Data; 4] = [Data::Primary, Data::Standby, Data::Worker, Data::Gateway];
-/// The kinds that a pod of a store may hold.
+/// The kinds of data that a store's pod may hold.
 pub const STORE_KINDS: [Data; 2] = [Data::Primary, Data::Standby];
-/// How many nodes a policy's status names at most: an object in etcd is bounded, and is sent whole at every change.
+/// The maximum number of nodes in a policy's status. An object in etcd is limited in size, and is
+/// sent in full on every change.
 pub const MOST_NODES: usize = 1000;
 
-/// What admission reads in a policy's status.
+/// The part of a policy's status that admission reads.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Published {
-    /// What is permitted where.
+    /// The permitted regions for each kind of data.
     pub permits: Vec<ResolvedPermit>,
-    /// The nodes on which pods may be; `None`: more than [`MOST_NODES`].
+    /// The nodes on which pods are permitted. `None` if there are more than
+    /// [`MAX_PUBLISHED_NODES`].
     pub nodes: Option<Vec<String>>,
 }
 
-/// What of `permissions` admission needs to know.
+/// Computes the data that admission needs to enforce `permissions`.
 #[must_use]
 pub fn publish<'a>(
     permissions: &Permissions,
@@ -42,7 +46,8 @@ pub fn publish<'a>(
         .collect();
     let mut permits = permissions.published(regions);
     for permit in &mut permits {
-        // A Region may go by providerID alone: then its nodes' labels say by which name admission meets them.
+        // A Region may be defined by provider ID alone. Admission then recognizes it by the region
+        // labels of its nodes.
         let carried = located
             .iter()
             .filter(|(_, region)| permit.regions.contains(region))
@@ -65,23 +70,20 @@ pub fn publish<'a>(
     }
 }
 
-/// A pod that is about to be on a node, as admission sees it.
+/// The binding of a pod to a node, as admission sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct Bound<'a> {
-    /// The pod's namespace.
     pub namespace: &'a str,
-    /// The node.
     pub node: &'a str,
-    /// The node's label topology.kubernetes.io/region, where the API server has put it on the request itself.
+    /// The node's `topology.kubernetes.io/region` label, if the API server copied it to the
+    /// request.
     pub region: Option<&'a str>,
     /// The kinds of data that the pod may hold.
     pub kinds: &'a [Data],
 }
 
-/// `Ok` if a namespace labelled with `policy` may have this pod on this node, by the policy's status.
-///
-/// # Errors
-/// The refusal, in the words of the admission policy.
+/// Checks a binding in a namespace labeled with `policy` against the policy's status. The error is
+/// the admission policy's denial message.
 pub fn check(policy: &ResidencyPolicy, bound: &Bound<'_>) -> Result<(), String> {
     let name = policy.metadata.name.as_deref().unwrap_or_default();
     let status = policy.status.as_ref().filter(|s| {
@@ -131,7 +133,7 @@ fn node_regions(status: &ResidencyPolicyStatus, kinds: &[Data]) -> BTreeSet<Stri
         .collect()
 }
 
-/// Basis and citation, as every refusal gives them.
+/// Formats the policy's basis and citation, as they appear in every denial message.
 #[must_use]
 pub fn basis(policy: &ResidencyPolicy) -> String {
     let citation = policy.spec.citation.as_deref().unwrap_or_default();
@@ -254,13 +256,15 @@ mod tests {
             "node c1 is in region eu-1, where ResidencyPolicy records (basis Policy: Annex 2) does not permit pods of namespace records; \
              permitted regions: us-west-2"
         );
-        // The label of a node that isn't there, or carries none, may be anybody's invention.
+        // The label on the request cannot be trusted if the node is unverified, unlabeled or
+        // missing.
         for node in ["liar", "mute", "not-there"] {
             assert!(words(on(node, Some("us-west-2"))).starts_with(&format!(
                 "node {node} is not verified to be in a region where ResidencyPolicy records"
             )));
         }
-        // Relabelled a moment ago: the list still has it, the request doesn't.
+        // The node was just relabeled: the status still lists it, but the request has the new
+        // label.
         assert!(check(&p, &on("w1", Some("eu-1"))).is_err());
     }
 

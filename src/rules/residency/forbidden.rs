@@ -1,7 +1,7 @@
-//! What a policy forbids of what is there now: the report after a policy was narrowed, a Region edited or a node
-//! relabelled.
+//! Lists the existing stores and workflows that violate a policy, for example after the policy was
+//! narrowed, a Region was edited or a node was relabeled.
 //!
-//! Owns the words only. What is done about it is the stores' own business.
+//! This module only produces messages. Enforcement is up to each store's reconciliation.
 
 use kube::ResourceExt;
 
@@ -10,7 +10,8 @@ use domicile_api::conditions::{self, reasons};
 use domicile_api::residency_policy::Data;
 use domicile_api::{PrivacyDataStore, Region, RightsWorkflow};
 
-/// What of `store` is where `permissions` don't permit it, and what it asks for that they don't. Sorted.
+/// Returns a sorted message for each instance and `spec.placement` entry of `store` that
+/// `permissions` do not permit.
 #[must_use]
 pub fn of_store<'a>(
     store: &PrivacyDataStore,
@@ -33,7 +34,8 @@ pub fn of_store<'a>(
     let primary = status.and_then(|s| s.primary.as_deref());
     let regions: Vec<&Region> = regions.into_iter().collect();
     let mut found = Vec::new();
-    // The store's own pass has looked at its pods and volumes; the entries say less once an instance is to go.
+    // Prefer the `Resident` condition. It covers pods and volumes, whereas instance statuses have
+    // less detail once an instance is being removed.
     let resident = status.and_then(|s| {
         s.conditions.iter().find(|c| {
             c.type_ == conditions::RESIDENT
@@ -51,7 +53,7 @@ pub fn of_store<'a>(
         };
         let what = format!("{name}: instance {}", instance.name);
         let node = instance.node.as_deref();
-        // A node that isn't known (any more) can't be judged; where the instance belongs can.
+        // If the node is unknown or gone, check the instance's assigned region instead.
         match node.and_then(|n| nodes.iter().find(|k| k.name == n)) {
             Some(node) => match locate(node, regions.iter().copied()) {
                 Whereabouts::In(region) => {
@@ -59,7 +61,7 @@ pub fn of_store<'a>(
                         found.push(format!("{what} is on node {}: {refusal}", node.name));
                     }
                 }
-                // Where it is isn't known; the store's own condition says so.
+                // The location is unknown, which the store's own condition reports.
                 Whereabouts::Unclaimed | Whereabouts::Disputed(_) => {}
             },
             None => {
@@ -86,7 +88,7 @@ pub fn of_store<'a>(
     found
 }
 
-/// What `workflow` asks for that `permissions` don't permit. Sorted.
+/// Returns a sorted message for each worker pool of `workflow` that `permissions` do not permit.
 #[must_use]
 pub fn of_workflow(workflow: &RightsWorkflow, permissions: &Permissions) -> Vec<String> {
     let name = format!(
@@ -157,7 +159,7 @@ mod tests {
                 format!("n/s: spec.placement violates the policy: {refusal}"),
             ]
         );
-        // What the store's own pass has found is not said twice.
+        // Violations in the `Resident` condition are not repeated.
         let resident = json!([{ "type": "Resident", "status": "False", "reason": "Outside", "message": "s-3 is on node c",
                                 "lastTransitionTime": "2026-01-01T00:00:00Z" }]);
         store.status.as_mut().unwrap().conditions = serde_json::from_value(resident).unwrap();

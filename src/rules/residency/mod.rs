@@ -1,10 +1,11 @@
-//! What may be where, and where things are.
+//! Data residency: where nodes are located, and where a policy permits data.
 //!
-//! Owns the two questions on which every placement rests: in which Region is this node ([`whereabouts`]), and
-//! which regions does this policy permit for this kind of data ([`permissions`]); and what follows from the two for
-//! pods that are bound ([`binding`]), volumes ([`volumes`]) and what is there already ([`violations`], [`forbidden`]).
-//! Never does I/O, never reads a clock, and never guesses: a node that cannot be placed with certainty is
-//! nowhere, and nowhere is never permitted.
+//! [`node_location`] resolves a node's Region, and [`permissions`] resolves the regions that a
+//! policy permits for each kind of data. These are applied to pod bindings ([`binding`]),
+//! StorageClasses ([`storage_class`]) and existing data copies ([`violations`], [`policy_report`],
+//! [`attestation`]).
+//!
+//! A node whose location is uncertain is in no Region, and data is never permitted on such a node.
 
 pub mod attestation;
 pub mod binding;

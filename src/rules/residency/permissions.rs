@@ -1,42 +1,40 @@
-//! Which regions a policy permits for which kind of data, and the words in which it refuses.
+//! Resolves the regions that a residency policy permits for each kind of data.
 //!
-//! Owns the refusal's wording: `plan`, the admission policy in the chart and the command line say the same
-//! (a test on a real API server compares them).
-//! Never permits what is not listed, and never lets an unknown jurisdiction or region widen anything.
+//! Only listed regions are permitted, and an undefined region or jurisdiction never widens the
+//! permissions. The operator, the chart's admission policy and the CLI use the same denial message,
+//! which a test against a real API server checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use domicile_api::residency_policy::{Basis, Data, NamespaceSelector, ResolvedPermit};
 use domicile_api::{Region, ResidencyPolicy, labels};
 
-/// A policy with its jurisdictions resolved against the Regions there are.
+/// A policy with its jurisdictions resolved against the existing Regions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permissions {
     policy: String,
     basis: Basis,
     citation: String,
     regions: BTreeMap<Data, BTreeSet<String>>,
-    /// What the policy names but nobody has defined.
+    /// The regions and jurisdictions that the policy names but no Region defines.
     unknown: BTreeSet<String>,
-    /// What the namespace's own policy permits; nothing beyond it is permitted.
+    /// The permissions of the namespace's own policy, which are an upper bound.
     ceiling: Option<Box<Permissions>>,
 }
 
-/// A request that the policy doesn't permit.
+/// The policy does not permit a kind of data in a region.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("region {region} is not permitted for {data} by ResidencyPolicy {policy} (basis {basis}{}); permitted for {data}: {}", cite(.citation), list(.permitted))]
 pub struct RegionRefusal {
-    /// The region asked for.
     pub region: String,
-    /// For which kind of data.
     pub data: Data,
-    /// The policy that refuses.
+    /// The name of the denying policy.
     pub policy: String,
-    /// Why the policy exists.
+    /// The kind of obligation behind the policy.
     pub basis: Basis,
-    /// Its citation; may be empty.
+    /// The policy's citation, which may be empty.
     pub citation: String,
-    /// Where it would have been permitted, sorted.
+    /// The regions that are permitted for `data`, sorted.
     pub permitted: Vec<String>,
 }
 
@@ -57,7 +55,7 @@ fn list(regions: &[String]) -> String {
 }
 
 impl Permissions {
-    /// What `policy` permits, with the Regions as they are now.
+    /// Resolves `policy` against the given Regions.
     #[must_use]
     pub fn resolve<'a>(
         policy: &ResidencyPolicy,
@@ -72,8 +70,8 @@ impl Permissions {
         for permit in &policy.spec.permits {
             let set = permitted.entry(permit.data).or_default();
             for name in &permit.regions {
-                // A name without a Region stays permitted: no node can be in it, so nothing can go there,
-                // and the policy and its Regions may be applied in any order.
+                // An undefined Region stays permitted, so that a policy and its Regions can be
+                // applied in any order. No node can be in it, so no data can go there.
                 set.insert(name.clone());
                 if !known.contains_key(name.as_str()) {
                     unknown.insert(format!("region {name}"));
@@ -100,7 +98,7 @@ impl Permissions {
         }
     }
 
-    /// These permissions under a ceiling: what both permit.
+    /// Restricts these permissions to what `limit` also permits.
     #[must_use]
     pub fn under(self, ceiling: Self) -> Self {
         Self {
@@ -109,7 +107,8 @@ impl Permissions {
         }
     }
 
-    /// Whether everything that this policy permits by itself is permitted by `other` too.
+    /// Returns whether `other` permits everything that this policy permits, ignoring namespace
+    /// limits.
     #[must_use]
     pub fn lies_within(&self, other: &Self) -> bool {
         self.regions.iter().all(|(data, regions)| {
@@ -121,19 +120,18 @@ impl Permissions {
         })
     }
 
-    /// Name of the policy.
     #[must_use]
     pub fn policy(&self) -> &str {
         &self.policy
     }
 
-    /// Why the policy exists.
+    /// Returns the kind of obligation behind the policy.
     #[must_use]
     pub fn basis(&self) -> Basis {
         self.basis
     }
 
-    /// Whether this kind of data may be in this region.
+    /// Returns whether `data` is permitted in `region`.
     #[must_use]
     pub fn permits(&self, data: Data, region: &str) -> bool {
         self.regions
@@ -145,7 +143,7 @@ impl Permissions {
                 .is_none_or(|c| c.permits(data, region))
     }
 
-    /// The regions permitted for this kind of data.
+    /// Returns the regions that are permitted for `data`.
     pub fn regions(&self, data: Data) -> impl Iterator<Item = &str> {
         self.regions
             .get(&data)
@@ -159,22 +157,20 @@ impl Permissions {
             })
     }
 
-    /// The kinds of data that are permitted somewhere.
+    /// Returns the kinds of data for which the policy has a permit.
     pub fn kinds(&self) -> impl Iterator<Item = Data> {
         self.regions.keys().copied()
     }
 
-    /// `Ok` if permitted, else the refusal in words.
-    ///
-    /// # Errors
-    /// [`RegionRefusal`], which says policy, region, basis and what would be permitted.
+    /// Like [`Self::permits`], but returns an error that names the policy, its basis and the
+    /// permitted regions.
     pub fn check(&self, data: Data, region: &str) -> Result<(), Box<RegionRefusal>> {
         if self.permits(data, region) {
             return Ok(());
         }
         let own = self.regions.get(&data).is_some_and(|r| r.contains(region));
         if let Some(ceiling) = self.ceiling.as_ref().filter(|_| own) {
-            // The policy that refuses is named, not the one that would have permitted it.
+            // Name the policy that denies the region, not the one that permits it.
             return ceiling.check(data, region);
         }
         Err(Box::new(RegionRefusal {
@@ -187,12 +183,14 @@ impl Permissions {
         }))
     }
 
-    /// Regions and jurisdictions that the policy names but no Region defines, in words, sorted.
+    /// Returns the regions and jurisdictions that the policy names but no Region defines, sorted
+    /// and formatted for display.
     pub fn unknown(&self) -> impl Iterator<Item = &str> {
         self.unknown.iter().map(String::as_str)
     }
 
-    /// The form published in the policy's status, which admission reads: only Regions that exist.
+    /// Returns the permits for the policy's status, which admission reads. Includes only Regions
+    /// that exist.
     #[must_use]
     pub fn published<'a>(
         &self,
@@ -230,7 +228,7 @@ impl Permissions {
     }
 }
 
-/// In which words a store is refused whose policy permits more than its namespace's.
+/// Returns the denial message for a store whose policy permits more than its namespace's policy.
 #[must_use]
 pub fn beyond_ceiling(policy: &str, ceiling: &str, namespace: &str) -> String {
     format!(
@@ -240,7 +238,8 @@ pub fn beyond_ceiling(policy: &str, ceiling: &str, namespace: &str) -> String {
     )
 }
 
-/// Whether a namespace with these labels may use a policy with this selector. No selector: any may.
+/// Returns whether a namespace with these labels may use a policy with this selector. Without a
+/// selector, every namespace may.
 #[must_use]
 pub fn namespace_permitted(
     selector: Option<&NamespaceSelector>,
@@ -385,8 +384,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(10_000))]
 
-        /// Under a ceiling nothing is permitted that the ceiling doesn't permit, whatever either says; and a policy
-        /// that lies within its ceiling loses nothing by it.
+        /// A limited policy permits only what both policies permit, and a policy that is a subset
+        /// of its limit loses nothing.
         #[test]
         fn a_ceiling_only_takes_away(own in proptest::collection::vec(any_permit(), 0..5), above in proptest::collection::vec(any_permit(), 0..5)) {
             let regions = [region("a", &["US"]), region("b", &["DE"]), region("c", &["US", "FR"])];
@@ -404,7 +403,8 @@ mod tests {
             }
         }
 
-        /// Adding a permit never forbids what was permitted, and whatever is permitted was written down.
+        /// Also checks that every permitted region is listed in the policy, by name or by
+        /// jurisdiction.
         #[test]
         fn permits_only_ever_add(permits in proptest::collection::vec(any_permit(), 0..5), extra in any_permit()) {
             let regions = [region("a", &["US"]), region("b", &["DE"]), region("c", &["US", "FR"])];

@@ -1,31 +1,32 @@
-//! What is where it may not be: pods that run, and volumes that lie.
+//! Detects residency violations of running pods and existing volumes.
 //!
-//! Owns the comparison of one node, or of the nodes that reach one volume, with what a policy permits. The same
-//! questions as at admission, asked of what is there already.
-//! Pure. Never calls anything outside on a doubt: a node that isn't known (any more), that is in no Region or in two, a
-//! volume that no node reaches or whose affinity isn't understood is [`Standing::Unknown`], and nothing is stopped for
-//! that. Outside is only what certainly is in a region that isn't permitted.
+//! These are the checks of admission, applied to data that is already placed. Only a location that
+//! is certainly in a forbidden region is a violation. A node that is missing, in no Region or in
+//! several is [`Compliance::Unknown`]. So is a volume that no node can reach or whose affinity is
+//! unsupported. Nothing is stopped for an unknown location.
 
 use super::{NodeFacts, Permissions, Whereabouts, locate};
 use domicile_api::residency_policy::Data;
 use domicile_api::{Region, labels};
 
-/// A requirement on a node, as in a node selector.
+/// A node selector requirement.
+///
+/// The operator hashes the `Debug` output of this type to identify local volumes, so the type and
+/// field names must not change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Requirement {
-    /// The label, or "" for the node's name.
+    /// The label key, or an empty string for the node's name.
     pub key: String,
-    /// The operator, as Kubernetes writes it.
+    /// The Kubernetes operator, such as `In` or `Exists`.
     pub operator: String,
-    /// The values.
     pub values: Vec<String>,
 }
 
-/// Alternatives, each of requirements that all have to be met.
+/// Node selector terms. A node matches if it meets all requirements of any one term.
 pub type Affinity = Vec<Vec<Requirement>>;
 
 impl Requirement {
-    /// Whether a node meets it. `None`: this operator isn't understood here.
+    /// Returns whether `node` meets the requirement, or `None` if the operator is unsupported.
     #[must_use]
     pub fn met(&self, node: &NodeFacts) -> Option<bool> {
         let value = if self.key.is_empty() {
@@ -43,7 +44,7 @@ impl Requirement {
         }
     }
 
-    /// In words: key, operator, values.
+    /// Formats the requirement as key, operator and values.
     #[must_use]
     pub fn words(&self) -> String {
         let key = if self.key.is_empty() {
@@ -59,7 +60,7 @@ impl Requirement {
     }
 }
 
-/// The nodes that meet an affinity. `None`: it uses an operator that isn't understood here.
+/// Returns the nodes that match `affinity`, or `None` if it uses an unsupported operator.
 #[must_use]
 pub fn reaching<'a>(affinity: &Affinity, nodes: &'a [NodeFacts]) -> Option<Vec<&'a NodeFacts>> {
     let mut all = Vec::new();
@@ -68,7 +69,7 @@ pub fn reaching<'a>(affinity: &Affinity, nodes: &'a [NodeFacts]) -> Option<Vec<&
         for term in affinity {
             let met = term.iter().map(|r| r.met(node));
             let met = met.collect::<Option<Vec<bool>>>()?;
-            // A term without requirements matches nothing, as for the scheduler.
+            // As in the scheduler, an empty term matches no node.
             meets |= !met.is_empty() && met.iter().all(|m| *m);
         }
         if meets {
@@ -78,9 +79,11 @@ pub fn reaching<'a>(affinity: &Affinity, nodes: &'a [NodeFacts]) -> Option<Vec<&
     Some(all)
 }
 
-/// Whether a node still shows everything by which a pod was placed on it. If so, a pod that may not be there any more
-/// hasn't moved: the rules have changed. The operator's own stamp follows the rules, and says nothing of the node. Where
-/// nothing but the stamp was asked for, the Region goes by the providerID, which no node ever changes.
+/// Returns whether a node still matches the affinity with which a pod was scheduled onto it. If it
+/// does, a violation was caused by a change of the rules rather than of the node.
+///
+/// The verified region label is ignored, because the operator derives it from the rules. If the
+/// affinity requires only that label, the Region is defined by provider ID, which never changes.
 #[must_use]
 pub fn unchanged(node: &NodeFacts, placed_by: &Affinity) -> bool {
     placed_by.iter().any(|term| {
@@ -89,19 +92,18 @@ pub fn unchanged(node: &NodeFacts, placed_by: &Affinity) -> bool {
     })
 }
 
-/// Whether something is where it may be.
+/// Whether a pod or volume is in a permitted location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// It is.
     Within,
-    /// It isn't: where it is, and who refuses that.
+    /// A violation. The message names the location and the denying policy.
     Outside(String),
-    /// It can't be known: why.
+    /// The location is uncertain. The message gives the reason.
     Unknown(String),
 }
 
 impl Standing {
-    /// The words, if it is certainly outside.
+    /// Returns the message of a confirmed violation.
     #[must_use]
     pub fn outside(self) -> Option<String> {
         match self {
@@ -111,19 +113,16 @@ impl Standing {
     }
 }
 
-/// A policy, and the cluster that it is held against.
+/// Checks pods and volumes against a policy, given all Regions and nodes of the cluster.
 #[derive(Clone, Debug)]
 pub struct Finder<'a> {
-    /// What is permitted.
     pub permissions: &'a Permissions,
-    /// Every Region.
     pub regions: Vec<&'a Region>,
-    /// Every node.
     pub nodes: &'a [NodeFacts],
 }
 
 impl Finder<'_> {
-    /// Of what runs on a node.
+    /// Checks whether `data` is permitted on the named node.
     #[must_use]
     pub fn on(&self, node: &str, data: Data) -> Standing {
         match self.nodes.iter().find(|n| n.name == node) {
@@ -132,15 +131,16 @@ impl Finder<'_> {
         }
     }
 
-    /// Whether what runs on a node is where it was placed by these requirements: see [`unchanged`].
+    /// Applies [`still_matches_affinity`] to the named node. Returns `false` if the node is
+    /// missing.
     #[must_use]
     pub fn has_stayed(&self, node: &str, placed_by: &Affinity) -> bool {
         let node = self.nodes.iter().find(|n| n.name == node);
         node.is_some_and(|n| unchanged(n, placed_by))
     }
 
-    /// Of a volume that only these nodes reach. It is outside if all of them are: one that is also reached from
-    /// inside can be used there.
+    /// Checks a volume by its node affinity. It is a violation only if all matching nodes are,
+    /// because a volume that is reachable from a permitted node can be used there.
     #[must_use]
     pub fn reached_by(&self, affinity: &Affinity, data: Data) -> Standing {
         let Some(reaching) = reaching(affinity, self.nodes) else {
@@ -148,7 +148,7 @@ impl Finder<'_> {
             return Standing::Unknown(words.to_owned());
         };
         let mut verdicts: Vec<Standing> = reaching.iter().map(|n| self.judge(n, data)).collect();
-        // The most lenient counts: that there is a way in, then that there may be one.
+        // The most lenient verdict applies.
         verdicts.sort_by_key(|v| match v {
             Standing::Within => 0,
             Standing::Unknown(_) => 1,
@@ -247,7 +247,7 @@ mod tests {
             assert_eq!(
                 volume(&on("host", &["c", "x"])),
                 unknown("node x, which matches no Region"),
-                "it may be inside"
+                "node x may be in a permitted region"
             );
             assert_eq!(volume(&on("zone", &["a"])), Standing::Within);
             assert!(matches!(
@@ -292,9 +292,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(20_000))]
 
-        /// Whatever the nodes say of themselves: what runs is within exactly where one Region, and a permitted one,
-        /// claims its node, and outside exactly where another does; a volume is outside only if nobody reaches it but
-        /// from there; and one permit more never makes anything outside.
+        /// A pod is `Within` exactly if its node is in one permitted Region, and `Outside` exactly
+        /// if it is in one forbidden Region. A volume is `Outside` only if all nodes that reach it
+        /// are. Adding a permit never creates a violation.
         #[test]
         fn outside_is_where_another_region_is_certain(
             permitted in proptest::sample::subsequence(&REGIONS[..], 0..=3),

@@ -1,34 +1,33 @@
-//! Where the volumes of a StorageClass may come to be.
+//! Checks that a StorageClass cannot provision volumes in a forbidden region.
 //!
-//! A volume that is made before its instance is placed is made wherever its driver likes. So a class must either
-//! wait for the instance (WaitForFirstConsumer), or be tied to nodes that are all where the store may be.
-//! Never reads a driver's own topology into a region by its name: a topology counts as being where the nodes are
-//! that carry it.
+//! If a volume is provisioned before its pod is scheduled, the driver chooses the location. A class
+//! must therefore use `WaitForFirstConsumer`, or be restricted to nodes in permitted regions. The
+//! region of a topology is determined from the nodes that match it, never from its name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{NodeFacts, locate};
 use domicile_api::Region;
 
-/// What of a StorageClass matters.
+/// The properties of a StorageClass that affect residency.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Class {
-    /// Its name.
     pub name: String,
-    /// It binds before an instance is placed (volumeBindingMode Immediate, Kubernetes' default).
+    /// Whether `volumeBindingMode` is `Immediate` (the Kubernetes default), which binds before the
+    /// pod is scheduled.
     pub immediate: bool,
-    /// It takes volumes that are there already (provisioner kubernetes.io/no-provisioner), whatever its topologies.
+    /// Whether the class binds existing volumes (`kubernetes.io/no-provisioner`), regardless of its
+    /// topologies.
     pub found: bool,
-    /// Its allowedTopologies: alternatives, each of labels and the values that they may have.
+    /// The `allowedTopologies`: alternative terms, each of which maps labels to their allowed
+    /// values.
     pub topologies: Vec<BTreeMap<String, BTreeSet<String>>>,
 }
 
 const REMEDY: &str = "use a StorageClass with volumeBindingMode WaitForFirstConsumer";
 
-/// `Ok` if no volume of `class` can come to be where `permitted` says no.
-///
-/// # Errors
-/// What is wrong with the class, and what to do.
+/// Checks that `class` can provision volumes only in regions that `permitted` accepts. The error
+/// describes the problem and the remedy.
 pub fn check<'a>(
     class: &Class,
     permitted: impl Fn(&str) -> bool,

@@ -1,39 +1,38 @@
-//! In which Region a node is.
+//! Resolves the Region of a node.
 //!
-//! A node is in a Region only if every witness of that Region agrees, and no other Region claims it too.
-//! Never trusts a single claim when a Region names two, and never settles a dispute by order or by name.
+//! A node is in a Region only if all of that Region's location signals (labels and provider ID)
+//! match, and no other Region matches too. A conflict between Regions is never resolved by order or
+//! by name.
 
 use std::collections::BTreeMap;
 
 use domicile_api::Region;
 use domicile_api::region::RegionSpec;
 
-/// What of a node bears on where it is and whether it can take a pod.
+/// The properties of a node that determine its location and whether it accepts pods.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeFacts {
-    /// Its name.
     pub name: String,
-    /// Its labels.
     pub labels: BTreeMap<String, String>,
-    /// Its `spec.providerID`.
+    /// The node's `spec.providerID`.
     pub provider_id: Option<String>,
-    /// Ready, not cordoned, without a taint that keeps pods off.
+    /// Whether the node is ready, not cordoned, and has no taint that repels the pods.
     pub usable: bool,
 }
 
-/// Where a node is.
+/// The result of matching a node against all Regions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Whereabouts {
-    /// Every witness of this Region agrees, and of no other.
+    /// Exactly one Region matches.
     In(String),
-    /// No Region claims it.
+    /// No Region matches.
     Unclaimed,
-    /// Several Regions claim it, so that none can be believed. Sorted.
+    /// Several Regions match, so none can be trusted. The names are sorted.
     Disputed(Vec<String>),
 }
 
 impl Whereabouts {
-    /// The Region, if it is certain.
+    /// Returns the Region's name if exactly one matches.
     #[must_use]
     pub fn region(&self) -> Option<&str> {
         match self {
@@ -43,8 +42,8 @@ impl Whereabouts {
     }
 }
 
-/// Where `node` is, given all Regions there are. A Region that is being deleted still counts: it may still
-/// dispute, but the caller decides whether anything new goes there.
+/// Matches `node` against all Regions. A Region that is being deleted still counts and can make the
+/// result ambiguous. The caller decides whether to place new data there.
 #[must_use]
 pub fn locate<'a>(node: &NodeFacts, regions: impl IntoIterator<Item = &'a Region>) -> Whereabouts {
     let mut claims: Vec<String> = regions
@@ -61,16 +60,15 @@ pub fn locate<'a>(node: &NodeFacts, regions: impl IntoIterator<Item = &'a Region
     }
 }
 
-/// One witness of a Region about one node.
+/// The result of checking one of a Region's location signals against a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Account {
-    /// Which witness: a label's key, or `providerID`.
+    /// A label key, or `providerID`.
     pub witness: String,
-    /// What the Region wants it to say.
+    /// The value that the Region requires.
     pub wanted: String,
-    /// What it says; `None`: nothing.
+    /// The node's value, if it has one.
     pub found: Option<String>,
-    /// Whether it places the node in the Region.
     pub agrees: bool,
 }
 
@@ -90,7 +88,8 @@ impl std::fmt::Display for Account {
     }
 }
 
-/// What every witness of `region` says of `node`, and what excepts it. A Region without a witness has none.
+/// Checks each location signal of `region` against `node`, and adds a failed check for each
+/// matching `exceptLabels` entry.
 #[must_use]
 pub fn accounts(region: &RegionSpec, node: &NodeFacts) -> Vec<Account> {
     let labels = region.nodes.labels.iter().map(|(key, value)| {
@@ -128,14 +127,16 @@ pub fn accounts(region: &RegionSpec, node: &NodeFacts) -> Vec<Account> {
     labels.chain(provider).chain(excepted).collect()
 }
 
-/// Whether every witness of `region` agrees that `node` is there. Without a witness: no.
+/// Returns whether all location signals of `region` match `node`. A Region without signals matches
+/// no node.
 fn claims_node(region: &RegionSpec, node: &NodeFacts) -> bool {
     let accounts = accounts(region, node);
     !accounts.is_empty() && accounts.iter().all(|a| a.agrees)
 }
 
-/// Whether labels alone tell the nodes of `region` from all others: it goes by nothing else, and no other Region can claim a
-/// node that carries them. Who is known by its provider may be anywhere.
+/// Returns whether labels alone identify the nodes of `region`: it has no other signals, and no
+/// other Region can match a node with these labels. A Region defined only by provider ID could
+/// match any node.
 #[must_use]
 pub fn told_by_labels<'a>(region: &Region, all: impl IntoIterator<Item = &'a Region>) -> bool {
     let mine = &region.spec.nodes;
@@ -151,8 +152,8 @@ pub fn told_by_labels<'a>(region: &Region, all: impl IntoIterator<Item = &'a Reg
             .all(|other| other.metadata.name == region.metadata.name || excludes(other))
 }
 
-/// `id` begins with `prefix`, and the prefix doesn't end in the middle of a number: "aws:///us-west-2" is a
-/// prefix of "aws:///us-west-2a/i-1", but not of "aws:///us-west-20/i-1", which is another region.
+/// Returns whether `id` starts with `prefix`, without splitting a number. "aws:///us-west-2"
+/// matches "aws:///us-west-2a/i-1", but not "aws:///us-west-20/i-1", which is another region.
 #[must_use]
 pub fn has_prefix(id: &str, prefix: &str) -> bool {
     let ends_in_digit = prefix.ends_with(|c: char| c.is_ascii_digit());
@@ -284,11 +285,11 @@ mod tests {
         let known = region("known", None, Some("aws:///"));
         let both = region("both", Some("w"), Some("aws:///"));
         assert!(told_by_labels(&w, [&w, &e]));
-        assert!(!told_by_labels(&w, [&w, &known]), "it may claim one");
+        assert!(!told_by_labels(&w, [&w, &known]), "the other Region may match the same node");
         assert!(!told_by_labels(&both, [&both]));
         let mut parent = w;
         parent.spec.nodes.except_labels = [("zone".to_owned(), vec!["abroad".to_owned()])].into();
-        assert!(!told_by_labels(&parent, [&parent]), "some are elsewhere");
+        assert!(!told_by_labels(&parent, [&parent]), "some labeled nodes are excluded");
         assert!(!told_by_labels(&known, [&known]));
     }
 
@@ -307,7 +308,6 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(20_000))]
 
-        /// Where labels say it all, they do: whoever carries them is there.
         #[test]
         fn who_carries_such_labels_is_there(
             specs in proptest::collection::vec((label(), prefix()), 1..5),
@@ -321,8 +321,8 @@ mod tests {
             }
         }
 
-        /// The order of Regions changes nothing, and one more Region never moves a node into another one:
-        /// it can only add itself or make the node disputed.
+        /// The order of Regions has no effect. An additional Region can match an unmatched node or
+        /// make a node ambiguous, but never moves a node to another Region.
         #[test]
         fn order_and_additions_never_move_a_node(
             specs in proptest::collection::vec((label(), prefix()), 0..5),

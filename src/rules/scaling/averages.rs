@@ -1,6 +1,7 @@
-//! What several readings say together: who is on the way, how much comes in, how long a first step takes.
+//! Running estimates across samples: starting workers, arrival load, and the duration of a target's
+//! first steps.
 //!
-//! Owns these averages. They start anew with the process, which costs a few minutes of a better guess.
+//! The estimates are kept in memory. After a restart, they are less accurate for a few minutes.
 
 use std::collections::BTreeMap;
 
@@ -8,28 +9,27 @@ use crate::scaling::decide::Pool;
 use crate::scaling::reading::{Lane, Pace, Reading};
 use crate::scaling::workers_needed::{Crew, UNSEEN, count, load};
 
-/// A region's workers that aren't there yet.
+/// A region's workers that were requested but are not ready yet.
 #[derive(Clone, Copy, Debug, Default)]
 struct Starting {
     workers: u32,
-    /// When they were asked for, on average.
+    /// The average time at which they were requested.
     since: f64,
 }
 
-/// The averages of a workflow.
+/// The running estimates of one workflow.
 #[derive(Clone, Debug, Default)]
 pub struct Averages {
     starting: BTreeMap<String, Starting>,
-    /// How many workers are busy with what comes in, for each target.
+    /// For each target, the moving average of the number of workers that new arrivals keep busy.
     load: BTreeMap<String, f64>,
-    /// Since when there are steps in hand at a target where nobody has ended one.
+    /// For each target without a completed step, the time since which steps have been in progress.
     first: BTreeMap<String, f64>,
-    /// When the ledger was last read.
     read: f64,
 }
 
 impl Averages {
-    /// Looks at the workers.
+    /// Updates the number and the average request time of each pool's starting workers.
     pub fn see_pools(&mut self, now: f64, pools: &[Pool]) {
         for pool in pools {
             let known = self.starting.entry(pool.region.clone()).or_default();
@@ -42,8 +42,10 @@ impl Averages {
         }
     }
 
-    /// Looks at the work. What comes in is averaged over about `time`. Where nobody has done a step yet, the reading gets a pace:
-    /// what has been in hand for long will take as long again.
+    /// Updates the exponential moving average of the arrival load, with `time_constant` in seconds.
+    ///
+    /// For a target without a completed step, also estimates the step duration in `sample`: a step
+    /// that has been running for a long time is assumed to need as long again.
     pub fn see_work(&mut self, now: f64, reading: &mut Reading, time: f64) {
         let new = 1.0 - (-(now - self.read).max(0.0) / time).exp();
         self.read = now;
@@ -69,19 +71,20 @@ impl Averages {
         }
     }
 
-    /// How many workers are busy with what comes in at a target.
+    /// Returns the average number of workers that new arrivals keep busy at the queue's target.
     pub fn load(&self, lane: &Lane) -> f64 {
         self.load.get(&lane.target).copied().unwrap_or(0.0)
     }
 
-    /// The workers who may touch a target. Who should be there by now, and isn't, may take as long again.
+    /// Returns the capacity of the pools that may serve `queue`. A worker that is overdue to be
+    /// ready is assumed to need as long again as it is overdue.
     pub fn crew(&self, now: f64, lane: &Lane, pools: &[Pool], lag: f64) -> Crew {
         let mut crew = Crew {
             lag,
             ..Crew::default()
         };
         for pool in pools.iter().filter(|p| lane.regions.contains(&p.region)) {
-            // Who is there beyond the limit is about to go.
+            // Workers above the maximum are about to be stopped.
             let ready = pool.ready.min(pool.max);
             crew.ready = crew.ready.saturating_add(ready);
             crew.most = crew.most.saturating_add(pool.max);

@@ -1,34 +1,33 @@
-//! Which readings count.
+//! Rejects backlog samples that contradict the last accepted sample.
 //!
-//! Owns what a reading is held against: the last one that counted. Never: lets a reading count that contradicts it, unless
-//! nothing else was heard for minutes; then it is the ledger that has changed.
+//! If mutually consistent samples keep contradicting it for minutes, the ledger itself has changed,
+//! and they are accepted.
 
 use crate::scaling::reading::{Doubt, Reading};
 
-/// Who contradicts what was known counts after saying the same for so long: a database may have been made anew, or have come
-/// back from a copy, or its clock was set.
+/// How long conflicting samples must agree with each other before they are accepted. The database
+/// may have been recreated or restored, or its clock may have been set.
 const CONVINCED: f64 = 300.0;
 
-/// What was heard, and when.
+/// A sample and the time of its receipt, by the operator's monotonic clock.
 #[derive(Clone, Debug)]
 struct Heard {
     at: f64,
     reading: Reading,
 }
 
-/// The last reading that counted, and one that doesn't yet.
+/// Tracks the last accepted sample and any run of conflicting samples.
 #[derive(Clone, Debug, Default)]
 pub struct BelievedReadings {
     last: Option<Heard>,
-    /// The latest of several that agree with each other, and since when.
+    /// The start time and the latest sample of a run of conflicting samples that agree with each
+    /// other.
     other: Option<(f64, Heard)>,
 }
 
 impl BelievedReadings {
-    /// Whether a reading counts: if so, whether the ledger has failed over since the last one.
-    ///
-    /// # Errors
-    /// Why it doesn't.
+    /// Accepts a sample, or returns why it was rejected. `Ok(true)` means that the ledger failed
+    /// over or was replaced since the last accepted sample.
     pub fn hear(&mut self, now: f64, reading: &Reading) -> Result<bool, Doubt> {
         reading.check()?;
         let heard = Heard {

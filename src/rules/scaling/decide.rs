@@ -1,6 +1,7 @@
-//! From what is known to how many workers each region should have.
+//! Decides the desired number of workers per region from backlog samples.
 //!
-//! Owns what must be remembered for that: what was needed of late, and when the ledger failed over last.
+//! The autoscaler keeps state between decisions: the recent needs, and the time of the ledger's
+//! last failover.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,95 +15,92 @@ use crate::scaling::workers_needed::{
     Late, WORTH, WorkersNeeded, count, late, missed, whole, workers_needed,
 };
 
-/// A pool is lowered to what was needed at most within this time, or within as long as a worker takes to start if that is
-/// longer: to let one go and ask for it again costs about as much as to keep it for so long.
+/// A pool shrinks only to the highest need within this window, or within a worker's startup time if
+/// that is longer. Stopping and restarting a worker costs about as much as keeping it for that
+/// long.
 const WINDOW: f64 = 30.0;
-/// Readings further apart than this say nothing of the time between them.
+/// A longer gap between samples resets the history, because the need during the gap is unknown.
 const GAP: f64 = 30.0;
-/// After a failover no worker is added for so long.
+/// No worker is added for this long after a failover.
 const HOLD: f64 = 3.0;
-/// Then, for so long, no pool grows by more than half, or one, within each of these steps.
+/// Until this long after a failover, a pool grows by at most 50% or one worker per
+/// [`RAMP_STEP_SECS`].
 const CAREFUL: f64 = 60.0;
 const STEP: f64 = 5.0;
-/// After so long without knowing anything, a pool of none gets one.
+/// An empty pool gets one worker after the backlog has been unknown for this long.
 const LONELY: f64 = 60.0;
-/// A pool isn't changed by less than this part of it.
+/// A pool is not resized by this fraction of its size (1/8) or less.
 const NEARLY: u32 = 8;
 
-/// A region's workers as they are, and their limits.
+/// The current state and the size limits of a region's worker pool.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pool {
-    /// The region.
     pub region: String,
-    /// Never fewer.
     pub min: u32,
-    /// Never more.
     pub max: u32,
-    /// How many are asked for now.
+    /// The currently requested number of workers.
     pub workers: u32,
-    /// How many of them are ready.
+    /// The number of ready workers.
     pub ready: u32,
-    /// How many have steps in hand.
+    /// The number of workers with steps in progress.
     pub busy: u32,
 }
 
-/// What counts beside the readings.
+/// The autoscaler's inputs other than the backlog and the pools.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ScalingSettings {
-    /// From asking for a worker to its being ready, in seconds.
+    /// The seconds from requesting a worker until it is ready.
     pub lag: f64,
-    /// How long a request should take, in seconds. For what no deadline asks for, a worker is started only if everybody is done sooner by
-    /// more than that.
+    /// `spec.promptnessSeconds`. If no deadline requires it, a worker is added only if that clears
+    /// the backlog sooner by more than this.
     pub promptness: f64,
-    /// How many connections to the ledger's server a worker has.
+    /// The number of connections that each worker opens to the ledger's server.
     pub connections: u32,
 }
 
-/// How many workers a region should have.
+/// The desired size of a region's pool.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WantedWorkers {
-    /// The region.
     pub region: String,
-    /// So many.
     pub workers: u32,
-    /// What the work asks for, whatever the limits. None: it isn't known.
+    /// The number of workers that the backlog requires, ignoring limits. `None` if the backlog is
+    /// unknown.
     pub needed: Option<u32>,
-    /// Why.
     pub reason: Reason,
 }
 
-/// Who will be late.
+/// The forecast of which steps will miss their deadline.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Outlook {
-    /// What will be late with as many workers as there may be, and until when more would help at `target`.
+    /// The steps that will be late even at the maximum pool size, and until when more workers would
+    /// help at `target`.
     pub late: Late,
-    /// The target at which something can still be done first; if it's too late for that, the one at which most will be late.
+    /// The target that needs more workers soonest. If it is too late at all targets, the one with
+    /// the most late steps.
     pub target: Option<String>,
-    /// That target fails, so that more workers don't help.
+    /// Whether that target is failing, in which case more workers do not help.
     pub held_up: bool,
-    /// Which deadlines won't be kept, at each target.
+    /// The deadlines that will be missed, for each target.
     pub missed: Vec<Missed>,
 }
 
-/// A deadline that won't be kept.
+/// A deadline that will be missed at one target.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Missed {
-    /// The target.
     pub target: String,
-    /// The deadline.
     pub by: Time,
-    /// How many steps of all that are due by then will be late.
+    /// How many of the steps that are due by the deadline will be late.
     pub steps: u64,
 }
 
-/// What is to be done.
+/// The result of one autoscaler run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ScalingDecision {
-    /// For each pool, in the order given.
+    /// One entry per pool, in input order.
     pub wishes: Vec<WantedWorkers>,
-    /// None: nothing is known.
+    /// `None` if the backlog is unknown.
     pub outlook: Option<Outlook>,
-    /// Why nothing is known.
+    /// Why the backlog is unknown, if it is.
     pub doubt: Option<Doubt>,
 }
 
@@ -118,22 +116,22 @@ struct Growth {
     from: u32,
 }
 
-/// What is remembered of a workflow between two decisions.
+/// The autoscaler of one workflow, with its state between decisions.
 #[derive(Clone, Debug, Default)]
 pub struct ScalingMemory {
     believed: BelievedReadings,
     averages: Averages,
-    /// What was needed, at each reading without a gap.
+    /// The need at each recent sample, without gaps.
     needed: VecDeque<Needed>,
-    /// When the ledger was last seen to have failed over, or to be there again.
+    /// When the ledger was last seen to fail over or be replaced.
     failed_over: Option<f64>,
-    /// Since when nothing is known.
+    /// The time since which the backlog has been unknown.
     silent: Option<f64>,
     growth: BTreeMap<String, Growth>,
 }
 
 impl ScalingMemory {
-    /// Decides at `now`, in seconds of a clock that never jumps.
+    /// Decides the size of each pool. `now` is in seconds on a monotonic clock.
     pub fn decide(
         &mut self,
         now: f64,
@@ -157,9 +155,11 @@ impl ScalingMemory {
         }
     }
 
-    /// Nothing is known: everything stays, within the limits that a person may have changed. What was needed before says
-    /// nothing any more of what may be let go. Where nobody is, one worker comes after a while: requests may be taken in all the
-    /// same, and it finds them.
+    /// Keeps the pool sizes while the backlog is unknown, applying only their limits, which a user
+    /// may have changed.
+    ///
+    /// The need history is cleared, because it no longer justifies scaling down. An empty pool gets
+    /// one worker after a delay, because requests may still be arriving.
     fn hold(&mut self, now: f64, doubt: Doubt, pools: &[Pool]) -> ScalingDecision {
         self.needed.clear();
         let lonely = now - *self.silent.get_or_insert(now) >= LONELY;
@@ -197,7 +197,7 @@ impl ScalingMemory {
         if self.needed.back().is_some_and(|n| now - n.at > GAP) {
             self.needed.clear();
         }
-        // One from before the window stays: only then all of it is known.
+        // Keep one record from before the window, to show that the history covers all of it.
         while self.needed.get(1).is_some_and(|n| now - n.at >= window) {
             self.needed.pop_front();
         }
@@ -241,7 +241,7 @@ impl ScalingMemory {
         }
     }
 
-    /// What each region's workers are needed for, and what asks for the most.
+    /// Returns the number of workers that each region needs, and the largest driver of each need.
     fn needs(
         &self,
         now: f64,
@@ -255,7 +255,7 @@ impl ScalingMemory {
             let load = self.averages.load(lane);
             let mut need = workers_needed(lane, reading.at, crew, load, costs);
             if lane.held_up {
-                // It waits for the target: more workers would only knock at its door.
+                // The steps are waiting for the failing target, so more workers would not help.
                 let there = crew.ready.saturating_add(crew.starting);
                 need.workers = need.workers.min(there.max(1));
             }
@@ -277,7 +277,7 @@ impl ScalingMemory {
         (by_region, bindings)
     }
 
-    /// Who will be late.
+    /// Forecasts the steps that will be late even at the maximum pool sizes.
     fn outlook(&self, now: f64, reading: &Reading, pools: &[Pool], lag: f64) -> Outlook {
         let mut found = Outlook::default();
         let mut first = f64::INFINITY;
@@ -299,7 +299,8 @@ impl ScalingMemory {
                 found.held_up = lane.held_up;
                 found.late.more_until = late.more_until;
             }
-            // A request has one step at each target, so the target with the most is the closest that can be said.
+            // A request has one step at each target, so the maximum over targets is the best
+            // estimate of late requests.
             found.late.steps = found.late.steps.max(late.steps);
             found.late.overdue = found.late.overdue.max(late.overdue);
         }
@@ -324,7 +325,7 @@ impl ScalingMemory {
             reason = Reason::AfterFailover(binding.clone());
         }
         if let Some(spare) = spare {
-            // Without any nothing would ever be done.
+            // Always allow one worker, or no work would ever be done.
             let room = pool.workers.saturating_add(*spare).max(1);
             if room < workers {
                 workers = room;
@@ -335,7 +336,7 @@ impl ScalingMemory {
         (workers.max(pool.min), reason)
     }
 
-    /// The most that a pool may have soon after a failover.
+    /// Returns the maximum pool size shortly after a failover, or `None` once the ramp has ended.
     fn careful(&mut self, now: f64, pool: &Pool) -> Option<u32> {
         let since = now - self.failed_over?;
         if since >= CAREFUL {
@@ -359,7 +360,8 @@ impl ScalingMemory {
         Some(growth.from.saturating_add((growth.from / 2).max(1)))
     }
 
-    /// As few as were needed at most within the window, if all of it is known, and no fewer than are `useful`.
+    /// Shrinks a pool to the highest need within the window, but not below `occupied`. Waits until
+    /// the history covers the whole window.
     fn shrink(
         &self,
         now: f64,
@@ -395,8 +397,8 @@ impl ScalingMemory {
     }
 }
 
-/// How many of a region's workers have something to do for a while yet. To let one of them go saves nothing: another does its work
-/// later.
+/// Returns how many of a pool's workers have work for the length of `window`. Stopping one of them
+/// saves nothing, because another worker would do its work later.
 fn useful(reading: &Reading, pools: &[Pool], pool: &Pool, window: f64) -> u32 {
     let of_lane = |lane: &Lane| {
         let pace = lane.pace.filter(|_| !lane.held_up)?;
@@ -411,7 +413,7 @@ fn useful(reading: &Reading, pools: &[Pool], pool: &Pool, window: f64) -> u32 {
     here.filter_map(of_lane).max().unwrap_or(0)
 }
 
-/// Pools with no more workers than the ledger's server has connections for.
+/// Lowers each pool's `max` to what the connection capacity of the ledger's server allows.
 fn permitted(pools: &[Pool], spare: Option<u32>) -> Vec<Pool> {
     let limited = |pool: &Pool| {
         let room = spare.map_or(u32::MAX, |spare| pool.workers.saturating_add(spare));
@@ -427,8 +429,9 @@ fn within(pool: &Pool, workers: u32) -> u32 {
     workers.min(pool.max).max(pool.min)
 }
 
-/// Whether a pool has about as many workers as are wanted: a burst that goes on for minutes would have one more started every other
-/// second. All that there may be, and as few, are had in full.
+/// Returns whether a pool is close enough to `target_size` to be left alone. Otherwise, a burst
+/// that lasts minutes would start a worker every few seconds. The tolerance does not apply to the
+/// pool's `min` and `max`.
 fn nearly(pool: &Pool, wanted: u32) -> bool {
     let allowed = (pool.min..=pool.max).contains(&pool.workers);
     let is_limit = wanted == pool.max || wanted == pool.min;

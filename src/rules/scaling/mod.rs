@@ -1,23 +1,27 @@
-//! As many workers as the deadlines need.
+//! The worker autoscaler: computes how many workers each region needs to meet the request
+//! deadlines, and which steps will be late regardless.
 //!
-//! Owns the decision: from what a ledger says of its work to how many workers each region should have, and to who will be
-//! late whatever is done. `operator::workflow::scaling` reads the ledger and writes the numbers.
-//! Never: does I/O, reads a clock (times are arguments, and the ledger's), lowers a number for want of knowledge.
+//! The operator polls the ledger and applies the result. All times are passed in, and deadlines use
+//! the ledger's clock.
 //!
-//! # The idea
-//! A queue's length says little: a hundred thousand steps of half a minute each, due in 25 days, need three workers; forty of
-//! twenty minutes each, due in an hour, need one each. Workers take the earliest deadline first. So for each deadline all
-//! work that is due by then must fit between now and then ([`workers_needed()`]), and the pool is as large as the tightest of
-//! them asks for. Beside that it keeps up with what comes in at present, so that a fresh request doesn't wait; for that a
-//! worker is started only if everybody is done sooner by more than its start costs ([`workers_needed()`]).
+//! # Algorithm
+//! Queue length alone says little: 100,000 steps of 30 seconds that are due in 25 days need three
+//! workers, whereas 40 steps of 20 minutes that are due in an hour need one worker each. Workers
+//! take the earliest deadline first, so for each deadline, all work that is due by then must fit
+//! into the remaining time. The tightest deadline determines the pool size ([`workers_needed()`]).
 //!
-//! # What always holds
-//! - A reading that failed, is old, partial or impossible ([`Doubt`]) lowers nothing.
-//! - A pool is lowered only to what every reading of a while would have been content with, and never below the
-//!   workers that have steps in hand, or will have: what they do now nobody has to do later.
-//! - After a failover it grows in steps, and never beyond what the ledger's server has connections for.
+//! The pool also keeps up with new arrivals, so that new requests do not wait. For that purpose, a
+//! worker is added only if the time saved exceeds the cost of starting it.
 //!
-//! `make bench-scaling` tries it on thousands of simulated days.
+//! # Invariants
+//! - A failed, stale, partial or inconsistent sample ([`BacklogError`]) never scales a pool down.
+//! - A pool shrinks only to the highest need within the stabilization window, and never below the
+//!   number of workers that are or will soon be busy, because their work would only have to be done
+//!   later.
+//! - After a failover, a pool grows gradually. It never grows beyond the connection capacity of the
+//!   ledger's server.
+//!
+//! `make bench-scaling` runs the algorithm on thousands of simulated days.
 
 mod averages;
 mod believed_readings;
@@ -36,7 +40,7 @@ pub use reason::{Binding, Reason};
 pub use start_lag::StartLag;
 pub use workers_needed::{Crew, Late, WorkersNeeded, late, workers_needed};
 
-/// Seconds since 1970, by the ledger's clock.
+/// Seconds since the Unix epoch, by the ledger's clock.
 pub type Time = f64;
 
 #[cfg(test)]

@@ -1,85 +1,85 @@
-//! What a ledger says of its work at one moment, and whether that can be believed.
+//! A sample of the ledger's backlog, and the plausibility checks for it.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::scaling::Time;
 
-/// Two clocks may differ by so much between two readings; a failover may lead to a server whose clock is another.
+/// The maximum drift between the ledger's and the operator's clocks from one sample to the next. A
+/// failover may switch to a server with a different clock.
 const JUMP: f64 = 120.0;
-/// No legal deadline is further away, in either direction.
+/// No legal deadline is further in the past or future than this.
 const FAR: f64 = 20.0 * 366.0 * 86_400.0;
 
-/// What a ledger said.
+/// The ledger's backlog at one point in time.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Reading {
-    /// When, by its own clock.
+    /// The time of the sample, by the ledger's clock.
     pub at: Time,
-    /// Which ledger it is: another one if the database was made anew.
+    /// Identifies the ledger. Changes if the database is recreated.
     pub ledger: String,
-    /// PostgreSQL's timeline, which every failover raises.
+    /// The PostgreSQL timeline ID, which increases with every failover.
     pub timeline: u32,
-    /// All steps that workers may do, counted apart from those of the lanes.
+    /// The number of steps that workers may execute, counted independently of `queues` as a
+    /// cross-check.
     pub steps: u64,
-    /// The work.
     pub lanes: Vec<Lane>,
-    /// Names of the workers that have steps in hand.
+    /// The names of the workers with steps in progress.
     pub busy: BTreeSet<String>,
-    /// For how many connections of workers its server has room, those that they have included. None: it doesn't say.
+    /// The number of connections that the server has for workers, including those in use. `None` if
+    /// it is not reported.
     pub room: Option<u32>,
 }
 
-/// The work at one target that workers of the same regions may do.
+/// The steps at one target that workers in the same set of regions may execute.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Lane {
-    /// The target.
     pub target: String,
-    /// The regions.
     pub regions: BTreeSet<String>,
-    /// How many steps are due by when, the earliest first. Deadlines that lie close together are one, the earliest of them.
+    /// The step counts by deadline, earliest first. Deadlines that are close together are merged
+    /// into the earliest of them.
     pub due: Vec<Due>,
-    /// How many of these are in hand.
+    /// The number of these steps that are in progress.
     pub leased: u64,
-    /// How many were filed within the last minute.
+    /// The number of steps submitted within the last minute.
     pub fresh: u64,
-    /// How long a step takes. None: nobody has done one yet.
+    /// `None` until a step has completed.
     pub pace: Option<Pace>,
-    /// The target fails: its steps wait for it, and not for workers.
+    /// Whether the target is failing, so that its steps wait for the target rather than for
+    /// workers.
     pub held_up: bool,
 }
 
-/// Steps with the same deadline.
+/// A number of steps with the same deadline.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Due {
-    /// The deadline.
     pub by: Time,
-    /// How many.
     pub steps: u64,
 }
 
-/// How long the steps of a target take one worker.
+/// How long one worker takes for a target's steps.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Pace {
-    /// Seconds for one more step, when there are many.
+    /// The average seconds per additional step when many steps are queued.
     pub step: f64,
-    /// The longest that anything took lately.
+    /// The longest recent duration, in seconds.
     pub longest: f64,
 }
 
-/// Why a reading doesn't count.
+/// The reason why a backlog sample is missing or was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Doubt {
-    /// There is none: what kept it from being read.
+    /// The ledger could not be read. Holds the cause.
     Unread(&'static str),
-    /// It is no newer than the one before.
+    /// The sample is not newer than the previous one.
     Stale,
-    /// It comes from a server that isn't the primary any more.
+    /// The sample comes from a server that is no longer the primary.
     Former,
-    /// Another ledger answers than before.
+    /// The sample comes from a different ledger than the previous one.
     Replaced,
-    /// Its clock isn't where it must be by now.
+    /// The ledger's clock does not match the elapsed time.
     Clock,
-    /// It contradicts itself.
+    /// The sample contradicts itself.
     Impossible(&'static str),
 }
 
@@ -99,10 +99,7 @@ impl fmt::Display for Doubt {
 }
 
 impl Reading {
-    /// Whether it can be believed by itself.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Checks that the sample is internally consistent.
     pub fn check(&self) -> Result<(), Doubt> {
         let impossible = |what| Err(Doubt::Impossible(what));
         if !self.at.is_finite() {
@@ -144,10 +141,8 @@ impl Reading {
         Ok(())
     }
 
-    /// Whether it can be believed after the one `before`, `elapsed` seconds ago.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Checks that the sample is consistent with `previous`, which was received `elapsed` seconds
+    /// ago.
     pub fn follows(&self, before: &Self, elapsed: f64) -> Result<(), Doubt> {
         if self.ledger != before.ledger {
             return Err(Doubt::Replaced);

@@ -1,58 +1,54 @@
-//! Why a pool has the size that it has. Data; the operator puts it into words.
+//! The reasons for a pool's size. The operator formats them as messages.
 
 use crate::scaling::Time;
 use crate::scaling::reading::Doubt;
 
-/// What asks for the most workers at a target.
+/// The factor that requires the most workers at a target.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Binding {
-    /// There is nothing to do.
+    /// There is no work.
     #[default]
     Nothing,
-    /// Nobody knows what there is to do.
+    /// The backlog is unknown.
     Unknown,
-    /// There is something to do, and one worker does it in time.
+    /// There is work, and one worker can finish it in time.
     Some {
-        /// The target.
         target: String,
     },
-    /// What is due by a deadline.
+    /// The steps that are due by a deadline.
     Deadline {
-        /// The target.
         target: String,
-        /// The deadline.
         by: Time,
-        /// How many steps are due by then.
+        /// The number of steps due by the deadline.
         steps: u64,
     },
-    /// What comes in at present, so that a fresh request doesn't wait.
+    /// Keeping up with new arrivals, so that new requests do not wait.
     Fresh {
-        /// The target.
         target: String,
-        /// How many came within the last minute.
+        /// The number of steps submitted within the last minute.
         steps: u64,
     },
 }
 
-/// Why a pool is to have so many workers.
+/// The reason for a pool's desired size.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reason {
-    /// The work asks for it.
+    /// The backlog requires this size.
     Work(Binding),
-    /// The pool is never smaller, or never larger.
+    /// The pool's `min` or `max` determines the size.
     Limits(Binding),
-    /// More were needed a moment ago.
+    /// More workers were needed within the stabilization window.
     NeededLately,
-    /// So many have steps in hand, or will have for a while.
+    /// This many workers are busy, or will be for a while.
     Busy,
-    /// Nothing is due, but requests wait for something that only workers see.
+    /// No step is due, but requests are waiting for a change that only a worker can detect.
     Watches,
-    /// A failover was a moment ago: the pool grows in steps.
+    /// The ledger failed over recently, so the pool grows gradually.
     AfterFailover(Binding),
-    /// The ledger's server has no connections for more.
+    /// The ledger's server has no connections for more workers.
     Connections(Binding),
-    /// Nothing is known, so nothing is changed.
+    /// The backlog is unknown, so the size is unchanged.
     Unknown(Doubt),
-    /// Nothing is known for a while, and nobody is there.
+    /// The backlog has been unknown for a while and the pool is empty, so one worker is started.
     InCase(Doubt),
 }

@@ -1,22 +1,23 @@
-//! How long a worker takes from being asked for to being ready, as seen.
+//! Estimates the time from requesting a worker until it is ready, from recent starts.
 
 use std::collections::VecDeque;
 
-/// Taken before any start was seen: an image that is there already, and a node with room.
+/// The estimate before any start has been observed. Assumes a cached image and a node with free
+/// capacity.
 const FIRST: f64 = 15.0;
-/// So many of the latest starts are remembered.
+/// The number of recent starts that are kept.
 const KEPT: usize = 32;
-/// Whatever is seen: a clock that jumped is no start.
+/// Samples are clamped to this range, so that a clock jump does not count as a start.
 const BOUNDS: (f64, f64) = (0.5, 1_800.0);
 
-/// The latest starts.
+/// The startup times of the most recent workers.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StartLag {
     seen: VecDeque<f64>,
 }
 
 impl StartLag {
-    /// A worker was ready so many seconds after it was asked for.
+    /// Records that a worker became ready `seconds` after it was requested.
     pub fn saw(&mut self, seconds: f64) {
         if !seconds.is_finite() || seconds < 0.0 {
             return;
@@ -27,8 +28,8 @@ impl StartLag {
         self.seen.push_back(seconds.clamp(BOUNDS.0, BOUNDS.1));
     }
 
-    /// What to reckon with: nine of ten were ready sooner. While few were seen, half of them: one that had to wait for a new
-    /// node says little of the next.
+    /// Returns the 90th percentile of the startup times. With fewer than ten samples, returns the
+    /// median, because one start that waited for a new node says little about the next.
     #[must_use]
     pub fn seconds(&self) -> f64 {
         let mut all: Vec<f64> = self.seen.iter().copied().collect();

@@ -1,3 +1,5 @@
+//! Fixtures for the autoscaler tests.
+
 mod readings;
 mod sizes;
 
@@ -14,7 +16,7 @@ const SETTINGS: ScalingSettings = ScalingSettings {
     connections: 10,
 };
 
-/// Work at one target, all due after so many seconds.
+/// Returns a queue whose steps are all due `due_in` seconds after `NOW`.
 fn lane(steps: u64, due: f64, step: f64) -> Lane {
     Lane {
         target: "accounts".into(),
@@ -31,7 +33,7 @@ fn lane(steps: u64, due: f64, step: f64) -> Lane {
     }
 }
 
-/// What a ledger says after so many seconds.
+/// Returns a sample taken `elapsed` seconds after `NOW`.
 fn reading(after: f64, lanes: Vec<Lane>) -> Reading {
     Reading {
         at: NOW + after,
@@ -43,7 +45,7 @@ fn reading(after: f64, lanes: Vec<Lane>) -> Reading {
     }
 }
 
-/// A pool whose workers are all there.
+/// Returns a pool whose workers are all ready.
 fn pool(workers: u32) -> Pool {
     Pool {
         region: "us".into(),

@@ -1,19 +1,21 @@
-//! Who does the work that workers of several regions may do.
+//! Distributes the workers that each target needs over the regions that may serve it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::scaling::decide::Pool;
 
-/// Workers for each region, given what each target needs and in which regions. Every worker does the work of all targets of its
-/// region side by side, so a region needs what its largest target does. What workers of several regions may do is shared
-/// evenly, first among those that are there: nobody is started in one region to let another go elsewhere.
+/// Returns the number of workers per region, given each target's permitted regions and need.
+///
+/// A worker serves all targets of its region concurrently, so a region needs as many workers as its
+/// largest target. Work that several regions may do is shared evenly, using existing workers first,
+/// so that no worker is started in one region only to stop one in another.
 #[must_use]
 pub fn workers_by_region(
     needs: &[(&BTreeSet<String>, u32)],
     pools: &[Pool],
 ) -> BTreeMap<String, u32> {
     let mut all: BTreeMap<String, u32> = pools.iter().map(|p| (p.region.clone(), 0)).collect();
-    // What only one region may do comes first: it is there for the others, too.
+    // Handle the most constrained needs first, because their workers also serve the other targets.
     let mut needs = needs.to_vec();
     needs.sort_by_key(|(regions, _)| regions.len());
     for (regions, workers) in needs {
@@ -30,7 +32,7 @@ pub fn workers_by_region(
                 free.min_by_key(|p| has(&all, p)).copied()
             };
             let found = smallest(|p| p.workers.min(p.max)).or_else(|| smallest(|p| p.max));
-            // Nowhere is room: what is missing is said as it is, of the first.
+            // If all pools are full, attribute the whole shortfall to the first one.
             let (pool, more) = match (found, here.first()) {
                 (Some(pool), _) => (pool, 1),
                 (None, Some(first)) => (*first, missing),

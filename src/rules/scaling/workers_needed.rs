@@ -1,66 +1,70 @@
-//! How many workers one target's work needs, and what of it will be late whatever is done.
+//! Computes how many workers one target's queue needs, and which of its steps will be late even at
+//! the maximum pool size.
 
 use crate::scaling::Time;
 use crate::scaling::reading::{Due, Lane, Pace};
 use crate::scaling::reason::Binding;
 
-/// What a step takes while nobody has done one: more than nearly any does.
+/// The step duration assumed until a step has completed. Almost all real steps are faster.
 pub(crate) const UNSEEN: Pace = Pace {
     step: 1.0,
     longest: 30.0,
 };
-/// Work is to be over after this part of the time that is left: the rest is for what nobody foresees. It costs nothing, since
-/// the same work is done by more workers for a shorter time.
+/// Work is planned to finish within this fraction of the remaining time, leaving the rest for the
+/// unforeseen. This costs nothing, because more workers do the same work in less time.
 const USED: f64 = 0.5;
-/// The same where only little is left.
+/// Replaces [`TARGET_TIME_FRACTION`] when little time is left.
 const HURRIED: f64 = 0.75;
-/// So many standard deviations more than what is expected.
+/// The number of standard deviations added to the expected work.
 const CAUTION: f64 = 3.0;
-/// Two ways between ledger and operator, and the time that it takes to decide.
+/// Allows for a round trip between the ledger and the operator, and for the time to decide.
 const MARGIN: f64 = 15.0;
-/// Less than that can't be planned with.
+/// The shortest time that can be planned with.
 const REACTION: f64 = 5.0;
-/// Where no deadline can be kept or asks for it, a worker is to be busy for so many times as long as its start costs.
+/// Unless an achievable deadline requires it, a worker is added only if it will be busy for this
+/// many times its overhead.
 pub(crate) const WORTH: f64 = 8.0;
-/// Who has fallen behind a steady stream gets at most this part of the workers more, or one.
+/// A pool that has fallen behind a steady stream gets at most this fraction (1/4) more workers, or
+/// one.
 const BEHIND: f64 = 4.0;
-/// Over which time fresh steps are counted.
+/// The period over which new arrivals are counted.
 const MINUTE: f64 = 60.0;
-/// More are never reckoned with.
+/// The upper bound of all computed worker counts.
 const MOST: u32 = 10_000;
 
-/// How many workers a target's work needs, wherever they are.
+/// The number of workers that a target needs, across all regions.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct WorkersNeeded {
-    /// So many.
     pub workers: u32,
-    /// What asks for the most.
+    /// The factor that requires the most workers.
     pub binding: Binding,
 }
 
-/// What is late at a target, and what will be with all workers that there may be.
+/// The steps at a target that are overdue, or will be late even at the maximum pool size.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Late {
-    /// How many steps will be, whose deadline is still to come.
+    /// The number of steps that are not yet due but will be late.
     pub steps: u64,
-    /// How many are.
+    /// The number of steps whose deadline has passed.
     pub overdue: u64,
-    /// Until when more workers than there may be would still save some of them. None: it's too late, or not needed.
+    /// The latest time at which raising the maximum would still save some steps. `None` if it is
+    /// too late or unnecessary.
     pub more_until: Option<Time>,
 }
 
-/// The time that `steps` take, with room for chance. A step's variance is never more than its mean times the longest.
+/// Returns the worker-seconds that `steps` need, with a safety margin. The variance of a step's
+/// duration is at most its mean times the longest duration.
 fn work(steps: u64, pace: Pace) -> f64 {
     let mean = count(steps) * pace.step;
     mean + CAUTION * (mean * pace.longest).sqrt().min(mean.max(pace.longest))
 }
 
-#[allow(clippy::cast_precision_loss)] // Nobody has 2^52 steps.
+#[allow(clippy::cast_precision_loss)] // Step counts stay far below 2^52.
 pub(crate) fn count(n: u64) -> f64 {
     n as f64
 }
 
-/// Upwards, and never more than anybody could mean.
+/// Rounds up to a whole number of workers, capped at [`MAX_WORKERS`].
 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
 pub(crate) fn whole(workers: f64) -> u32 {
     if workers.is_finite() {
@@ -70,23 +74,23 @@ pub(crate) fn whole(workers: f64) -> u32 {
     }
 }
 
-/// The workers who may touch a target, as they are.
+/// The current and potential workers that may serve a target.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Crew {
-    /// Who is there.
     pub ready: u32,
-    /// Who is asked for, and not there yet.
+    /// The number of workers that were requested but are not ready yet.
     pub starting: u32,
-    /// When these will be, in seconds from now.
+    /// The seconds until the starting workers are ready.
     pub soon: f64,
-    /// When others would be.
+    /// The seconds until a newly requested worker would be ready.
     pub lag: f64,
-    /// How many there may be.
+    /// The maximum number of workers.
     pub most: u32,
 }
 
 impl Crew {
-    /// How many workers do so much work within `time`: those that there are, as far as they are needed, and others.
+    /// Returns the number of workers needed to do `work` worker-seconds within `time` seconds. Uses
+    /// ready workers first, then starting workers, then new ones.
     fn for_work(self, work: f64, time: f64) -> u32 {
         if time <= 0.0 {
             return MOST;
@@ -110,8 +114,8 @@ impl Crew {
     }
 }
 
-/// Until when what is due in `left` seconds should be done, in seconds from now. What can't be done in time any more is done as soon
-/// as that is worth what it `costs` to start a worker.
+/// Returns the seconds within which work that is due in `time_left` seconds should be finished.
+/// Work that can no longer meet its deadline is done as fast as `worker_overhead` justifies.
 fn aim(left: f64, pace: Pace, lag: f64, costs: f64) -> f64 {
     let calm = left * USED - pace.longest - MARGIN;
     let soonest = 2.0 * lag + MARGIN;
@@ -126,8 +130,11 @@ fn aim(left: f64, pace: Pace, lag: f64, costs: f64) -> f64 {
     }
 }
 
-/// The workers that a target's work needs at `at`. `load`: how many have been busy with what came in lately. `costs`: so many seconds a
-/// worker is there without being of use, until it is ready and until it is let go.
+/// Returns the number of workers that a queue needs at time `at`.
+///
+/// `load` is the average number of workers that recent arrivals kept busy. `worker_overhead` is the
+/// seconds for which a worker is unproductive: while it starts, and while it idles before it is
+/// stopped.
 #[must_use]
 pub fn workers_needed(lane: &Lane, at: Time, crew: Crew, load: f64, costs: f64) -> WorkersNeeded {
     let pace = lane.pace.unwrap_or(UNSEEN);
@@ -166,31 +173,33 @@ pub fn workers_needed(lane: &Lane, at: Time, crew: Crew, load: f64, costs: f64) 
     most
 }
 
-/// How many workers keep up with what comes in. In a steady stream as many as it keeps busy, and some more if they have fallen behind.
-/// After a burst one more as long as everybody is done sooner by more than it `costs` to start one and let it go.
+/// Returns the number of workers needed to keep up with new arrivals.
+///
+/// A steady stream needs as many workers as it keeps busy, plus a few to catch up. After a burst,
+/// workers are added as long as each one saves more time than `worker_overhead`.
 fn keeping_up(lane: &Lane, steps: u64, load: f64, costs: f64) -> u32 {
-    // Without a pace nobody knows how many that are; and nobody keeps up where the target fails.
+    // There is no estimate without a step duration, and more workers cannot help a failing target.
     let Some(pace) = lane.pace.filter(|_| !lane.held_up) else {
         return 0;
     };
     let open = count(steps) * pace.step;
     let fresh = open.min(count(lane.fresh) * pace.step);
-    // With n workers it takes fresh / n, so the n-th saves fresh / n / (n - 1).
+    // With n workers the work takes new_work / n, so the nth worker saves new_work / n / (n - 1).
     let burst = (((1.0 + 4.0 * fresh / costs).sqrt() - 1.0) / 2.0).ceil();
     let behind = (open / costs / WORTH).min((load / BEHIND).max(1.0));
     let steady = (load + behind).floor();
     whole(burst.max(steady)).min(u32::try_from(steps).unwrap_or(u32::MAX))
 }
 
-/// How many workers what came within the last minute keeps busy.
+/// Returns the number of workers that the last minute's arrivals keep busy.
 #[must_use]
 pub fn load(lane: &Lane) -> f64 {
     lane.pace
         .map_or(0.0, |pace| count(lane.fresh) / MINUTE * pace.step)
 }
 
-/// The deadlines of a target that won't be kept with as many workers as there may be, and how many of all steps that are due by
-/// then will be late.
+/// Returns the deadlines that will be missed even at the maximum pool size. Each comes with the
+/// number of late steps among all steps due by then.
 pub fn missed(lane: &Lane, at: Time, crew: Crew) -> impl Iterator<Item = Due> {
     let pace = lane.pace.unwrap_or(UNSEEN);
     let ready = crew.ready.min(crew.most);
@@ -213,7 +222,7 @@ pub fn missed(lane: &Lane, at: Time, crew: Crew) -> impl Iterator<Item = Due> {
     })
 }
 
-/// What of a target's work is late, and what will be with as many workers as there may be.
+/// Returns the steps of a queue that are overdue, or will be late even at the maximum pool size.
 #[must_use]
 pub fn late(lane: &Lane, at: Time, crew: Crew) -> Late {
     let longest = lane.pace.unwrap_or(UNSEEN).longest;
@@ -224,7 +233,7 @@ pub fn late(lane: &Lane, at: Time, crew: Crew) -> Late {
     };
     let by = |by: Time| lane.due.iter().take_while(move |due| due.by <= by);
     for due in missed(lane, at, crew).filter(|due| due.by > at) {
-        // Who is late already goes first, and the last ones will be.
+        // Overdue steps run first, so the late steps are the last ones in the queue.
         let all: u64 = by(due.by).map(|due| due.steps).sum();
         let steps = due.steps.min(all.saturating_sub(found.overdue));
         if steps == 0 {

@@ -1,6 +1,4 @@
-//! The Americas without the United States.
-//!
-//! Owns the clocks and citations of their laws. Never: computes anything.
+//! Time limits and citations of the privacy laws in the Americas, excluding the United States.
 
 use super::super::calendar::WEEKDAYS;
 use super::super::rules::{Apart, Clock, Deletion, Extension, Kind, Rules, Scope, Unit};
@@ -106,7 +104,7 @@ pub static CA_QC: Rules = Rules {
         scope: Scope::AboutThePerson,
         citation: "CQLR P-39.1 s. 28",
     },
-    // To the Magdalen Islands.
+    // The Magdalen Islands are on Atlantic Time.
     zones: zones("America/Toronto", "America/Halifax"),
     counting: "CQLR P-39.1 s. 32: the period runs after receipt",
     uncertain: Some(
@@ -131,7 +129,7 @@ pub static CL_LEY21719: Rules = Rules {
         scope: Scope::AboutThePerson,
         citation: "Ley 19.628 Art. 7, as amended by Ley 21.719",
     },
-    // Easter Island, and Magallanes, which keeps summer time.
+    // From Easter Island to Magallanes, which stays on summer time all year.
     zones: zones("Pacific/Easter", "America/Punta_Arenas"),
     counting: "Ley 19.628 Art. 11: calendar days following the day of receipt",
     uncertain: Some(

@@ -1,6 +1,4 @@
-//! Asia and the Pacific.
-//!
-//! Owns the clocks and citations of their laws. Never: computes anything.
+//! Time limits and citations of the privacy laws in Asia and the Pacific.
 
 use super::super::calendar::WEEKDAYS;
 use super::super::rules::{Apart, Clock, Deletion, Kind, Rules, Scope, Unit};

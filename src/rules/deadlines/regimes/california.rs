@@ -1,6 +1,7 @@
-//! California: the only state with working days, and the only law under which deletion never ends.
+//! Time limits and citations of the CCPA and the California Delete Act.
 //!
-//! Owns the clocks and citations of its two laws. Never: computes anything.
+//! California is the only US state that counts business days, and the Delete Act is the only law
+//! that makes deletion an ongoing duty.
 
 use super::super::calendar::CALIFORNIA_BUSINESS;
 use super::super::rules::{

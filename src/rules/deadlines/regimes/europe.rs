@@ -1,6 +1,4 @@
-//! Europe, with Türkiye.
-//!
-//! Owns the clocks and citations of its laws. Never: computes anything.
+//! Time limits and citations of the privacy laws in Europe, including Türkiye.
 
 use super::super::rules::{Clock, Deletion, Extension, Proof, Rules, Scope, Unit, Verification};
 use super::{EVERY, after_receipt, days, from_receipt, one_zone, proof, zones};
@@ -31,7 +29,8 @@ pub static EU_GDPR: Rules = Rules {
         scope: Scope::AboutThePerson,
         citation: "Regulation (EU) 2016/679 Art. 17(1)",
     },
-    // The outermost regions (Art. 349, 355 TFEU) included: a Union that reaches from the Caribbean to the Indian Ocean.
+    // Includes the EU's outermost regions (Art. 349, 355 TFEU), from the Caribbean to the Indian
+    // Ocean.
     zones: zones("America/Martinique", "Indian/Reunion"),
     counting: "Regulation (EEC, Euratom) 1182/71 Art. 3(1), (2)(c): the day of receipt is not counted; Case C-171/03 Toeters",
     uncertain: Some(

@@ -1,23 +1,23 @@
-//! States of the United States other than California. Most follow Virginia's law: 45 days, once 45 more, and everything
-//! that is held about a person.
+//! Time limits and citations of the privacy laws of US states other than California.
 //!
-//! Owns their clocks and citations. Never: computes anything.
+//! Most follow Virginia's model: 45 days to respond, one extension of 45 days, and deletion of all
+//! data held about the data subject.
 
 use super::super::rules::{Apart, Deletion, Kind, Proof, Rules, Scope, Verification, Zones};
 use super::{EVERY, days, days_in_all, one_zone, proof, zones};
 use domicile_api::rights_workflow::Regime;
 
-/// What a law like Virginia's is told apart by.
+/// The fields that differ between laws that follow Virginia's model.
 #[derive(Clone, Copy)]
 struct StateLaw {
     regime: Regime,
     id: &'static str,
     place: &'static str,
     title: &'static str,
-    /// Where it says by when requests are answered, and how far that may be put off.
+    /// The source of the response deadline and its extension.
     answer: &'static str,
     proof: Proof,
-    /// Where deletion is granted.
+    /// The source of the right to deletion.
     deletion: &'static str,
     zones: Zones,
 }
@@ -44,7 +44,8 @@ const fn like_virginia(state: StateLaw) -> Rules {
     }
 }
 
-/// Opting out needs no proof, but may be refused where there is reason to believe that it is a fraud.
+/// Returns a rule under which an opt-out needs no verification, but may be denied if there is
+/// reason to suspect fraud.
 const fn proof_but_for_opt_outs(citation: &'static str) -> Proof {
     Proof {
         requests: Verification::Allowed,

@@ -1,4 +1,5 @@
-//! docs/deadlines.md and docs/privacy-laws.md are read by people who decide by them: what they say of laws is made from the data.
+//! Checks that `docs/deadlines.md` and `docs/privacy-laws.md` match the regime data, because users
+//! base decisions on these pages.
 
 use super::super::calendar::{FirstDay, US_FEDERAL};
 use super::super::rules::{Clock, Extension, Rules, Scope, Verification};
@@ -20,7 +21,7 @@ fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     table
 }
 
-/// States of the United States, or the rest, as people look for them.
+/// Returns either the US states or all other regimes, sorted by jurisdiction.
 fn by_place(states: bool) -> Vec<&'static Rules> {
     let chosen = ALL.iter().filter(|r| r.id.starts_with("us-") == states);
     let mut all: Vec<&Rules> = chosen.copied().collect();
@@ -37,7 +38,7 @@ fn in_all(extension: Option<Extension>) -> String {
     extension.map_or("no extension".to_owned(), |e| e.in_all.to_string())
 }
 
-/// What doesn't go by the clock of all.
+/// Formats the per-kind overrides and the acknowledgment deadline.
 fn otherwise(r: &Rules) -> String {
     let apart = r.apart.iter().map(|a| {
         let extended = a
@@ -78,7 +79,7 @@ fn clocks_of(states: bool) -> String {
 
 #[test]
 fn the_clocks() {
-    // With what is around them: another row, or one less, is another table.
+    // Include the surrounding text, so that an extra or missing row fails the test.
     let expected = format!(
         "\n### United States\n\n{}\n### Other jurisdictions\n\n{}\n",
         clocks_of(true),
@@ -129,7 +130,7 @@ fn example(e: &Example) -> String {
         let text = local.replacen('T', " ", 1);
         text.replace('[', " (").replace(']', ")")
     };
-    // Every period ends with a day.
+    // Every period ends at the end of a day, so the date is enough.
     let day = |local: &str| local.split('T').next().unwrap().to_owned();
     let acknowledge = e
         .acknowledge
@@ -209,7 +210,7 @@ fn section(r: &Rules) -> String {
     )
 }
 
-/// From its first law on, the page is these sections and nothing else.
+/// From the first law on, the page must consist of exactly these sections.
 #[test]
 fn what_each_rests_on() {
     let sections = |states| {

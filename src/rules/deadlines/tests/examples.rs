@@ -1,8 +1,8 @@
-//! Requests under each law, with their dates.
+//! Example requests under each regime, with their expected deadlines.
 
 use super::{Kind, Regime};
 
-/// Received, regime, kind; the last second to acknowledge, to answer, and with an extension; why.
+/// A request and the last second of its acknowledgment, response and extended periods.
 pub struct Example {
     pub received: &'static str,
     pub regime: Regime,
@@ -13,7 +13,7 @@ pub struct Example {
     pub why: &'static str,
 }
 
-/// Counted by hand or by another program, never by this one.
+/// The expected dates were computed independently of the code under test.
 pub const EXAMPLES: &[Example] = &[
     Example {
         received: "2026-03-02T10:00[America/Los_Angeles]",

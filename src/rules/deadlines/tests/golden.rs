@@ -1,3 +1,5 @@
+//! Checks deadlines, holidays and regime data against known values.
+
 use jiff::civil::{Date, date};
 use jiff::tz::TimeZone;
 use schemars::schema_for;
@@ -36,7 +38,7 @@ fn examples_counted_apart() {
     }
 }
 
-/// A regime that the CRD knows and this doesn't, or under another id, would be found here.
+/// Catches a regime that is in the CRD but is missing here or has a different ID.
 #[test]
 fn the_regimes_are_those_of_the_crd() {
     let schema = serde_json::to_value(schema_for!(Regime)).unwrap();
@@ -82,7 +84,7 @@ fn every_rule_says_where_it_is_written() {
     }
 }
 
-/// Of two clocks for one kind the first would hold, whatever the law says.
+/// With two overrides for one kind, the first would silently win.
 #[test]
 fn each_kind_has_one_clock() {
     for r in ALL {
@@ -98,7 +100,7 @@ fn every_regime_has_an_example() {
     for regime in regimes() {
         assert!(EXAMPLES.iter().any(|e| e.regime == regime), "{regime:?}");
     }
-    // Where kinds differ, each clock has one.
+    // Each per-kind override needs its own example.
     for r in ALL {
         for apart in r.apart {
             let shown = |e: &Example| e.regime == r.regime && apart.kinds.contains(&e.kind);
@@ -107,7 +109,7 @@ fn every_regime_has_an_example() {
     }
 }
 
-/// The days in a year that are Monday to Friday and in a list.
+/// Returns the days from Monday to Friday in `year` that satisfy `predicate`, as `MM-DD`.
 fn kept(year: i16, is: impl Fn(Date) -> bool) -> Vec<String> {
     let mut days = vec![];
     let mut day = date(year, 1, 1);
@@ -120,7 +122,7 @@ fn kept(year: i16, is: impl Fn(Date) -> bool) -> Vec<String> {
     days
 }
 
-/// As the Office of Personnel Management publishes them.
+/// The dates are those published by the Office of Personnel Management.
 #[test]
 fn holidays_of_the_united_states() {
     let federal = |year| kept(year, |d| US_FEDERAL.on(d).is_some()).join(" ");
@@ -169,8 +171,8 @@ fn business_is_done_unless_both_keep_the_day() {
     );
 }
 
-/// 10 days of Korea end before 45 of California; California's confirmation is not asked for after the answer; Korea
-/// lets nothing be put off; the Delete Act deletes the most.
+/// Korea's 10 days end before California's 45, and cap California's acknowledgment deadline. Korea
+/// allows no extension. The Delete Act has the widest deletion scope.
 #[test]
 fn the_strictest_of_several_holds_for_each_clock() {
     let received = at("2026-03-02T09:00[Asia/Seoul]");
@@ -198,7 +200,8 @@ fn the_strictest_of_several_holds_for_each_clock() {
     );
 }
 
-/// A month, extended by the GDPR to three, ends where the CCPA's 90 days do; told within the month.
+/// The GDPR allows three months in total, but the CCPA's 90 days end first. The notice is due
+/// within the GDPR's initial month.
 #[test]
 fn an_extension_goes_as_far_as_every_regime_lets_it() {
     let received = at("2026-03-02T10:00[America/Los_Angeles]");
@@ -260,13 +263,13 @@ fn proof_may_be_asked_for_where_the_law_lets_it() {
     // 11 CCR 7060(b).
     assert!(!needs_approval_allowed(&[UsCaCcpa], Kind::OptOut));
     assert!(needs_approval_allowed(&[UsCaCcpa], Kind::Deletion));
-    // The agency has verified.
+    // The California Privacy Protection Agency has already verified the request.
     assert!(!needs_approval_allowed(&[UsCaDeleteAct], Kind::Deletion));
     assert!(!needs_approval_allowed(
         &[UsVa, UsCaDeleteAct],
         Kind::Deletion
     ));
-    // It has no say about what it gives no right to.
+    // The Delete Act grants no right of access, so it is ignored.
     assert!(needs_approval_allowed(
         &[UsCaCcpa, UsCaDeleteAct],
         Kind::Access
@@ -303,7 +306,7 @@ fn what_has_no_clocks() {
     }
 }
 
-/// The night in which Los Angeles has no two o'clock, and the one in which it has two of one.
+/// Covers the days on which daylight saving time starts and ends in Los Angeles.
 #[test]
 fn a_day_ends_at_midnight_whatever_its_length() {
     for (received, answer) in [

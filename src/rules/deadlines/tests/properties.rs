@@ -1,3 +1,5 @@
+//! Property tests of deadlines, for any time of receipt and any set of regimes.
+
 use jiff::civil::{Date, Weekday, date};
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{SignedDuration, Timestamp};
@@ -13,8 +15,9 @@ use super::super::{
 };
 use super::*;
 
-/// Instants of the years that this program will see, half of them within two days of where counting goes wrong: ends
-/// of months and years, 28 and 29 February, holidays, changes of daylight saving in America and Europe.
+/// Generates times from 2020 to 2200. Half of them are within two days of an edge case: the end of
+/// a month or year, 28 and 29 February, a holiday, or a daylight saving change in America or
+/// Europe.
 fn received() -> impl Strategy<Value = Timestamp> {
     let any = (1_577_836_800_i64..7_258_118_400).prop_map(|s| Timestamp::from_second(s).unwrap());
     let edge = (2020_i16..2200, 0_usize..13, -172_800_i64..172_800).prop_map(|(year, edge, by)| {
@@ -38,7 +41,7 @@ fn received() -> impl Strategy<Value = Timestamp> {
     prop_oneof![any, edge]
 }
 
-/// Some regimes, some twice, in any order.
+/// Generates regimes in any order, possibly with duplicates.
 fn some() -> impl Strategy<Value = Vec<Regime>> {
     prop::collection::vec(select(regimes()), 1..10)
 }
@@ -57,7 +60,7 @@ fn bundled(name: &str) -> TimeZone {
     TimeZoneDatabase::bundled().get(name).unwrap()
 }
 
-/// The regimes that give a right, each alone.
+/// Computes the deadlines separately for each regime that grants the right.
 fn each(regimes: &[Regime], kind: Kind, received: Timestamp) -> Vec<Clocks> {
     regimes
         .iter()
@@ -66,7 +69,7 @@ fn each(regimes: &[Regime], kind: Kind, received: Timestamp) -> Vec<Clocks> {
         .collect()
 }
 
-/// A month on, on one's fingers.
+/// Adds months without using the date library's arithmetic, as a reference implementation.
 fn months_on(from: Date, months: u16) -> Date {
     let month = i32::from(from.month()) - 1 + i32::from(months);
     let year = from.year() + i16::try_from(month / 12).unwrap();
@@ -81,8 +84,8 @@ fn months_on(from: Date, months: u16) -> Date {
     date(year, month, from.day().min(days))
 }
 
-/// Which days from Monday to Friday of a year the United States and California both keep, another way than the
-/// calendar finds them: date by date.
+/// Returns the dates that are both federal and California holidays. Enumerates them, to be
+/// independent of the calendar under test.
 fn kept_by_both(year: i16) -> BTreeSet<Date> {
     let mut kept: BTreeSet<Date> = [
         nth(year, 1, 3, Weekday::Monday),
@@ -105,13 +108,13 @@ fn kept_by_both(year: i16) -> BTreeSet<Date> {
     kept
 }
 
-/// In California, or where no holidays are known.
+/// Reference implementation for California, and for calendars without holidays.
 fn is_business_day(day: Date, calendar: &Calendar) -> bool {
     !matches!(day.weekday(), Weekday::Saturday | Weekday::Sunday)
         && (calendar.holidays.is_empty() || !kept_by_both(day.year()).contains(&day))
 }
 
-/// How many there are from a day, or the one after it, to another.
+/// Counts the business days from `from` (or the day after, depending on `first`) through `to`.
 fn business_days(from: Date, first: FirstDay, to: Date, calendar: &Calendar) -> usize {
     let skip = usize::from(first == FirstDay::AfterReceipt);
     let days = from.series(jiff::Span::new().days(1)).skip(skip);
@@ -162,7 +165,8 @@ proptest! {
             prop_assert_eq!(extension.notice_by, c.answer_by);
         }
         prop_assert_eq!(c.acknowledge_by.is_some(), c.acknowledge_governing.is_some());
-        // Alone, a confirmation is due before the answer by law, and not since it was put there.
+        // Under a single regime, the statutory acknowledgment deadline is strictly earlier, so it
+        // is never the result of capping.
         for alone in each(&regimes, kind, received) {
             prop_assert!(alone.acknowledge_by.is_none_or(|by| by < alone.answer_by));
         }
@@ -188,7 +192,7 @@ proptest! {
 
         let furthest = alone.iter().map(|c| c.extension.map_or(c.answer_by, |e| e.to)).min().unwrap();
         prop_assert_eq!(all.extension.map_or(all.answer_by, |e| e.to), furthest);
-        // Who is told in time for all is told in time for each.
+        // A notice that meets the combined deadline is timely under each regime.
         if let Some(extension) = all.extension {
             prop_assert!(alone.iter().all(|c| extension.notice_by <= c.answer_by));
         }
@@ -244,7 +248,8 @@ proptest! {
 
     #[test]
     fn no_reading_of_the_territory_ends_before_ours(received in received(), east in -4_i8..=4, kind in kind()) {
-        // As a controller in some place of the Union counts: receipt and end of the day by the clock on its own wall.
+        // Compute the deadline as a controller would who uses local time for both receipt and the
+        // end of the day.
         let wall = TimeZone::fixed(jiff::tz::offset(east));
         let last = months_on(wall.to_datetime(received).date(), 1);
         let end = wall.to_timestamp(last.tomorrow().unwrap().at(0, 0, 0, 0)).unwrap();
@@ -290,7 +295,8 @@ proptest! {
                 prop_assert_eq!(extended.deadline(), extension.to);
                 prop_assert_eq!(Clocks { extended_to: None, ..extended }, c);
                 prop_assert_eq!(extend(&extended, notice, now), Err(ExtensionRefusal::Twice { to: extension.to }));
-                // Not beyond what any regime grants, told by then: the CCPA's 90 days, the GDPR's three months.
+                // The extension must not exceed any regime's limit, such as the CCPA's 90 days or
+                // the GDPR's three months.
                 for alone in each(&regimes, kind, received) {
                     prop_assert!(extended.deadline() <= alone.extension.map_or(alone.answer_by, |e| e.to));
                 }

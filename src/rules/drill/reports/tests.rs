@@ -1,3 +1,5 @@
+//! Tests the verification of drill report files.
+
 use super::*;
 use crate::residency::attestation::seal::SigningKey;
 use domicile_api::drill_progress::Second;
@@ -14,7 +16,7 @@ fn record(number: u64, previous: Option<&str>) -> DrillRecord {
     serde_json::from_value(record).unwrap()
 }
 
-/// Reports from `first` on, each signed with the key of this seed.
+/// Builds one report per seed, numbered from `first` and signed with that seed's key.
 fn chain(first: u64, seeds: &[u8]) -> ReportFile {
     let (mut reports, mut keys, mut previous) = (Vec::new(), BTreeMap::new(), None);
     if first > 1 {
@@ -74,7 +76,8 @@ fn what_is_missing_or_was_changed_is_said() {
         refused(&hole, &none)
     );
 
-    // The last of another chain with the same numbers: as if somebody had made the second one again.
+    // The last report comes from another chain with the same numbers, as if the second report had
+    // been rewritten.
     let mut other = whole.clone();
     let foreign = SigningKey::of_seed(1)
         .sign_as(PAYLOAD_TYPE, &record(3, Some(&"e".repeat(64))))
@@ -117,7 +120,7 @@ fn another_key_is_believed_only_by_who_knows_it() {
 fn an_attestation_is_no_report_and_a_report_no_attestation() {
     let mut file = chain(1, &[1]);
     assert!(file.reports[0].read().is_err());
-    // Signed with the same key, as something else.
+    // Signed with the same key, but with another payload type.
     file.reports[0] = SigningKey::of_seed(1)
         .sign_as("application/other", &record(1, None))
         .unwrap();

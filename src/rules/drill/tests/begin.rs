@@ -1,4 +1,4 @@
-//! Whether a drill may begin.
+//! Tests the preconditions for starting a drill.
 
 use domicile_api::failover_drill::{DayRange, DrillFault, FaultKind};
 
@@ -88,7 +88,7 @@ fn each_thing_that_is_missing_is_said() {
             json!(false),
             "instance consumers-3 is not ready",
         ),
-        // Its last word is from before the present term.
+        // The instance's last status is from an earlier term.
         (
             "/status/instances/2/term",
             json!(3),
@@ -146,7 +146,7 @@ fn people_who_must_be_answered_come_first() {
     let due = "a request of RightsWorkflow people is due at 2026-12-03T03:03:59Z, and drills do not start within 48 hours of a deadline";
     assert_eq!(said("people", "consumers", soon()), due);
     assert_eq!(said("people", "other", soon()), "");
-    // It erases from the store, though its requests are kept elsewhere.
+    // This workflow erases from the store, although its ledger is in another store.
     assert!(said("consumers", "other", soon()).starts_with("a request of"));
     let late = json!({ "open": 7, "projectedLate": 2, "nearestDeadline": "2026-12-30T00:00:00Z" });
     assert_eq!(
@@ -154,7 +154,7 @@ fn people_who_must_be_answered_come_first() {
         "2 open requests of RightsWorkflow people are overdue or projected to miss their deadline: see `kubectl domicile explain \
          workflow people`"
     );
-    // What is known from before may have changed.
+    // A previously known backlog may be out of date.
     let mut silent = (*workflow("people", "consumers", &json!({ "open": 0 }))).clone();
     silent.status.as_mut().unwrap().conditions[0] = serde_json::from_value(condition(
         "BacklogKnown",
@@ -179,7 +179,7 @@ fn nothing_may_be_left_of_another_drill_but_of_ones_own() {
     let status = used.status.as_mut().unwrap();
     status.drills = vec!["drill-00000001".into()];
     status.instances[0].drills = vec!["drill-00000001".into(), "drill-00000002".into()];
-    // A standby that was primary: it doesn't know what became of it.
+    // A former primary's list of drills is stale.
     status.instances[1].drills = vec!["drill-00000009".into()];
     let left_over = ["drill-00000003".to_owned()];
     let around = Surroundings {

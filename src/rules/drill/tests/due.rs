@@ -1,4 +1,4 @@
-//! When a drill is due.
+//! Tests when a scheduled drill is due.
 
 use domicile_api::failover_drill::DayRange;
 use jiff::SignedDuration;
@@ -26,16 +26,16 @@ fn it_is_due_as_cron_has_it() {
     let first = Ok("2026-12-01T03:00:00Z".to_owned());
     assert_eq!(due(MONTHLY, &[], made, made), first);
     assert_eq!(due(MONTHLY, &[], made, "2026-12-01T02:59:59Z"), first);
-    // From then on it waits for a good moment.
+    // The run stays due throughout its start window.
     assert_eq!(due(MONTHLY, &[], made, "2026-12-01T03:00:00Z"), first);
     assert_eq!(due(MONTHLY, &[], made, "2026-12-01T03:14:59Z"), first);
     let second = Ok("2027-01-01T03:00:00Z".to_owned());
-    // It has been.
+    // The run has already taken place.
     let last = "2026-12-01T03:00:00Z";
     assert_eq!(due(MONTHLY, &[], last, "2026-12-01T03:05:00Z"), second);
-    // A clock that was set back doesn't bring it twice.
+    // A clock that was set back does not repeat the run.
     assert_eq!(due(MONTHLY, &[], last, "2026-12-01T02:58:00Z"), second);
-    // The operator was away for too long.
+    // The operator was down for longer than the start window.
     assert_eq!(due(MONTHLY, &[], made, "2026-12-01T03:15:00Z"), second);
 }
 
@@ -52,7 +52,7 @@ fn it_is_never_due_on_days_that_are_excepted() {
         due("0 0 * * *", &[sales], made, "2026-11-26T00:30:00Z"),
         Ok("2026-12-02T00:00:00Z".to_owned())
     );
-    // Missed a moment ago, and today none may begin.
+    // The run was missed minutes ago, but today is excluded.
     assert_eq!(
         due("55 23 * * *", &[sales], made, "2026-11-27T00:01:00Z"),
         Ok("2026-12-02T23:55:00Z".to_owned())

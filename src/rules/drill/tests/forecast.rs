@@ -1,4 +1,4 @@
-//! What is to be expected of a fault.
+//! Tests the prediction of a fault's outcome.
 
 use domicile_api::failover_drill::DrillFault;
 use domicile_api::failover_drill::FaultKind::{
@@ -61,13 +61,13 @@ fn two_copies_survive_as_their_durability_says() {
         forecast(&of_two("Required"), PodKilled),
         Err(waits.to_owned())
     );
-    // Whoever hands over stays as a standby.
+    // After a switchover, the old primary remains as a standby.
     assert_eq!(forecast(&of_two("Required"), HandOver), takes_over);
 }
 
 #[test]
 fn what_only_the_primary_knows_dies_with_it() {
-    // Preferred, and nobody in step: a successor would lack commits.
+    // With `Preferred` and no synchronous standby, a new primary would lack commits.
     let mut behind = of_two("Preferred");
     let agreed = behind.status.as_mut().unwrap();
     let agreed = agreed.configuration.as_mut().unwrap();
@@ -90,7 +90,7 @@ fn whoever_waits_in_vain_has_found_what_would_not_survive() {
         waited_in_vain(store, &fault, vec!["consumers-2 lags".to_owned()])
     };
     let no_good_moment = RunEnd::NoGoodMoment(vec!["consumers-2 lags".to_owned()]);
-    // Another one could take over.
+    // A standby could take over.
     assert_eq!(in_vain(&store(), None), no_good_moment);
     let mut lags = of_two("Preferred");
     let agreed = lags.status.as_mut().unwrap();
@@ -102,7 +102,7 @@ fn whoever_waits_in_vain_has_found_what_would_not_survive() {
         RunEnd::NotSurvived("failover from consumers-1 would not be possible: only the primary is guaranteed to have every \
              acknowledged commit; consumers-2 lags".to_owned())
     );
-    // What was to be lost isn't the primary's.
+    // The fault targets a zone other than the primary's.
     assert_eq!(in_vain(&lags, Some("us-west-2")), no_good_moment);
     lags.annotations_mut()
         .insert(labels::PAUSE.to_owned(), "true".to_owned());

@@ -1,4 +1,4 @@
-//! Invented people who ask to be deleted while a store is broken.
+//! Tests the evaluation of a drill's synthetic erasure requests.
 
 use domicile_api::FailoverDrillSpec;
 use domicile_api::drill_progress::{ClientPhase, Progress};
@@ -62,7 +62,7 @@ fn whatever_went_wrong_is_named() {
         phase: ClientPhase::Checking,
         ..wrong
     };
-    assert!(miscounted(&still).is_empty(), "nobody has compared yet");
+    assert!(miscounted(&still).is_empty(), "the check has not finished");
     let expect = DrillExpectation {
         requests_done_minutes: 2,
         ..DrillExpectation::default()

@@ -1,4 +1,4 @@
-//! Whether a run must end, and whether the failover is over.
+//! Tests when a running drill is aborted, and when its failover is complete.
 
 use domicile_api::FailoverDrillSpec;
 use domicile_api::drill_progress::{ClientPhase, Progress, Second};
@@ -12,7 +12,8 @@ fn drill() -> FailoverDrillSpec {
     serde_json::from_value(json!({ "storeRef": { "name": "consumers" } })).unwrap()
 }
 
-/// Commits as asked for, for so many seconds up to now.
+/// Returns the progress of a client that has committed at the requested rate for the last `seconds`
+/// seconds.
 fn steady(seconds: usize) -> Progress {
     let seconds = vec![
         Second {
@@ -30,7 +31,7 @@ fn steady(seconds: usize) -> Progress {
     }
 }
 
-/// A run whose primary was killed so many seconds ago.
+/// Returns a run whose primary was killed `seconds_ago` seconds ago.
 fn killed<'a>(
     drill: &'a FailoverDrillSpec,
     store: &'a PrivacyDataStore,
@@ -77,7 +78,7 @@ fn a_failover_is_over_when_all_are_back_and_commits_flow() {
     );
     let not_yet = edited(taken_over(), 0, false, "waits to stream from consumers-2");
     assert!(!is_over(&killed(&drill, &not_yet, &client, 60)));
-    // What the killed primary said last still stands.
+    // The killed primary's last status is still present.
     let mut stale = taken_over();
     stale.status.as_mut().unwrap().instances[0] = store().status.unwrap().instances[0].clone();
     assert!(!is_over(&killed(&drill, &stale, &client, 60)));
@@ -95,7 +96,7 @@ fn a_failover_is_over_when_all_are_back_and_commits_flow() {
         broken: None,
         ..killed(&drill, &after, &client, 60)
     };
-    assert!(!is_over(&whole), "nothing was broken");
+    assert!(!is_over(&whole), "no fault was injected");
 }
 
 #[test]
@@ -103,13 +104,13 @@ fn what_every_failover_brings_ends_no_drill() {
     let drill = drill();
     let mut client = steady(3);
     client.silent_millis = Some(29_999);
-    // The standbys look for their new primary, and the old one starts.
+    // The standbys are connecting to the new primary, and the old primary is starting.
     let mut turmoil = edited(taken_over(), 2, false, "waits to stream from consumers-2");
     turmoil = edited(turmoil, 0, false, "PostgreSQL recovers");
     assert_eq!(must_end(&killed(&drill, &turmoil, &client, 59)), None);
     let slow = edited(taken_over(), 0, false, "fetches the primary's data");
     assert_eq!(must_end(&killed(&drill, &slow, &steady(10), 599)), None);
-    // While it compares, nothing is committed.
+    // The client does not commit while it checks for lost commits.
     client.phase = ClientPhase::Checking;
     client.silent_millis = Some(300_000);
     assert_eq!(must_end(&killed(&drill, &taken_over(), &client, 400)), None);
@@ -240,7 +241,7 @@ fn what_stands_still_is_waited_for_until_that_is_over() {
     let client = steady(10);
     assert!(!is_over(&killed(&drill, &taken_over(), &client, 119)));
     assert!(is_over(&killed(&drill, &taken_over(), &client, 120)));
-    // The other one of the region is hurt on purpose.
+    // The fault also targets the other instance in the region.
     let mut lost = edited(taken_over(), 0, false, "stands still");
     lost.status.as_mut().unwrap().instances[2].region = Some("us-west".to_owned());
     let lost = edited(lost, 2, false, "stands still");

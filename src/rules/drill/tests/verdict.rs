@@ -1,4 +1,4 @@
-//! How a drill went.
+//! Tests the verdict of a drill and its reasons.
 
 use domicile_api::drill_progress::{ClientPhase, Progress};
 use domicile_api::failover_drill::{DrillExpectation, DrillMeasured, DrillVerdict};
@@ -6,11 +6,11 @@ use domicile_api::failover_drill::{DrillExpectation, DrillMeasured, DrillVerdict
 use super::*;
 use crate::drill::{DrillOutcome, RunEnd, verdict};
 
-/// A client that has compared, after consumers-2 has taken over.
+/// Returns the progress of a client that has finished its check after a failover to consumers-2.
 fn compared() -> Progress {
     Progress {
         phase: ClientPhase::Done,
-        // It has stopped committing.
+        // The client has stopped committing.
         silent_millis: Some(14_000),
         measured: DrillMeasured {
             gap_millis: 1_240,
@@ -87,7 +87,7 @@ fn the_heaviest_reason_comes_first() {
         verdict(&outcome),
         (DrillVerdict::Failed, all.map(str::to_owned).to_vec())
     );
-    // Whoever ends it early has the same reasons, but for copies that had no time to come back.
+    // A canceled run has the same reasons, except for instances that had no time to recover.
     let ended = RunEnd::ByPerson("somebody suspended it".to_owned());
     let (verdict, reasons) = verdict(&DrillOutcome {
         end: &ended,
@@ -177,7 +177,7 @@ fn what_wasnt_measured_is_unclear() {
     assert_eq!(reasons, ["the check for lost commits did not complete"]);
     let mut late = compared();
     late.measured.late = 21;
-    // Its own lateness may be the gap.
+    // The client's own delay may have caused the gap.
     late.measured.gap_millis = 12_000;
     let (verdict, reasons) = judged(&RunEnd::Whole, &taken_over(), Some(&late));
     assert_eq!(verdict, DrillVerdict::Unclear);
@@ -185,7 +185,7 @@ fn what_wasnt_measured_is_unclear() {
         reasons[0].starts_with("the drill client started 21 commits late"),
         "{reasons:?}"
     );
-    // A commit that is gone is gone, whoever was late.
+    // A lost commit fails the drill even if the client was late.
     late.measured.lost = 1;
     let (verdict, _) = judged(&RunEnd::Whole, &taken_over(), Some(&late));
     assert_eq!(verdict, DrillVerdict::Failed);

@@ -1,8 +1,7 @@
-//! How entries are bound to each other, when another is due, how many are kept, and how all of it is checked.
+//! Builds, prunes, exports and verifies a store's hash chain of attestations.
 //!
-//! Owns the link (each entry names the hash of the one before), the change of keys (an entry signed with the old one
-//! introduces the new one, with which the next is signed), the bound on what is kept, and the exported file.
-//! Never reads a clock: the time is an argument.
+//! Each entry contains the hash of the previous one. To rotate the signing key, an entry signed
+//! with the old key announces the new key, which signs the next entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,43 +11,42 @@ use serde::{Deserialize, Serialize};
 use super::seal::{Envelope, NamedKey, PublicKey, SealError};
 use super::{AttestedStanding, Body, Content, EntryRef, Statement, StoreRef};
 
-/// An entry is made at least this often. Passes come every minute and may take a while: it is an hour at the most.
+/// The age at which a new entry is due. Reconciliation runs every minute and takes time, so this
+/// keeps entries at most an hour apart.
 const INTERVAL: SignedDuration = SignedDuration::from_mins(57);
-/// A change is written at once unless another entry was made this recently, so that a store that is being rolled
-/// or flaps doesn't push its own history out. What turns out to be outside doesn't wait, nor does a store's end.
+/// The minimum time between entries for changes, so that a rollout or a flapping store does not
+/// push out its own history. A new violation and a store's deletion are recorded without delay.
 const GAP: SignedDuration = SignedDuration::from_secs(30);
-/// An unchanged entry refers to one that says it in full; that one is at most this old.
+/// The maximum age of the full entry that an unchanged entry refers to.
 const FULL: SignedDuration = SignedDuration::from_hours(24);
-/// Bytes kept per store, names of keys included. A ConfigMap takes 1 MiB:
+/// The number of bytes kept per store, including ConfigMap key names. A ConfigMap holds 1 MiB:
 /// <https://kubernetes.io/docs/concepts/configuration/configmap/>.
 pub const BUDGET: usize = 768 << 10;
 
-/// The end of a chain, as it is needed to go on.
+/// The state needed to append to a chain.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ChainTail {
-    /// Sequence number of the last entry.
+    /// The sequence number of the last entry.
     pub sequence: u64,
-    /// Its hash.
+    /// The hash of the last entry.
     pub hash: String,
-    /// When what it says was observed.
+    /// The observation time of the last entry.
     pub observed_at: Timestamp,
-    /// Id of the key that the next entry is to be signed with.
+    /// The ID of the key that must sign the next entry.
     pub key: String,
-    /// Whether it introduced that key: the change is completed with the next entry.
+    /// Whether the last entry announced that key. The next entry completes the rotation.
     pub introduced: bool,
-    /// The latest entry that says all in full.
+    /// The most recent entry with full content.
     pub full: EntryRef,
-    /// When that was observed.
+    /// The observation time of `last_full`.
     pub full_at: Timestamp,
-    /// What it says.
+    /// The content of `last_full`.
     pub content: Content,
 }
 
 impl ChainTail {
-    /// The end of a chain that now has this entry too.
-    ///
-    /// # Errors
-    /// If the entry refers to another one than `before` has in full.
+    /// Returns the tail after appending an entry. Fails if the entry refers to a full entry other
+    /// than `previous.last_full`.
     pub fn after(
         before: Option<&ChainTail>,
         envelope: &Envelope,
@@ -88,8 +86,9 @@ impl ChainTail {
     }
 }
 
-/// Whether an entry is to be made now: none was, the last is nearly an hour old (or from the future: a clock was
-/// set back), what would be said differs, or a change of keys is to be completed.
+/// Returns whether a new entry is due: the chain is empty, the last entry is almost an hour old or
+/// in the future (the clock was set back), the content has changed, or a key rotation must be
+/// completed.
 #[must_use]
 pub fn due(last: Option<&ChainTail>, content: &Content, now: Timestamp) -> bool {
     let Some(last) = last else { return true };
@@ -99,24 +98,23 @@ pub fn due(last: Option<&ChainTail>, content: &Content, now: Timestamp) -> bool 
     }
     let worse = content.verdict == AttestedStanding::Outside
         && last.content.verdict != AttestedStanding::Outside;
-    // Of a store that goes, the last word is what it left behind: nobody comes back to say it later.
+    // Record changes of a store that is being deleted immediately, because there may be no later
+    // reconciliation.
     last.content != *content && (worse || content.deleting || age >= GAP)
 }
 
-/// Who makes an entry, and when.
+/// Identifies the author, store and time of a statement.
 #[derive(Clone, Debug)]
 pub struct Maker {
-    /// Program and version.
+    /// The name and version of the binary.
     pub program: String,
-    /// The operator process.
+    /// The name of the operator pod.
     pub operator: String,
-    /// Of which store.
     pub store: StoreRef,
-    /// When everything was observed.
     pub now: Timestamp,
 }
 
-/// The next entry's statement. `note`: see [`Statement::note`].
+/// Builds the statement of the next entry. For `note`, see [`super::AttestationStatement::note`].
 #[must_use]
 pub fn next(
     last: Option<&ChainTail>,
@@ -145,8 +143,10 @@ pub fn next(
     }
 }
 
-/// Which of the kept entries, oldest first with their sizes in bytes and whether they say all in full, must go so
-/// that `adding` more bytes fit into `budget`: how many of the oldest. What is left begins with a full one.
+/// Returns how many of the oldest entries must be removed so that `new_bytes` more fit into
+/// `max_bytes`. The remaining entries start with a full entry.
+///
+/// `entries` holds each entry's size in bytes and whether it is a full entry, oldest first.
 #[must_use]
 pub fn surplus(kept: &[(usize, bool)], adding: usize, budget: usize) -> usize {
     let mut total = adding + kept.iter().map(|(size, _)| size).sum::<usize>();
@@ -161,23 +161,23 @@ pub fn surplus(kept: &[(usize, bool)], adding: usize, budget: usize) -> usize {
     gone
 }
 
-/// A chain as it is exported.
+/// An exported chain, with the public keys needed to verify it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Export {
     /// Always [`FORMAT`].
     pub format: String,
-    /// The keys with which the entries are signed, and no others, by id.
+    /// Exactly the keys that signed the entries, sorted by ID.
     pub keys: Vec<NamedKey>,
     /// The entries, oldest first.
     pub entries: Vec<Envelope>,
 }
 
-/// The format of an exported file.
+/// The format identifier of an [`AttestationExport`].
 pub const FORMAT: &str = "domicile.dev/attestations.v1";
 
 impl Export {
-    /// Of these entries, with those of the keys that they are signed with.
+    /// Creates an export of `entries`, including only those of `keys` that signed an entry.
     #[must_use]
     pub fn new(entries: Vec<Envelope>, keys: &BTreeMap<String, PublicKey>) -> Self {
         let used: BTreeSet<&str> = entries.iter().map(Envelope::keyid).collect();
@@ -193,52 +193,46 @@ impl Export {
     }
 }
 
-/// What the reader of a file knows from elsewhere.
+/// Keys and hashes that the verifier obtained independently of the file.
 #[derive(Clone, Debug, Default)]
 pub struct KnownElsewhere {
-    /// Ids of keys that are the operator's. Empty: the first entry's key is taken for it.
+    /// The IDs of the operator's keys. If empty, the key of the first entry is trusted.
     pub keys: BTreeSet<String>,
-    /// Hash of the entry that is last.
+    /// The expected hash of the last entry.
     pub head: Option<String>,
-    /// Hash of an entry that was seen before: the file must hold it, or begin right behind it.
+    /// The hash of a previously seen entry. The file must contain that entry or start directly
+    /// after it.
     pub since: Option<String>,
 }
 
-/// An entry that holds.
 #[derive(Clone, Debug)]
 pub struct Checked {
-    /// Its hash.
     pub hash: String,
-    /// Id of the key it is signed with.
     pub key: String,
-    /// What it says.
     pub statement: Statement,
-    /// What it says in full, its own or another's words.
+    /// The full content, taken from the referenced entry if this entry is a repeat.
     pub content: Content,
 }
 
-/// Why a file can't be believed.
+/// The reason why an exported chain failed verification.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Broken {
-    /// Not of one entry.
+    /// The error concerns the file as a whole.
     #[error("{0}")]
     File(String),
-    /// Of this entry.
+    /// The error concerns one entry.
     #[error("entry {index} of the file (declared sequence number: {claims}): {why}")]
     Entry {
-        /// Its place in the file, from 1.
+        /// The entry's position in the file, starting at 1.
         index: usize,
-        /// The sequence number in it, whether or not that is true.
+        /// The unverified sequence number in the entry.
         claims: String,
-        /// Why.
         why: String,
     },
 }
 
-/// Checks a whole file: every signature, every link, every number, every key.
-///
-/// # Errors
-/// The first thing that doesn't hold.
+/// Verifies all signatures, links, sequence numbers and keys in an export. Returns the first error
+/// found.
 pub fn verify(export: &Export, known: &KnownElsewhere) -> Result<Vec<Checked>, Broken> {
     let file = |why: String| Err(Broken::File(why));
     if export.format != FORMAT {
@@ -299,7 +293,7 @@ pub fn verify(export: &Export, known: &KnownElsewhere) -> Result<Vec<Checked>, B
     Ok(checked)
 }
 
-/// The keys of a file, by id.
+/// Decodes a file's public keys and indexes them by ID. Rejects duplicates.
 pub(crate) fn open_keys(named: &[NamedKey]) -> Result<BTreeMap<&str, PublicKey>, Broken> {
     let mut keys = BTreeMap::new();
     for named in named {
@@ -316,7 +310,7 @@ pub(crate) fn open_keys(named: &[NamedKey]) -> Result<BTreeMap<&str, PublicKey>,
     Ok(keys)
 }
 
-/// Whether each key of a file signs something in it.
+/// Checks that every key in a file signed at least one entry.
 pub(crate) fn all_used<'a>(
     keys: &BTreeMap<&str, PublicKey>,
     signers: impl Iterator<Item = &'a str>,
@@ -330,7 +324,7 @@ pub(crate) fn all_used<'a>(
     }
 }
 
-/// Whether a key may sign the entry behind `last`.
+/// Checks that `key` may sign the entry after `last`.
 fn trusted(key: &str, last: Option<&ChainTail>, known: &KnownElsewhere) -> Result<(), String> {
     if known.keys.contains(key) || last.is_some_and(|t| t.key == key) {
         return Ok(());
@@ -349,7 +343,7 @@ fn trusted(key: &str, last: Option<&ChainTail>, known: &KnownElsewhere) -> Resul
     }
 }
 
-/// Whether an entry follows the one before.
+/// Checks that `statement` directly follows `last` and belongs to the same store.
 fn follows(statement: &Statement, last: &ChainTail, before: &Statement) -> Result<(), String> {
     if statement.sequence != last.sequence.saturating_add(1) {
         return Err(format!(
@@ -369,14 +363,14 @@ fn follows(statement: &Statement, last: &ChainTail, before: &Statement) -> Resul
     Ok(())
 }
 
-/// An entry that holds, by its place in its chain.
+/// The position of a verified entry in its chain.
 pub(crate) struct Link<'a> {
     pub(crate) number: u64,
     pub(crate) hash: &'a str,
     pub(crate) previous: Option<&'a str>,
 }
 
-/// Whether a chain begins and ends where its reader knows that it does.
+/// Checks the chain against the `head` and `since` hashes of `anchors`.
 pub(crate) fn anchored(links: &[Link<'_>], known: &KnownElsewhere) -> Result<(), Broken> {
     let (Some(first), Some(last)) = (links.first(), links.last()) else {
         return Ok(());

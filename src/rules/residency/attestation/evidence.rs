@@ -1,7 +1,7 @@
-//! What an attestation is made from.
+//! The inputs of an attestation, as observed during one reconciliation.
 //!
-//! Owns the types in which a pass hands over what it saw. Pure.
-//! Never carries the words of an error that vary from one look to the next: they would make each entry another.
+//! Error texts in these types must not vary between reconciliations, or each attestation would
+//! differ from the previous one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,30 +10,28 @@ use crate::residency::{NodeFacts, Permissions};
 use domicile_api::store_backup::RestoreRecord;
 use domicile_api::{Region, ResidencyPolicy};
 
-/// What was seen of one store.
+/// The observed state of one store.
 #[derive(Clone, Debug)]
 pub struct Evidence<'a> {
-    /// The store's name: it tells the names of its instances.
+    /// The store's name, from which its instance names are derived.
     pub store: &'a str,
-    /// Whether it is being deleted.
     pub deleting: bool,
     /// The policy and what it permits, or why none applies.
     pub policy: Result<(&'a ResidencyPolicy, &'a Permissions), String>,
-    /// Every Region.
     pub regions: Vec<&'a Region>,
-    /// Every node.
     pub nodes: &'a [NodeFacts],
-    /// The primary, by the instances' own word.
+    /// The primary, as the instances report it.
     pub primary: Option<&'a str>,
-    /// It asks for one instance. Another copy is left from before: it was a standby, or the primary.
+    /// Whether the spec requests only one instance. Any other copy is then left over from a former
+    /// standby or primary.
     pub alone: bool,
-    /// Pods of the store that are bound to a node: name and node.
+    /// The pod name and node name of each of the store's pods that is bound to a node.
     pub bound: Vec<(String, String)>,
-    /// The store's claims that have a volume.
+    /// The store's PVCs that are bound to a volume.
     pub volumes: Vec<VolumeSeen>,
-    /// What instances reported, or why not. Of instances that are bound to a node only.
+    /// The report or error of each instance that is bound to a node.
     pub reports: BTreeMap<String, Result<InstanceReport, String>>,
-    /// Where the store's EndpointSlices lead.
+    /// The addresses in the store's EndpointSlices.
     pub endpoints: Vec<EndpointSeen>,
     /// What the store was restored from.
     pub restored: Option<&'a RestoreRecord>,
@@ -42,31 +40,30 @@ pub struct Evidence<'a> {
 /// A volume of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeSeen {
-    /// The claim.
+    /// The name of the PVC.
     pub claim: String,
-    /// The PersistentVolume.
+    /// The name of the PersistentVolume.
     pub volume: String,
-    /// Its node affinity: any of the terms, all requirements of a term. `Ok(None)`: it has none. `Err`: the volume
-    /// couldn't be read.
+    /// The volume's node affinity. `Ok(None)` if it has none, and `Err` if the volume could not be
+    /// read.
     pub affinity: Result<Option<Affinity>, String>,
 }
 
-/// What an instance says of its PostgreSQL.
+/// An instance's report of its replication clients and slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InstanceReport {
-    /// Names of those that stream from it. `None`: it follows, and doesn't report that.
+    /// The names of the streaming clients. `None` on a standby, which does not report them.
     pub streams: Option<BTreeSet<String>>,
-    /// Its physical slots and whether somebody uses them.
+    /// The physical replication slots, and whether each is active.
     pub slots: BTreeMap<String, bool>,
 }
 
 /// One address in an EndpointSlice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EndpointSeen {
-    /// The slice: STORE-rw or STORE-ro.
+    /// The name of the slice: `STORE-rw` or `STORE-ro`.
     pub slice: String,
-    /// The address.
     pub address: String,
-    /// The store's pod that has it.
+    /// The store's pod that has this address, if any.
     pub pod: Option<String>,
 }

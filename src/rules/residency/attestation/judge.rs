@@ -1,9 +1,9 @@
-//! From evidence to findings.
+//! Derives an attestation's findings and verdict from the evidence. The result does not depend on
+//! the order of the evidence.
 //!
-//! Owns what each kind of evidence proves, and the words for what it doesn't. Pure, and independent of the order in
-//! which evidence comes.
-//! Never settles a doubt in favour of "within": a node that isn't known, a volume whose affinity names nodes of no
-//! Region, an instance that didn't answer are Unknown; a stranger that streams is Outside, since it is nowhere.
+//! Uncertainty never yields `Within`. A missing node, a volume that no node can reach, and an
+//! unresponsive instance are `Unknown`. A node in no single Region and an unknown replication
+//! client are `Outside`, because they are in no permitted location.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::residency::{NodeFacts, Permissions, Whereabouts, locate};
 use domicile_api::residency_policy::Data;
 use domicile_api::{Region, ResidencyPolicy, labels, names};
 
-/// Judges.
+/// Evaluates the evidence and returns the content of an attestation.
 #[must_use]
 pub fn judge(evidence: &Evidence<'_>) -> Content {
     let judge = Judge(evidence);
@@ -40,7 +40,7 @@ pub fn judge(evidence: &Evidence<'_>) -> Content {
     }
     findings.sort();
     unobserved.sort();
-    // A primary that was not asked may have strangers streaming from it.
+    // An instance that could not be queried may have unknown replication clients.
     let blind = unobserved.iter().any(|u| !u.standing);
     let worst = findings.iter().map(|f| f.verdict).max();
     let verdict =
@@ -87,7 +87,8 @@ fn policy_ref<'a>(
     }
 }
 
-/// What this version never observes. Said in every full entry: a reader must not take silence for absence.
+/// Returns what this version never observes. Every full entry lists these, so that readers do not
+/// mistake silence for absence.
 fn standing() -> Vec<Unobserved> {
     let snapshots = "Domicile does not create volume snapshots and does not check for snapshots created by other tools";
     let backups = "Domicile writes backups only to buckets in regions that the residency policy permits (see the BackedUp condition); \
@@ -132,7 +133,8 @@ fn standing() -> Vec<Unobserved> {
 struct Judge<'a>(&'a Evidence<'a>);
 
 impl Judge<'_> {
-    /// A copy, judged as what it is; one that is left of a larger store as what it was.
+    /// Evaluates a copy in its current role. In a store that was scaled down to one instance, a
+    /// leftover copy may also qualify as the former primary.
     fn judged(&self, name: &str, judge: impl Fn(Data) -> AttestedFinding) -> AttestedFinding {
         if self.0.primary == Some(name) {
             return judge(Data::Primary);
@@ -195,7 +197,7 @@ impl Judge<'_> {
         locate(node, self.0.regions.iter().copied())
     }
 
-    /// Whether this kind of data may be on this node.
+    /// Returns the node's region, whether `data` is permitted there, and the reason if it is not.
     fn on(
         &self,
         node: &NodeFacts,
@@ -221,7 +223,8 @@ impl Judge<'_> {
         }
     }
 
-    /// What a node shows of where it is: the witnesses of its Region; of a node in none, what Regions usually name.
+    /// Returns the node's values for the location signals of its Region. For a node in no Region,
+    /// returns the commonly used signals.
     fn witnesses(&self, node: &NodeFacts) -> Vec<Observation> {
         let region = self.whereabouts(node).region().map(str::to_owned);
         let spec = region.and_then(|name| {
@@ -304,7 +307,8 @@ impl Judge<'_> {
         }
     }
 
-    /// Where a volume is, by the nodes that can reach it.
+    /// Returns the worst verdict among the nodes that can reach a volume, and fills in the location
+    /// that they share.
     fn reachable(
         &self,
         terms: &Affinity,
@@ -342,7 +346,8 @@ impl Judge<'_> {
         }
     }
 
-    /// Who streams from the primary, and for whom WAL is held back.
+    /// Adds a finding for each replication client and slot, and records the reports that are
+    /// missing.
     fn channels(
         &self,
         copies: &BTreeMap<String, AttestedFinding>,
@@ -427,7 +432,7 @@ impl Judge<'_> {
         }];
         let name = format!("{shown} on {on}");
         let (verdict, because) = match &owner {
-            // A slot that nobody uses moves nothing; its instance's pod is away.
+            // The slot is inactive and its instance has no pod, so no data flows.
             Some(owner) if !active && !copies.contains_key(owner) => {
                 (AttestedStanding::Within, None)
             }
@@ -441,7 +446,8 @@ impl Judge<'_> {
                     copies,
                 );
             }
-            // It keeps the log until the bucket has it. Whoever streams by it is a stranger.
+            // The archive slot only retains WAL until it is archived. Any client that streams from
+            // it is unauthorized.
             None if archive && !active => (AttestedStanding::Within, None),
             None => {
                 let words = "the slot does not belong to any of the store's instances, so the location of its consumer is unknown";
@@ -467,7 +473,8 @@ impl Judge<'_> {
         }
     }
 
-    /// The instance of this store whose slot has this name, whether or not it runs.
+    /// Returns the name of the instance that a slot belongs to, whether or not the instance is
+    /// running.
     fn owner_by_name(&self, slot: &str) -> Option<String> {
         let prefix = names::replication_slot(self.0.store);
         let number = slot.strip_prefix(&prefix)?.strip_prefix('_')?;
@@ -491,7 +498,7 @@ impl Judge<'_> {
         channel(AttestedKind::Endpoint, name, &shown, ours, observed, copies)
     }
 
-    /// The Regions that bear on this: permitted ones, and those in which something was found.
+    /// Returns the Regions that are permitted or contain a finding, sorted by name.
     fn region_refs(&self, findings: &[AttestedFinding]) -> Vec<RegionRef> {
         let found: BTreeSet<&str> = findings
             .iter()
@@ -525,7 +532,7 @@ impl Judge<'_> {
     }
 }
 
-/// A channel is judged by the copy that it leads to.
+/// Builds the finding for a channel, which inherits the verdict of its destination copy.
 fn channel(
     kind: AttestedKind,
     name: String,
@@ -564,7 +571,8 @@ fn channel(
     }
 }
 
-/// A name that Domicile didn't give may be a person's. The same name gives the same word.
+/// Returns a stable pseudonym for a name that Domicile did not assign, because such a name may be
+/// personal data.
 fn stranger(name: &str) -> String {
     format!("stranger-{}", &seal::digest(&name)[..12])
 }

@@ -1,11 +1,13 @@
-//! Attestations: what of a store was seen where, by which observation, under which policy, and what could not be
-//! seen.
+//! Attestations: signed statements of where a store's data was observed, by which evidence and
+//! under which policy.
 //!
-//! Owns the document ([`Statement`]), how evidence ([`evidence`]) becomes one ([`judge`]), how it is signed ([`seal`]), and how one
-//! is bound to the one before ([`chain`]).
-//! Never does I/O, never reads a clock, never makes randomness, and never says more than was seen: what is not known
-//! is Unknown, and what can't be observed is listed. Never carries personal data: names that Domicile didn't give
-//! (of a strange standby, of a strange address) go in as a hash.
+//! This module defines the document ([`AttestationStatement`]). [`evidence`] holds the inputs,
+//! [`evaluate`] derives the findings, [`signing`] signs a statement, and [`chain`] links it to the
+//! previous one.
+//!
+//! An attestation claims only what was observed: uncertain findings are `Unknown`, and what cannot
+//! be observed is listed. It contains no personal data: names that Domicile did not assign, such as
+//! those of unknown standbys and addresses, are hashed.
 
 pub mod chain;
 pub mod evidence;
@@ -21,120 +23,113 @@ use super::permissions::RegionRefusal;
 use domicile_api::residency_policy::{Basis, Data, ResolvedPermit};
 use domicile_api::store_backup::RestoreRecord;
 
-/// What one entry of a chain says. The bytes of its JSON are what is signed.
+/// One entry of a store's attestation chain. The signature covers the bytes of its JSON.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Statement {
-    /// Counts the entries of a store, from 1.
+    /// The position in the store's chain, starting at 1.
     pub sequence: u64,
-    /// [`seal::Envelope::hash`] of the entry before. Absent: there is none that the operator could vouch for.
+    /// The [`signing::Envelope::hash`] of the previous entry. `None` if there is no previous entry
+    /// that the operator can vouch for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<String>,
-    /// What a reader must know of this entry's place in the chain, in words: why it begins one, or that the key of
-    /// the entries before is lost.
+    /// Explains a discontinuity to the reader: why this entry starts a chain, or that the previous
+    /// signing key was lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
-    /// When everything in it was observed, by the operator's clock.
+    /// The time of observation, by the operator's clock.
     pub observed_at: Timestamp,
-    /// Program and version that observed.
+    /// The name and version of the observing binary.
     pub program: String,
-    /// The operator process that observed: a pod's name.
+    /// The name of the observing operator pod.
     pub operator: String,
-    /// Of which store.
     pub store: StoreRef,
-    /// The key with which the next entry is signed, if it isn't the one of this entry.
+    /// Announces the key that signs the next entry, during a key rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub introduces: Option<seal::NamedKey>,
-    /// What was seen.
     pub content: Body,
 }
 
-/// A store, for those who have only the document.
+/// Identifies a store to readers who have only the document.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StoreRef {
-    /// Its namespace.
     pub namespace: String,
-    /// Its name.
     pub name: String,
-    /// Its uid: another one is another store of the same name.
+    /// Distinguishes stores that had the same name.
     pub uid: String,
 }
 
-/// What was seen, or that it is what an earlier entry says in full.
+/// The observed content, either in full or as a reference to an earlier entry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Body {
-    /// In full.
     Full(Box<Content>),
-    /// Exactly what that entry says, seen again.
+    /// The content is identical to that of the referenced entry.
     Same(EntryRef),
 }
 
-/// Another entry of the same chain.
+/// A reference to another entry of the same chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct EntryRef {
-    /// Its sequence number.
     pub sequence: u64,
-    /// Its [`seal::Envelope::hash`].
+    /// The entry's [`signing::Envelope::hash`].
     pub hash: String,
 }
 
-/// What was seen of a store. Without times: two of them are equal if nothing has changed.
+/// The observed state of a store. Contains no timestamps, so two values are equal if nothing has
+/// changed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Content {
-    /// Whether everything found is where the policy permits it.
+    /// The overall verdict on whether the store's data is where the policy permits.
     pub verdict: AttestedStanding,
-    /// Whether the store is being deleted. The entry after which none follows says so.
+    /// Whether the store is being deleted. Set in the final entry of a chain.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deleting: bool,
-    /// Under which policy. Absent: there was none that applies, and `notApplied` says why.
+    /// The applicable policy. If `None`, `not_applied` gives the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<PolicyRef>,
     /// Why no policy applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_applied: Option<String>,
-    /// The Regions that the policy permits or in which something was found, as they were defined.
+    /// The Regions that the policy permits or that contain a finding, as defined at the time.
     pub regions: Vec<RegionRef>,
-    /// Every copy and channel that was found.
+    /// One finding for each data copy and channel.
     pub findings: Vec<AttestedFinding>,
     /// What could not be observed.
     pub unobserved: Vec<Unobserved>,
-    /// From which backup the store was made, and who was erased again before it opened.
+    /// The backup that the store was restored from, and the erasures that were replayed before it
+    /// accepted connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<Box<RestoreRecord>>,
 }
 
-/// A policy as it was.
+/// A ResidencyPolicy at the time of observation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PolicyRef {
-    /// Its name.
     pub name: String,
-    /// Its uid.
     pub uid: String,
-    /// Its generation: it counts changes of the spec.
     pub generation: i64,
-    /// SHA-256 of the JSON of its spec, in hex.
+    /// The hex SHA-256 of the spec's JSON.
     pub spec_digest: String,
-    /// Why it exists.
+    /// The kind of obligation behind the policy.
     pub basis: Basis,
-    /// Where to look that up.
+    /// The source of that obligation.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub citation: String,
-    /// What it permitted where, jurisdictions resolved.
+    /// The permitted regions, with jurisdictions resolved.
     pub permits: Vec<Permitted>,
 }
 
-/// A kind of data and the regions where it may be.
+/// The regions in which one kind of data is permitted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Permitted {
-    /// Which kind of data.
     pub data: Data,
-    /// Names of the Regions, sorted.
+    /// Region names, sorted.
     pub regions: Vec<String>,
 }
 
@@ -147,93 +142,88 @@ impl From<ResolvedPermit> for Permitted {
     }
 }
 
-/// A Region as it was.
+/// A Region at the time of observation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RegionRef {
-    /// Its name.
     pub name: String,
-    /// Its uid.
     pub uid: String,
-    /// Its generation.
     pub generation: i64,
-    /// SHA-256 of the JSON of its spec, in hex.
+    /// The hex SHA-256 of the spec's JSON.
     pub spec_digest: String,
-    /// Whose law applies there, as it says.
+    /// The jurisdictions that the Region declares.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub jurisdictions: Vec<String>,
 }
 
-/// One copy or channel.
+/// The finding for one data copy (an instance or volume) or one channel (a path by which data flows
+/// to a copy).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AttestedFinding {
-    /// What it is.
     pub kind: AttestedKind,
-    /// Its name.
     pub name: String,
-    /// Which kind of data the policy takes it for. Absent: a channel, which is judged by where it leads.
+    /// The kind of data that the copy was evaluated as. `None` for a channel, which is evaluated by
+    /// its destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<Data>,
-    /// Where it was seen.
     pub place: AttestedPlace,
-    /// By what.
+    /// The evidence for the location.
     pub observed: Vec<Observation>,
-    /// Whether it may be there.
+    /// Whether the policy permits that location.
     pub verdict: AttestedStanding,
-    /// Why not, or why that isn't known, in words.
+    /// The explanation of an `Outside` or `Unknown` verdict.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub because: Option<String>,
 }
 
-/// Where something is. Everything absent: nowhere that could be told.
+/// The observed location of a finding. All fields are `None` if it could not be determined.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AttestedPlace {
-    /// The node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// The Region: only if every witness agrees.
+    /// Set only if all of the Region's location signals match.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
-    /// The zone, as the node's label says.
+    /// The value of the node's zone label.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// For a channel: the copy that it leads to.
+    /// For a channel, the destination copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leads_to: Option<String>,
 }
 
-/// A kind of copy or channel.
+/// A kind of data copy or channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AttestedKind {
-    /// A PostgreSQL of the store, in a pod on a node.
+    /// A PostgreSQL instance of the store, in a pod on a node.
     Instance,
-    /// A volume with a copy on it, whether or not a pod uses it.
+    /// A volume that holds a data copy, whether or not a pod uses it.
     Volume,
-    /// Who streams from the primary.
+    /// A replication client of the primary.
     Standby,
-    /// What holds the primary's WAL back for somebody.
+    /// A replication slot that retains WAL for a consumer.
     ReplicationSlot,
-    /// Where a Service of the store leads.
+    /// An endpoint of one of the store's Services.
     Endpoint,
-    /// Who streams from a standby.
+    /// A replication client of a standby.
     CascadedStandby,
     /// Logical replication and its slots.
     LogicalReplication,
-    /// Who reads by SQL: dumps, exports, applications.
+    /// A client that reads by SQL, such as a dump, an export or an application.
     SqlClient,
-    /// Somebody else's pod that uses a store's volume.
+    /// An unrelated pod that mounts one of the store's volumes.
     ForeignPod,
     /// A volume snapshot or clone.
     Snapshot,
     /// Base backups and archived WAL.
     Backup,
-    /// A rights worker.
+    /// A privacy request worker.
     Worker,
-    /// A rights gateway.
+    /// A privacy request gateway.
     Gateway,
-    /// Where logs and metrics go.
+    /// A destination of logs and metrics.
     Sink,
 }
 
@@ -258,15 +248,14 @@ impl fmt::Display for AttestedKind {
     }
 }
 
-/// How something was seen.
+/// One piece of evidence for a finding.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Observation {
-    /// The source.
     pub by: Source,
-    /// Which object says it.
+    /// The object that was read, such as "node w1".
     pub of: String,
-    /// What it says.
+    /// The observed value.
     pub says: String,
 }
 
@@ -287,15 +276,15 @@ impl fmt::Display for Observation {
     }
 }
 
-/// A source of evidence. What an instance says of itself comes over plain HTTP from the address that the API
-/// server gives for its pod: it isn't signed by the instance.
+/// A source of evidence. An instance's own report is fetched over plain HTTP from the pod address
+/// that the API server provides, and is not signed by the instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Source {
     /// `spec.nodeName` of a pod.
     PodBinding,
-    /// A label of a node that a Region names as witness, or the zone's.
+    /// A node label that a Region uses as a location signal, or the zone label.
     NodeLabel,
-    /// The operator's own stamp on a node, which no kubelet can set.
+    /// The operator's verified region label on a node, which a kubelet cannot set.
     NodeStamp,
     /// `spec.providerID` of a node.
     #[serde(rename = "ProviderID")]
@@ -304,38 +293,36 @@ pub enum Source {
     VolumeAffinity,
     /// `spec.volumeName` of a PersistentVolumeClaim.
     VolumeClaim,
-    /// PostgreSQL's view of that name, as the primary's instance reports it.
+    /// `pg_stat_replication`, as the primary reports it.
     PgStatReplication,
-    /// PostgreSQL's view of that name, as an instance reports it.
+    /// `pg_replication_slots`, as an instance reports it.
     PgReplicationSlots,
     /// An EndpointSlice of the store.
     EndpointSlice,
 }
 
-/// Something that could not be observed.
+/// A data copy or channel that could not be observed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Unobserved {
-    /// What.
     pub kind: AttestedKind,
-    /// Of which one. Absent: of all.
+    /// The affected instance. `None` if the entry applies to the whole kind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
-    /// Why.
     pub why: String,
-    /// Whether Domicile never observes this in its present version. Otherwise it should have been seen, and the
-    /// verdict is Unknown for it.
+    /// Whether this version of Domicile never observes this kind. If `false`, an observation
+    /// failed, and the verdict is at best `Unknown`.
     pub standing: bool,
 }
 
-/// Whether something is where it may be.
+/// Whether data is in a permitted location. Ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AttestedStanding {
-    /// Where the policy permits it.
+    /// The policy permits the location.
     Within,
-    /// It can't be told.
+    /// The location could not be determined.
     Unknown,
-    /// Where the policy doesn't permit it, or nowhere that is certain.
+    /// The policy does not permit the location, or the data is in no single Region.
     Outside,
 }
 
@@ -350,7 +337,7 @@ impl fmt::Display for AttestedStanding {
 }
 
 impl AttestedStanding {
-    /// Of a refusal.
+    /// Converts the result of a permission check into a verdict and its reason.
     fn of(refused: Result<(), Box<RegionRefusal>>) -> (Self, Option<String>) {
         match refused {
             Ok(()) => (Self::Within, None),

@@ -1,9 +1,11 @@
-//! Signing and opening.
+//! Signs and verifies statements with Ed25519, in [DSSE
+//! 1.0](https://github.com/secure-systems-lab/dsse/blob/master/protocol.md) envelopes.
 //!
-//! Owns the envelope: DSSE 1.0 (<https://github.com/secure-systems-lab/dsse/blob/master/protocol.md>), which signs
-//! the statement's very bytes, so that nothing depends on how JSON is written. Ed25519 by `ring`, as TLS. The type of what is signed is
-//! signed with it: a drill's report, for which the same key is used, is never taken for an attestation.
-//! Never shows a private key: it has no `Debug` and is never written out from here.
+//! DSSE signs the exact payload bytes, so verification does not depend on JSON formatting. It also
+//! signs the payload type, so a drill report signed with the same key cannot pass as an
+//! attestation. The implementation is `ring`, as for TLS.
+//!
+//! The private key type has no `Debug` implementation and is never serialized here.
 
 use std::fmt;
 
@@ -16,44 +18,37 @@ use sha2::{Digest, Sha256};
 
 use super::Statement;
 
-/// DSSE's `payloadType` of our statements.
+/// The DSSE `payloadType` of an attestation.
 pub const PAYLOAD_TYPE: &str = "application/vnd.domicile.attestation.v1+json";
 
-/// What precedes the 32 bytes of an Ed25519 key in a `SubjectPublicKeyInfo`, by RFC 8410.
+/// The bytes that precede the 32-byte Ed25519 key in a `SubjectPublicKeyInfo` (RFC 8410).
 const SPKI: [u8; 12] = [
     0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00,
 ];
 
-/// Why an envelope doesn't open, or a key can't be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
-    /// Not an Ed25519 key.
     #[error("not a valid Ed25519 {0}")]
     Key(&'static str),
-    /// Not what DSSE prescribes.
     #[error("malformed DSSE envelope: {0}")]
     Envelope(String),
-    /// The envelope names another key.
     #[error("the entry is signed with key {named}, but key {expected} was expected")]
     OtherKey {
-        /// The key that it names.
         named: String,
-        /// The key it was to be opened with.
         expected: String,
     },
-    /// The signature isn't over these bytes with this key.
     #[error(
         "the signature does not match the entry: the entry was modified, or it was signed with a different key"
     )]
     Signature,
-    /// Signed, but not understood.
+    /// The payload could not be serialized or parsed, or is inconsistent with the chain.
     #[error(
         "failed to read the signed entry, which may have been written by a newer version of Domicile: {0}"
     )]
     Statement(String),
 }
 
-/// A public key.
+/// An Ed25519 public key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PublicKey([u8; 32]);
 
@@ -64,8 +59,8 @@ impl fmt::Debug for PublicKey {
 }
 
 impl PublicKey {
-    /// SHA-256 of the key's `SubjectPublicKeyInfo`, in hex. As
-    /// `openssl pkey -pubin -in KEY.pem -outform DER | sha256sum`.
+    /// Returns the hex SHA-256 of the key's `SubjectPublicKeyInfo`. Equivalent to `openssl pkey
+    /// -pubin -in KEY.pem -outform DER | sha256sum`.
     #[must_use]
     pub fn id(&self) -> String {
         hex(&Sha256::digest(self.der()))
@@ -82,7 +77,6 @@ impl PublicKey {
             .ok_or(SealError::Key("public key"))
     }
 
-    /// As PEM.
     #[must_use]
     pub fn to_pem(&self) -> String {
         pem::encode_config(
@@ -91,10 +85,7 @@ impl PublicKey {
         )
     }
 
-    /// From PEM.
-    ///
-    /// # Errors
-    /// If it isn't an Ed25519 public key.
+    /// Parses an Ed25519 public key from PEM.
     pub fn from_pem(text: &str) -> Result<Self, SealError> {
         let pem = pem::parse(text).map_err(|_| SealError::Key("public key in PEM format"))?;
         if pem.tag() != "PUBLIC KEY" {
@@ -104,13 +95,13 @@ impl PublicKey {
     }
 }
 
-/// A public key with its id, as documents carry it.
+/// A public key with its ID, in the form that documents contain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NamedKey {
     /// [`PublicKey::id`].
     pub keyid: String,
-    /// Its `SubjectPublicKeyInfo`, base64.
+    /// The base64 `SubjectPublicKeyInfo`.
     pub public_key: String,
 }
 
@@ -124,10 +115,7 @@ impl From<&PublicKey> for NamedKey {
 }
 
 impl NamedKey {
-    /// The key, if it is the one of that id.
-    ///
-    /// # Errors
-    /// If it isn't, or isn't an Ed25519 key.
+    /// Decodes the key. Fails if it is not an Ed25519 key or does not match `keyid`.
     pub fn open(&self) -> Result<PublicKey, SealError> {
         let der = STANDARD
             .decode(&self.public_key)
@@ -144,11 +132,11 @@ impl NamedKey {
     }
 }
 
-/// A private key. No `Debug`: it must not get into a log.
+/// An Ed25519 private key. Does not implement `Debug`, so that it cannot be logged.
 pub struct SigningKey(Ed25519KeyPair);
 
 impl SigningKey {
-    /// One whose every byte is this, without the public half, as OpenSSL writes it.
+    /// Creates a test key in which every byte is `seed`. Omits the public key, as OpenSSL does.
     #[cfg(test)]
     #[allow(
         clippy::unwrap_used,
@@ -163,23 +151,20 @@ impl SigningKey {
         Self::from_pem(&pem::encode(&pem::Pem::new("PRIVATE KEY", der))).unwrap()
     }
 
-    /// From PEM (PKCS #8), as `openssl genpkey -algorithm ed25519` writes it.
-    ///
-    /// # Errors
-    /// If it isn't an Ed25519 private key. The text is not repeated.
+    /// Parses a PKCS #8 PEM key, as written by `openssl genpkey -algorithm ed25519`. The error
+    /// never includes the input.
     pub fn from_pem(text: &str) -> Result<Self, SealError> {
         let wrong = SealError::Key("private key in PEM format (PKCS #8)");
         let pem = pem::parse(text).map_err(|_| wrong.clone())?;
         if pem.tag() != "PRIVATE KEY" {
             return Err(wrong);
         }
-        // OpenSSL leaves the public half out, which is then computed.
+        // OpenSSL omits the public key, so it must be derived.
         Ed25519KeyPair::from_pkcs8_maybe_unchecked(pem.contents())
             .map(Self)
             .map_err(|_| wrong)
     }
 
-    /// Its public half.
     #[must_use]
     pub fn public(&self) -> PublicKey {
         let mut raw = [0; 32];
@@ -187,18 +172,12 @@ impl SigningKey {
         PublicKey(raw)
     }
 
-    /// Signs.
-    ///
-    /// # Errors
-    /// If the statement can't be written as JSON.
+    /// Signs an attestation.
     pub fn sign(&self, statement: &Statement) -> Result<Envelope, SealError> {
         self.sign_as(PAYLOAD_TYPE, statement)
     }
 
-    /// Signs something of this `payloadType`.
-    ///
-    /// # Errors
-    /// If it can't be written as JSON.
+    /// Signs the JSON of `value` with the given payload type.
     pub fn sign_as(&self, kind: &str, what: &impl Serialize) -> Result<Envelope, SealError> {
         let payload = serde_json::to_vec(what).map_err(|e| SealError::Statement(e.to_string()))?;
         let signature = self.0.sign(&pae(kind, &payload));
@@ -213,30 +192,29 @@ impl SigningKey {
     }
 }
 
-/// A signed statement.
+/// A DSSE envelope: a payload and its signature.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Envelope {
-    /// What the payload is: [`PAYLOAD_TYPE`], unless it was signed as something else.
+    /// [`PAYLOAD_TYPE`] for an attestation.
     pub payload_type: String,
-    /// The JSON of what is signed, base64.
+    /// The signed JSON, in base64.
     pub payload: String,
-    /// Exactly one.
+    /// Exactly one signature is supported.
     pub signatures: [Signature; 1],
 }
 
-/// A signature.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Signature {
-    /// [`PublicKey::id`] of the key.
+    /// The [`PublicKey::id`] of the signing key.
     pub keyid: String,
-    /// Ed25519 over the pre-authentication encoding, base64.
+    /// The base64 Ed25519 signature of the pre-authentication encoding.
     pub sig: String,
 }
 
 impl Envelope {
-    /// Id of the key that it says it is signed with.
+    /// Returns the ID of the key that the envelope claims to be signed with.
     #[must_use]
     pub fn keyid(&self) -> &str {
         &self.signatures[0].keyid
@@ -246,58 +224,42 @@ impl Envelope {
         if self.payload_type != kind {
             return Err(SealError::Envelope(format!("expected payloadType {kind}")));
         }
-        // The decoder takes canonical base64 only: there is one text for these bytes.
+        // The decoder accepts only canonical base64, so a payload has exactly one encoding.
         STANDARD
             .decode(&self.payload)
             .map_err(|e| SealError::Envelope(format!("payload: {e}")))
     }
 
-    /// SHA-256 of what is signed (DSSE's pre-authentication encoding), in hex: by this the next entry names it.
-    ///
-    /// # Errors
-    /// If it is malformed.
+    /// Returns the hex SHA-256 of the signed bytes (DSSE's pre-authentication encoding). The next
+    /// entry refers to this one by this hash.
     pub fn hash(&self) -> Result<String, SealError> {
         let bytes = pae(PAYLOAD_TYPE, &self.payload(PAYLOAD_TYPE)?);
         Ok(hex(&Sha256::digest(bytes)))
     }
 
-    /// SHA-256 of the payload alone, in hex. As `jq -r .payload | base64 -d | sha256sum`.
-    ///
-    /// # Errors
-    /// If it is malformed or of another `payloadType`.
+    /// Returns the hex SHA-256 of the payload alone. Equivalent to
+    /// `jq -r .payload | base64 -d | sha256sum`.
     pub fn payload_digest(&self, kind: &str) -> Result<String, SealError> {
         Ok(hex(&Sha256::digest(self.payload(kind)?)))
     }
 
-    /// What it says, without asking who says so.
-    ///
-    /// # Errors
-    /// If it is malformed.
+    /// Parses the attestation without verifying the signature.
     pub fn read(&self) -> Result<Statement, SealError> {
         self.read_as(PAYLOAD_TYPE)
     }
 
-    /// The same of something of this `payloadType`.
-    ///
-    /// # Errors
-    /// If it is malformed or of another one.
+    /// Parses a payload of the given type without verifying the signature.
     pub fn read_as<T: DeserializeOwned>(&self, kind: &str) -> Result<T, SealError> {
         let payload = self.payload(kind)?;
         serde_json::from_slice(&payload).map_err(|e| SealError::Statement(e.to_string()))
     }
 
-    /// What it says, if that is signed with `key`.
-    ///
-    /// # Errors
-    /// If it isn't, or it is malformed.
+    /// Verifies the signature with `key`, and parses the attestation.
     pub fn open(&self, key: &PublicKey) -> Result<Statement, SealError> {
         self.open_as(PAYLOAD_TYPE, key)
     }
 
-    /// The same of something of this `payloadType`.
-    ///
-    /// # Errors
-    /// If it isn't signed with `key`, is malformed or of another one.
+    /// Verifies the signature with `key`, and parses a payload of the given type.
     pub fn open_as<T: DeserializeOwned>(
         &self,
         kind: &str,
@@ -319,20 +281,20 @@ impl Envelope {
     }
 }
 
-/// DSSE's pre-authentication encoding.
+/// Returns DSSE's pre-authentication encoding (PAE) of a payload.
 fn pae(kind: &str, body: &[u8]) -> Vec<u8> {
     let mut out = format!("DSSEv1 {} {kind} {} ", kind.len(), body.len()).into_bytes();
     out.extend_from_slice(body);
     out
 }
 
-/// Lower-case hexadecimal.
+/// Encodes bytes as lowercase hexadecimal.
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
-/// SHA-256 of a value's JSON, in hex.
+/// Returns the hex SHA-256 of a value's JSON.
 #[must_use]
 pub fn digest(value: &impl Serialize) -> String {
     hex(&Sha256::digest(
@@ -344,7 +306,7 @@ pub fn digest(value: &impl Serialize) -> String {
 mod tests {
     use super::*;
 
-    /// The example of DSSE's own specification.
+    /// Uses the example from the DSSE specification.
     #[test]
     fn the_encoding_is_dsse() {
         let encoded = pae("http://example.com/HelloWorld", b"hello world");
@@ -354,7 +316,8 @@ mod tests {
         );
     }
 
-    /// RFC 8032, section 7.1, TEST 1: the key as `openssl` would write it, without its public half.
+    /// The key of RFC 8032, section 7.1, TEST 1, as `openssl` would write it (without the public
+    /// key).
     const SECRET: &str = "-----BEGIN PRIVATE KEY-----\n\
         MC4CAQAwBQYDK2VwBCIEIJ1hsZ3v/VpguoRK9JLsLMREScVpezJpGXA7rAMcrn9g\n\
         -----END PRIVATE KEY-----\n";

@@ -1,4 +1,4 @@
-//! What is made of what was seen of a store; and, in `chains`, what becomes of it as one entry follows the other.
+//! Tests the findings that are derived from a store's evidence. `chains` tests the hash chain.
 
 mod chains;
 
@@ -54,7 +54,8 @@ fn policy(standby: &[&str]) -> ResidencyPolicy {
     policy
 }
 
-/// A store of two, as it should be; `spoil` changes what is seen of it.
+/// Evaluates a healthy two-instance store, with standbys permitted in `standby`, after applying
+/// `modify` to its evidence.
 fn seen(standby: &[&str], spoil: impl FnOnce(&mut Evidence<'_>)) -> Content {
     let regions = [region("us-west"), region("us-east"), region("eu-central")];
     let policy = policy(standby);
@@ -154,7 +155,7 @@ fn a_store_as_it_should_be_is_within_and_every_claim_has_its_observation() {
     assert!(content.unobserved.iter().all(|u| u.standing));
 }
 
-/// An auditor must not read that nobody else handles the data.
+/// An auditor must not conclude that no other component handles the data.
 #[test]
 fn that_nobody_looked_is_no_word_of_absence() {
     for unobserved in good().unobserved {
@@ -196,14 +197,14 @@ fn what_is_outside_is_said_in_the_words_of_a_refusal() {
 fn doubt_is_never_within() {
     let all = ["us-west", "us-east"];
     let verdict = |spoil: fn(&mut Evidence<'_>)| seen(&all, spoil).verdict;
-    // A node that isn't known, or lies about itself.
+    // A node that is unknown, or is in a forbidden region.
     assert_eq!(
         verdict(|e| e.bound[1].1 = "x".into()),
         AttestedStanding::Unknown
     );
     let lying = seen(&all, |e| e.bound[1].1 = "c1".into());
     assert_eq!(lying.verdict, AttestedStanding::Outside);
-    // A volume of which nothing is said.
+    // A volume without a known node affinity.
     assert_eq!(
         verdict(|e| e.volumes[1].affinity = Ok(None)),
         AttestedStanding::Unknown
@@ -212,7 +213,7 @@ fn doubt_is_never_within() {
         verdict(|e| e.volumes[1].affinity = Err("could not be read".into())),
         AttestedStanding::Unknown
     );
-    // An instance that doesn't answer, and a primary that doesn't say who streams.
+    // An unresponsive instance, and a primary that does not report its replication clients.
     assert_eq!(
         verdict(|e| {
             e.reports.insert("s-1".into(), Err("did not answer".into()));
@@ -292,7 +293,7 @@ fn a_stranger_is_outside_and_its_name_is_not_told() {
             AttestedKind::Endpoint
         ]
     );
-    // Held for an instance that is away, and used by nobody: nothing flows.
+    // An inactive slot of an instance without a pod carries no data.
     let idle = of(&content, AttestedKind::ReplicationSlot, "s_7 on s-1");
     assert_eq!(
         (idle.verdict, idle.place.leads_to.as_deref()),
@@ -300,7 +301,7 @@ fn a_stranger_is_outside_and_its_name_is_not_told() {
     );
 }
 
-/// The store's own backups: an auditor who reads of a leak each night misses the real one.
+/// The store's own backups must not be reported as a leak, or auditors would overlook a real one.
 #[test]
 fn the_slot_that_keeps_the_log_for_the_bucket_is_no_strangers_unless_somebody_streams_by_it() {
     let kept = |active: bool| {
@@ -322,7 +323,7 @@ fn the_slot_that_keeps_the_log_for_the_bucket_is_no_strangers_unless_somebody_st
     assert_eq!(kept(true), AttestedStanding::Outside);
 }
 
-/// The standby's pod still runs, and its volume stays.
+/// After a scale-down, the standby's pod may still be running, and its volume remains.
 #[test]
 fn what_is_left_of_a_store_that_was_made_smaller_is_judged_as_what_it_was() {
     let reduced = |standby: &[&str], primary: &'static str| {
@@ -335,13 +336,13 @@ fn what_is_left_of_a_store_that_was_made_smaller_is_judged_as_what_it_was() {
     assert_eq!(content.verdict, AttestedStanding::Within, "{content:#?}");
     let left = of(&content, AttestedKind::Volume, "s-2");
     assert_eq!(left.data, Some(Data::Standby));
-    // Nobody may be there, whatever it was.
+    // The region is permitted for neither role.
     let content = reduced(&["us-west"], "s-1");
     assert_eq!(
         of(&content, AttestedKind::Volume, "s-2").verdict,
         AttestedStanding::Outside
     );
-    // A store of one that has moved, under a policy that knows no standbys.
+    // A single-instance store has moved, under a policy that permits no standbys.
     let content = reduced(&[], "s-3");
     let left = of(&content, AttestedKind::Volume, "s-1");
     assert_eq!(

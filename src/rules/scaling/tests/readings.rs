@@ -1,11 +1,12 @@
-//! What isn't known lowers nothing.
+//! Tests that a missing or implausible sample never scales a pool down.
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
 
-/// The ways in which a ledger's answer may be wrong. Each says that there is nothing to do, or nearly nothing.
+/// The ways in which a ledger's response can be faulty. Each faulty sample reports little or no
+/// work.
 #[derive(Clone, Copy, Debug)]
 enum Wrong {
     NotReached,
@@ -50,7 +51,7 @@ const WRONG: [Wrong; 18] = [
 ];
 
 impl Wrong {
-    /// The answer at a time at which `right` would be.
+    /// Returns the faulty response that takes the place of `valid`.
     fn answer(self, right: &Reading, last: Option<&Reading>) -> Result<Reading, Doubt> {
         let mut idle = Reading {
             steps: 1,
@@ -113,7 +114,7 @@ proptest! {
         ..ProptestConfig::default()
     })]
 
-    /// In whatever order right and wrong answers come. Between them the work itself comes and goes.
+    /// Valid and faulty samples arrive in any order, while the amount of work varies.
     #[test]
     fn no_wrong_answer_lowers_a_pool_and_neither_does_the_first_right_one_after(
         answers in prop::collection::vec(
@@ -129,7 +130,7 @@ proptest! {
         for (pause, wrong, work) in answers {
             now += pause;
             let right = reading(now, vec![lane(work * 1_000, DAY, 600.0)]);
-            // The first answer of all has nothing that it could contradict.
+            // The first sample has no predecessor to contradict.
             let wrong = wrong.filter(|_| last.is_some());
             let answer = match wrong {
                 Some(wrong) => wrong.answer(&right, last.as_ref()),

@@ -1,4 +1,4 @@
-//! How large pools are, and how they change.
+//! Tests the sizes of worker pools and how they change.
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -57,7 +57,7 @@ fn a_pool_is_lowered_only_once_a_whole_window_agrees() {
 
 #[test]
 fn who_has_something_to_do_for_a_while_stays() {
-    // Due in a month, so one worker would do; but twenty are there, and none of them is idle.
+    // One worker would meet the deadline in a month, but all twenty existing workers have work.
     let mut memory = ScalingMemory::default();
     for n in 0..20 {
         let now = f64::from(n) * 5.0;
@@ -87,7 +87,8 @@ fn where_a_first_step_takes_long_more_are_needed() {
 
 #[test]
 fn who_starts_is_reckoned_with() {
-    // Nobody is ready for a minute, and the deadline comes nearer; those who were asked for are enough all the same.
+    // No worker is ready for a minute while the deadline approaches, but the requested workers
+    // still suffice.
     let settings = ScalingSettings {
         lag: 60.0,
         ..SETTINGS
@@ -121,7 +122,7 @@ fn a_pool_grows_no_further_than_there_are_connections_and_that_is_reckoned_with(
     assert_eq!(few.wishes[0].workers, 5);
     assert!(matches!(few.wishes[0].reason, Reason::Connections(_)));
     assert!(few.outlook.unwrap().late.steps > 0);
-    // One is always let in; nobody is sent away.
+    // One worker is always allowed, and existing workers are not stopped.
     assert_eq!(wish(0, 0).wishes[0].workers, 1);
     assert_eq!(wish(0, 2).wishes[0].workers, 2);
 }
@@ -141,7 +142,7 @@ fn who_is_late_already_is_told_apart_from_who_will_be() {
     let found = outlook(vec![stuck.clone()]);
     assert_eq!((found.late.overdue, found.late.steps), (3, 0));
     assert_eq!(found.target, None);
-    // The target and the time are of the same one.
+    // `target` and `scale_up_by` refer to the same target.
     let mut other = lane(100_000, 3_600.0, 100.0);
     other.target = "orders".into();
     let found = outlook(vec![stuck, other]);
@@ -225,7 +226,7 @@ prop_compose! {
     }
 }
 
-/// One lane a target, as a ledger has them.
+/// Generates at most one queue per target, as the ledger does.
 fn lanes() -> impl Strategy<Value = Vec<Lane>> {
     prop::collection::vec(some_lane(), 0..4).prop_map(|mut lanes| {
         lanes.sort_by(|a, b| a.target.cmp(&b.target));
@@ -315,7 +316,7 @@ proptest! {
             if passed < 3.0 {
                 prop_assert_eq!(wish, start, "at once");
             } else if passed < 60.0 {
-                // By half, or one, for each five seconds that have begun.
+                // The pool may grow by 50% or one worker in each started five-second interval.
                 let steps = ((passed - 3.0) / 5.0) as u32 + 1;
                 let most = (0..steps).fold(start, |n, _| n + (n / 2).max(1));
                 prop_assert!(wish <= most, "{start} to {wish} after {passed} s");

@@ -1,4 +1,4 @@
-//! Chains are made as the operator makes them, and then spoilt in every way.
+//! Builds attestation chains as the operator does, and checks that tampering is detected.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -25,7 +25,6 @@ fn maker(now: Timestamp) -> Maker {
     }
 }
 
-/// A chain in the making.
 #[derive(Default)]
 struct Log {
     entries: Vec<Envelope>,
@@ -50,7 +49,7 @@ impl Log {
     }
 }
 
-/// Six entries: the second says the same as the first, the fourth introduces another key.
+/// Returns six entries. The second repeats the first, and the fourth announces a new key.
 fn log() -> Log {
     let (old, new) = (SigningKey::of_seed(1), SigningKey::of_seed(2));
     let mut log = Log::default();
@@ -122,7 +121,7 @@ fn only_given_or_introduced_keys_are_trusted() {
         let why = with(wrong).unwrap_err().to_string();
         assert!(why.starts_with("entry 1 "), "{why}");
     }
-    // A key that was lost: the chain goes on with another that nobody introduced.
+    // After a key is lost, the chain continues with a key that was never announced.
     let mut lost = Log::default();
     lost.add(good(), 0, &SigningKey::of_seed(1), None);
     lost.add(good(), 1, &SigningKey::of_seed(2), None);
@@ -140,7 +139,7 @@ fn only_given_or_introduced_keys_are_trusted() {
         ..KnownElsewhere::default()
     };
     assert!(verify(&lost.export(), &both).is_ok());
-    // The old key may sign nothing once another is introduced.
+    // The old key must not sign once a new key has been announced.
     let mut back = Log::default();
     back.add(
         good(),
@@ -171,7 +170,7 @@ fn the_end_can_be_cut_off_unless_the_head_is_known() {
         "{why}"
     );
     assert!(verify(&export, &known(Some(&whole[4].hash), None)).is_ok());
-    // What was fetched before is held, or was the one before the first.
+    // The `since` entry must be in the file or directly precede it.
     export.entries.drain(..2);
     export = Export::new(export.entries, &log().keys);
     for (since, held) in [(0, false), (1, true), (3, true), (5, false)] {
@@ -217,7 +216,7 @@ fn an_entry_is_due_on_change_hourly_and_at_once_if_something_is_outside() {
     assert!(!due(log.tail.as_ref(), &outside, after(1)));
     assert!(!due(log.tail.as_ref(), &good(), after(1)));
     assert!(due(log.tail.as_ref(), &good(), after(31)));
-    // A change of keys is completed at once.
+    // A key rotation is completed immediately.
     log.add(
         good(),
         2,
@@ -227,13 +226,13 @@ fn an_entry_is_due_on_change_hourly_and_at_once_if_something_is_outside() {
     assert!(due(log.tail.as_ref(), &good(), after(3601)));
 }
 
-/// Made once: every case spoils a copy.
+/// Built once. Each case modifies a copy.
 static WHOLE: LazyLock<Log> = LazyLock::new(log);
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_000))]
 
-    /// Any changed byte of a file is noticed, or is white space between the words of the JSON around the envelopes.
+    /// The only changes that pass are to whitespace in the JSON around the envelopes.
     #[test]
     fn a_changed_byte_is_noticed(at in any::<proptest::sample::Index>(), flip in 1u8..=255) {
         let export = WHOLE.export();
@@ -247,14 +246,15 @@ proptest! {
         }
     }
 
-    /// Leaving out, doubling or moving an entry is noticed, but for the ends.
+    /// The exception is removing the last entry.
     #[test]
     fn a_missing_doubled_or_moved_entry_is_noticed(what in 0..3, from in 0..6usize, to in 0..6usize) {
         let whole = &*WHOLE;
         let mut entries = whole.entries.clone();
         match what {
             0 => {
-                // The first: what says the same as it has lost its meaning. The last: only the head tells.
+                // Removing the first entry breaks the repeat that refers to it. Removing the last
+                // is detected only with a known head.
                 prop_assume!(from != 5);
                 entries.remove(from);
             }
@@ -268,7 +268,7 @@ proptest! {
         prop_assert!(holds(&Export::new(entries, &whole.keys)).is_err());
     }
 
-    /// What is kept fits, and begins with an entry in full.
+    /// The remaining entries fit and start with a full entry.
     #[test]
     fn the_oldest_go_first_and_what_is_left_fits(
         kept in proptest::collection::vec((1..400usize, any::<bool>()), 0..40), adding in 1..400usize,
@@ -277,14 +277,14 @@ proptest! {
         let left = &kept[gone..];
         prop_assert!(adding + left.iter().map(|(s, _)| s).sum::<usize>() <= 2_000);
         prop_assert!(left.first().is_none_or(|(_, full)| *full));
-        // One more would not have done.
+        // Pruning fewer entries would not have been enough.
         if let Some(i) = kept[..gone].iter().rposition(|(_, full)| *full) {
             prop_assert!(adding + kept[i..].iter().map(|(s, _)| s).sum::<usize>() > 2_000);
         }
     }
 }
 
-/// The largest store: nine instances, long names, every channel, everything outside.
+/// The worst case: nine instances, long names, every channel, and every finding a violation.
 #[test]
 fn the_largest_store_leaves_room_for_days() {
     let long = |name: &str| format!("{name:x<63}");
@@ -305,7 +305,7 @@ fn the_largest_store_leaves_room_for_days() {
     let policy = ResidencyPolicy::new(&long("p"), serde_json::from_value(spec).unwrap());
     let permissions = Permissions::resolve(&policy, &regions);
     let node_name = |i: usize| format!("{:n<253}", format!("n{i}"));
-    // In no Region, so that each says why.
+    // The nodes are in no Region, so every finding includes a reason.
     let nodes: Vec<NodeFacts> = (0..9).map(|i| node(&node_name(i), "elsewhere")).collect();
     let instances: Vec<String> = (1..=9).map(|n| format!("{store}-{n}")).collect();
     let report = InstanceReport {
