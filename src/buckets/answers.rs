@@ -1,18 +1,19 @@
-//! Whether an answer is one to what was asked.
+//! Validates that an S3 response matches its request, and normalizes the responses of other vendors
+//! to Amazon's format.
 //!
-//! Owns the names of answers, and what stores of other makers answer in place of Amazon's. Pure. Never: takes an answer to another
-//! question for one that has nothing in it.
+//! A response to a different operation must never be mistaken for an empty result.
 
 use crate::fault::Fault;
 use crate::xml::Element;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// What a list of objects is called.
+/// Root element of an object listing.
 const OBJECTS: &str = "ListBucketResult";
-/// What a list of versions is called.
+/// Root element of a version listing.
 const VERSIONS: &str = "ListVersionsResult";
-/// What the answers to questions about a bucket are called. Anything else would pass for one that has nothing in it: a list of all
-/// buckets, say, where the store takes the endpoint for the whole of itself.
+/// The expected root element for each bucket-level query parameter. Any other document would look
+/// like an empty result, such as the list of all buckets from an object store that interprets the
+/// URL as its service root.
 const ANSWERS: [(&str, &str); 8] = [
     ("versions", VERSIONS),
     ("list-type", OBJECTS),
@@ -23,7 +24,8 @@ const ANSWERS: [(&str, &str); 8] = [
     ("lifecycle", "LifecycleConfiguration"),
     ("object-lock", "ObjectLockConfiguration"),
 ];
-/// Questions that some stores don't know, and answer as if nothing but the bucket had been named.
+/// Subresources that some object stores do not support, and for which they return a plain object
+/// listing.
 const UNKNOWN: [&str; 5] = [
     "versions",
     "versioning",
@@ -31,17 +33,18 @@ const UNKNOWN: [&str; 5] = [
     "lifecycle",
     "object-lock",
 ];
-/// What Google calls the parts of a list of versions, and Amazon.
+/// Element names in a version listing of Google Cloud Storage, with their S3 equivalents.
 const GOOGLES: [(&str, &str); 3] = [
     ("Generation", "VersionId"),
     ("NextMarker", "NextKeyMarker"),
     ("NextGenerationMarker", "NextVersionIdMarker"),
 ];
 
-/// The answer, if it is to what was asked, and of this bucket. `doing`: what the store was to do. `google`: it is Google's.
+/// Returns `response` if it matches the query and the bucket. `operation` describes the request in
+/// error messages.
 ///
-/// # Errors
-/// If the store doesn't know the question, or something else answers.
+/// Fails with `NotImplemented` if the object store ignored the subresource, and with a protocol
+/// error for any other mismatch.
 pub fn accept(
     answer: Element,
     query: &[(&str, &str)],
@@ -74,7 +77,7 @@ pub fn accept(
     Err(Failure::new(Reason::Protocol, words).perhaps_done().into())
 }
 
-/// Google's list of versions, in Amazon's words.
+/// Converts a version listing of Google Cloud Storage to the S3 format.
 fn as_amazon(mut list: Element) -> Element {
     let rename = |element: &mut Element| {
         let amazons = GOOGLES.iter().find(|(googles, _)| element.name == *googles);

@@ -1,6 +1,7 @@
-//! One object that several writers change in turns: read with its tag, written on the condition that it still has that.
+//! Implements compare-and-swap on an object with several writers: read it with its ETag, then write
+//! it only if the ETag is unchanged.
 //!
-//! Never: asks again by itself what was perhaps done.
+//! Requests are never retried here, because a write with an unknown outcome may have been applied.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,14 +15,11 @@ use crate::fault::Fault;
 use crate::store::{Question, Store};
 use domicile_ledger::failure::{Failure, Reason};
 
-/// The largest object that is read so.
+/// Size limit of an object that is read with its ETag.
 const MOST: usize = 1 << 20;
 
 impl Store {
-    /// What an object holds, and its tag. None: it isn't there.
-    ///
-    /// # Errors
-    /// If that can't be told.
+    /// Returns an object's content and ETag, or `None` if the object does not exist.
     pub async fn tagged(&self, object: &str) -> Result<Option<(Vec<u8>, String)>, Fault> {
         let question = Question::object(object, "read objects (s3:GetObject)");
         let request = self.request(question)?;
@@ -48,10 +46,9 @@ impl Store {
         Ok(Some((reply.body, tag.to_owned())))
     }
 
-    /// Puts an object in the place of the one with this tag, or where there is none. False: somebody else was first.
-    ///
-    /// # Errors
-    /// If the store didn't say what became of it: then it may be there.
+    /// Writes an object if its ETag is still `etag`, or, without an ETag, if the object does not
+    /// exist. Returns `false` if another writer came first. After an error, the write may have been
+    /// applied.
     pub async fn exchange(
         &self,
         object: &str,
@@ -72,9 +69,9 @@ impl Store {
         let reply = self.http().ask(request.body(bytes.clone())).await?;
         match reply.status {
             status if status.is_success() => Ok(true),
-            // One says that it has another tag, the other that two came at once.
+            // 412: the ETag has changed. 409: a concurrent write conflicted with this one.
             StatusCode::PRECONDITION_FAILED | StatusCode::CONFLICT => Ok(false),
-            // It was deleted.
+            // The object was deleted.
             StatusCode::NOT_FOUND if tag.is_some() => Ok(false),
             status => self
                 .understand(status, &reply.body, question)

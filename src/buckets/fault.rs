@@ -1,6 +1,6 @@
-//! What an error of an object store means.
+//! Maps S3 error responses to failure reasons and messages.
 //!
-//! Owns the words. Never: passes on an error's text, which may quote an object's name.
+//! The server's error text is never passed on, because it may contain an object key.
 
 use reqwest::StatusCode;
 
@@ -8,12 +8,12 @@ use crate::region::region_name;
 use crate::xml::Element;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// An error, and what the store calls it.
+/// A failed S3 request.
 #[derive(Clone, Debug)]
 pub struct Fault {
-    /// As the store calls it, to compare with. Empty: no store said it.
+    /// The S3 error code. Empty if the error did not come from the object store.
     pub code: String,
-    /// What it means.
+    /// The classified failure.
     pub failure: Failure,
 }
 
@@ -31,23 +31,23 @@ impl From<Fault> for Failure {
 }
 
 impl Fault {
-    /// The store doesn't know what was asked.
+    /// Returns whether the object store does not support the operation.
     pub fn is_unknown(&self) -> bool {
         self.code == "NotImplemented"
     }
 
-    /// What was asked for isn't there.
+    /// Returns whether the object, version or upload does not exist.
     pub fn is_gone(&self) -> bool {
         is_gone(&self.code)
     }
 }
 
-/// Whether a code says that what was to be deleted isn't there.
+/// Returns whether an S3 error code means that the object, version or upload does not exist.
 pub fn is_gone(code: &str) -> bool {
     matches!(code, "NoSuchKey" | "NoSuchVersion" | "NoSuchUpload")
 }
 
-/// Whether a code says to ask again later.
+/// Returns whether an S3 error code means that the request should be retried later.
 pub fn is_busy(code: &str) -> bool {
     matches!(
         code,
@@ -60,18 +60,17 @@ pub fn is_busy(code: &str) -> bool {
     )
 }
 
-/// Whom was asked for what.
+/// The details of a request that error messages mention.
 #[derive(Clone, Copy)]
 pub struct Asked<'a> {
-    /// The bucket.
     pub bucket: &'a str,
     /// The region that the request was signed for.
     pub region: &'a str,
-    /// What the store was to do, with the permission for it.
+    /// Description of the operation, with the permission that it requires.
     pub doing: &'a str,
 }
 
-/// What an answer means that is no success.
+/// Classifies an error response.
 pub fn fault(status: StatusCode, answer: &Element, asked: Asked<'_>) -> Fault {
     let Asked {
         bucket,
@@ -253,11 +252,11 @@ mod tests {
             assert!(detail.contains(words), "{code}: {detail}");
             assert!(!detail.contains("secret<"), "{detail}");
         }
-        // Of a proxy before it.
+        // Errors from a proxy in front of the object store.
         assert_eq!(understood(502, "<html>").0, Reason::Unreachable);
         assert_eq!(understood(307, "").0, Reason::Missing);
         assert_eq!(understood(403, "").0, Reason::Refused);
-        // A region that is none isn't told.
+        // An invalid region name is not included in the message.
         let strange = error("PermanentRedirect", "<Region>a b@example.org</Region>");
         assert!(!understood(301, &strange).1.contains("example"));
     }

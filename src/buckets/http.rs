@@ -1,7 +1,7 @@
-//! One way to ask a target over HTTP.
+//! An HTTP client for object stores and other targets, with TLS, timeouts and response size limits.
 //!
-//! Owns TLS, the bounds of time and size, and what of an error may be told. Never: follows a redirect, uses a proxy of its
-//! surroundings, or passes on what a server wrote: it may quote a person.
+//! The client never follows redirects and ignores proxy settings in the environment. Its errors
+//! never include text from the server, which may contain personal data.
 
 use std::time::Duration;
 
@@ -13,32 +13,26 @@ use reqwest::{Client, RequestBuilder, Response, StatusCode};
 use crate::tls::{CA_FROM, tls_failure};
 use domicile_ledger::failure::{Failure, Reason};
 
-/// The largest answer that is read: a page of a thousand names of objects is a tenth of it.
+/// Size limit of a buffered response. A listing of 1,000 objects takes about a tenth of it.
 pub const MOST_BYTES: usize = 16 << 20;
 
-/// An answer, whatever its status.
+/// A fully read response with any status.
 pub struct Reply {
-    /// The status.
     pub status: StatusCode,
-    /// What stands before the body.
     pub headers: HeaderMap,
-    /// The whole body.
     pub body: Vec<u8>,
 }
 
-/// An answer that is read as it comes, however long it is.
+/// A response whose body is read in chunks, without a size limit.
 pub struct Stream {
-    /// The status.
     pub status: StatusCode,
     response: Response,
     answer: Duration,
 }
 
 impl Stream {
-    /// The next piece. None: it has ended.
-    ///
-    /// # Errors
-    /// If nothing comes in time, or it breaks off.
+    /// Returns the next chunk, or `None` at the end of the body. Fails on a timeout or a lost
+    /// connection.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         let next = tokio::time::timeout(self.answer, self.response.chunk()).await;
         let next = next.map_err(|_| silent(self.answer))?;
@@ -46,7 +40,7 @@ impl Stream {
     }
 }
 
-/// A client of one server.
+/// An HTTP client for one server.
 #[derive(Clone)]
 pub struct Http {
     client: Client,
@@ -54,11 +48,8 @@ pub struct Http {
 }
 
 impl Http {
-    /// A client that checks the server's certificate against `ca` (PEM), or the public authorities. It waits so long for a
-    /// connection, and for an answer.
-    ///
-    /// # Errors
-    /// If the authority can't be used.
+    /// Creates a client that verifies the server's certificate against `ca` (PEM), or against the
+    /// system roots if `ca` is `None`. Fails if the CA bundle is invalid.
     pub fn new(ca: Option<&[u8]>, connect: Duration, answer: Duration) -> Result<Self, Failure> {
         let unusable = |what: String| Failure::new(Reason::Credentials, what);
         let tls = client_config(ca, None).map_err(unusable)?;
@@ -72,24 +63,19 @@ impl Http {
         Ok(Self { client, answer })
     }
 
-    /// To make requests with.
+    /// Returns the underlying client, for building requests.
     #[must_use]
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// Asks, and reads the whole answer.
-    ///
-    /// # Errors
-    /// If there is none in time, or it is too large.
+    /// Sends a request and reads the whole response. Fails on a timeout, or if the body exceeds
+    /// [`MAX_RESPONSE_BYTES`].
     pub async fn ask(&self, request: RequestBuilder) -> Result<Reply, Failure> {
         self.ask_within(request, self.answer).await
     }
 
-    /// Asks, and leaves the answer to be read.
-    ///
-    /// # Errors
-    /// If none begins in time.
+    /// Sends a request and returns as soon as the response headers have arrived.
     pub async fn begin(&self, request: RequestBuilder) -> Result<Stream, Failure> {
         let begun = tokio::time::timeout(self.answer, request.send()).await;
         let response = begun.map_err(|_| silent(self.answer))?;
@@ -101,10 +87,7 @@ impl Http {
         })
     }
 
-    /// As [`Http::ask`], with another limit.
-    ///
-    /// # Errors
-    /// As [`Http::ask`].
+    /// Like [`HttpClient::send`], with a different timeout.
     pub async fn ask_within(
         &self,
         request: RequestBuilder,
@@ -121,10 +104,7 @@ impl Http {
         })
     }
 
-    /// As [`Http::ask`]. None: the answer is larger than so many bytes.
-    ///
-    /// # Errors
-    /// If there is none in time.
+    /// Like [`HttpClient::send`], but returns `None` if the body exceeds `max_bytes`.
     pub async fn ask_at_most(
         &self,
         request: RequestBuilder,
@@ -162,7 +142,7 @@ fn silent(within: Duration) -> Failure {
     Failure::new(Reason::Timeout, words).perhaps_done()
 }
 
-/// Of an error only its kind: its text has the URL.
+/// Converts an error by its kind only, because its text contains the URL.
 fn failure(error: &reqwest::Error) -> Failure {
     if let Some(failure) = tls_failure(error, CA_FROM) {
         return failure;

@@ -1,12 +1,13 @@
-//! Buckets of object stores (S3): how one is asked, and what it answers.
+//! A client for buckets in S3-compatible object stores.
 //!
-//! - `store`: one bucket: signatures, asking again where a store is busy
-//! - `exchange`: an object that several writers change in turns
-//! - `objects`: versions of objects, and unfinished uploads: listing and deleting them
-//! - `answers`, `fault`, `region`, `xml`: what an answer means, whoever made the store
-//! - [`http`], [`tls`]: how any server of others is asked over HTTP, and what an error of TLS means
+//! - `client`: request signing and retries
+//! - `conditional_write`: compare-and-swap on an object
+//! - `objects`: listing and deleting object versions and incomplete multipart uploads
+//! - `response`, `error`, `region`, `xml`: parsing the responses of different vendors
+//! - [`http`], [`tls`]: the HTTP client and the TLS error mapping, which other connectors also use
 //!
-//! Never: knows what the objects are for; shows an object's name, or what a server wrote.
+//! This crate does not know what the objects are used for. Its errors never contain object keys or
+//! text from the server.
 
 pub mod http;
 pub mod tls;

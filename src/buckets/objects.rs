@@ -1,6 +1,6 @@
-//! The versions of objects, and unfinished uploads: listing them page by page, and deleting them.
+//! Lists and deletes object versions and incomplete multipart uploads.
 //!
-//! Owns the questions and their limits. Never: deletes what it wasn't given.
+//! Only the versions and uploads that the caller passes in are ever deleted.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -12,17 +12,17 @@ use crate::store::{Question, Store};
 use crate::xml::{Element, escape};
 use domicile_ledger::failure::{Failure, Reason};
 
-/// Versions that one request deletes, and that one page has at most.
+/// Maximum number of versions per delete request and per listing page.
 pub const MANY: usize = 1000;
-/// The same of the versions of one object, behind which other people's objects come.
+/// Page size for listing the versions of a single object. It is small because other data subjects'
+/// objects follow in the listing.
 const FEW: usize = 100;
 
-/// Which objects: one by its name, or all whose names begin alike.
+/// Selects one object by its key, or all objects under a prefix.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ObjectPath {
-    /// The name or prefix.
+    /// The key or prefix.
     pub path: String,
-    /// Whether it is a prefix.
     pub below: bool,
 }
 
@@ -33,7 +33,7 @@ impl fmt::Debug for ObjectPath {
 }
 
 impl ObjectPath {
-    /// Whether an object is there.
+    /// Returns whether the key `object` is selected.
     #[must_use]
     pub fn has(&self, object: &str) -> bool {
         if self.below {
@@ -44,45 +44,46 @@ impl ObjectPath {
     }
 }
 
-/// What keeps a version: its name, or its delete marker's.
+/// Identifies an object version or a delete marker.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Version {
-    /// The object's name.
+    /// The object key.
     pub object: String,
-    /// The version's; none: that of a new delete marker, or of a store that has no versions.
+    /// The version ID. `None` in an unversioned bucket, or to request a new delete marker.
     pub id: Option<String>,
 }
 
-/// An entry of a page.
+/// An entry of a version listing.
 #[derive(Clone)]
 pub struct Entry {
-    /// Which.
     pub version: Version,
-    /// It is what a reader who names no version gets.
+    /// Whether a read without a version ID returns this version.
     pub latest: bool,
-    /// It says that the object was deleted, and has nothing in it but the name.
+    /// Whether this is a delete marker, which holds nothing but the key.
     pub marker: bool,
 }
 
-/// Where a list goes on.
+/// The position at which a listing continues.
 #[derive(Clone, Default)]
 pub struct Next {
+    /// The key marker, or the continuation token of an unversioned listing.
     object: String,
+    /// The version ID marker or upload ID marker.
     version: String,
 }
 
-/// Some entries.
+/// One page of a version listing.
 pub struct Page {
-    /// Those that were asked for, the versions of each object one after the other, the latest first.
+    /// The selected versions, grouped by object, latest first.
     pub entries: Vec<Entry>,
-    /// None: it was the last.
+    /// `None` on the last page.
     pub next: Option<Next>,
 }
 
-/// An upload that was begun and not ended. Its parts are there, and no list of objects shows them.
+/// An incomplete multipart upload. Its parts hold data, but do not appear in object listings.
 #[derive(Clone)]
 pub struct Upload {
-    /// What it was to become.
+    /// The key of the object being uploaded.
     pub object: String,
     id: String,
 }
@@ -96,7 +97,7 @@ fn unreadable() -> Fault {
 }
 
 impl Store {
-    /// A page of all versions of these objects.
+    /// Lists one page of the versions of the selected objects.
     pub async fn versions(&self, at: &ObjectPath, from: Option<&Next>) -> Result<Page, Fault> {
         if !at.below
             && from.is_none()
@@ -168,7 +169,7 @@ impl Store {
         page(at, &answer, entries, others, next)
     }
 
-    /// The same of a store that knows no versions.
+    /// Lists one page of objects from an object store that does not support version listings.
     async fn objects(
         &self,
         at: &ObjectPath,
@@ -208,7 +209,8 @@ impl Store {
         page(at, &answer, entries, others, next)
     }
 
-    /// Whoever keeps versions and doesn't list them would keep people.
+    /// Fails if the bucket is versioned. Versions that cannot be listed would keep a data subject's
+    /// data after an erasure.
     async fn hides_no_versions(&self) -> Result<(), Fault> {
         let question = Question::get(
             &[("versioning", "")],
@@ -225,8 +227,8 @@ impl Store {
         }
     }
 
-    /// Deletes versions, and says what the store calls its reason for each that it didn't delete. Without a version's name it
-    /// puts a delete marker on the object, if there are versions.
+    /// Deletes versions, and returns the S3 error code of each version that was not deleted. In a
+    /// versioned bucket, an entry without a version ID adds a delete marker.
     pub async fn delete(&self, versions: &[&Version]) -> Result<HashMap<Version, String>, Fault> {
         let mut kept = HashMap::new();
         for some in versions.chunks(MANY) {
@@ -267,7 +269,7 @@ impl Store {
         Ok(kept)
     }
 
-    /// A name that XML can't have goes into the URL.
+    /// Deletes a version whose key cannot be represented in XML, by putting the key in the URL.
     async fn delete_one(
         &self,
         version: &Version,
@@ -293,7 +295,8 @@ impl Store {
         Ok(())
     }
 
-    /// A page of all unfinished uploads in the bucket: there are few, and some stores find them only by their whole names.
+    /// Lists one page of all incomplete multipart uploads in the bucket. No prefix is used: there
+    /// are few uploads, and some object stores match only complete keys.
     pub async fn uploads(&self, from: Option<&Next>) -> Result<(Vec<Upload>, Option<Next>), Fault> {
         let mut query = vec![("uploads", ""), ("encoding-type", "url")];
         if let Some(next) = from {
@@ -323,14 +326,15 @@ impl Store {
         Ok((uploads.ok_or_else(unreadable)?, more.then_some(next)))
     }
 
-    /// Ends an upload, and removes its parts.
+    /// Aborts a multipart upload and removes its parts.
     pub async fn abort(&self, upload: &Upload) -> Result<(), Fault> {
         let doing = "abort incomplete multipart uploads (s3:AbortMultipartUpload)";
         let aborted = self.ask_upload(upload, Method::Delete, doing).await;
         aborted.map(drop).map_err(perhaps)
     }
 
-    /// Whether an upload is there. Some stores list those of other buckets, too, or some that are gone.
+    /// Returns whether an upload exists. Some object stores list uploads of other buckets, or
+    /// uploads that no longer exist.
     pub async fn has_upload(&self, upload: &Upload) -> Result<bool, Fault> {
         let doing = "list the parts of incomplete multipart uploads (s3:ListMultipartUploadParts)";
         match self.ask_upload(upload, Method::Get, doing).await {
@@ -356,7 +360,7 @@ impl Store {
     }
 }
 
-/// A page, if the store said where it goes on.
+/// Builds a page. Fails if the listing is truncated but has no continuation marker.
 fn page(
     at: &ObjectPath,
     answer: &Element,
@@ -364,7 +368,7 @@ fn page(
     others: bool,
     next: Next,
 ) -> Result<Page, Fault> {
-    // Behind the versions of one object come only those of others.
+    // Once another key appears, all versions of a single object have been listed.
     let over = !at.below && others;
     let more = answer.text_of("IsTruncated") == "true" && !over;
     if more && next.object.is_empty() {
@@ -374,7 +378,8 @@ fn page(
     Ok(Page { entries, next })
 }
 
-/// Takes what an answer says of one version. An error that names none could be of any of them.
+/// Records one error of a batch delete. Fails if the error matches no version, because it could
+/// then apply to any of them.
 fn take_error(
     error: &Element,
     of: &[&Version],
@@ -395,6 +400,7 @@ fn take_error(
     Err(Failure::new(Reason::Protocol, words).perhaps_done().into())
 }
 
+/// Marks the operation as possibly applied despite the error.
 fn perhaps(fault: Fault) -> Fault {
     let failure = fault.failure.perhaps_done();
     Fault { failure, ..fault }

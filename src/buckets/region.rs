@@ -1,10 +1,10 @@
-//! What object stores call the region that a bucket is in.
+//! Parses the region names that object stores report.
 //!
-//! Owns how it is read. Pure. Never: passes on a text that is no region's name.
+//! Text that is not a plausible region name is discarded, so that it never reaches a message.
 
 use crate::xml::Element;
 
-/// The region in an answer to `?location`; none: it says nothing, or nothing that is a region.
+/// Returns the region in a `GetBucketLocation` response, or `None` if it is empty or invalid.
 pub fn location(answer: &Element) -> Option<&str> {
     match answer.text.trim() {
         "EU" => Some("eu-west-1"),
@@ -12,7 +12,7 @@ pub fn location(answer: &Element) -> Option<&str> {
     }
 }
 
-/// A region as a store names it, if it is a name.
+/// Returns `text` if it is a plausible region name.
 pub fn region_name(text: &str) -> Option<&str> {
     let name = |c: char| c.is_ascii_alphanumeric() || c == '-';
     (!text.is_empty() && text.len() <= 32 && text.chars().all(name)).then_some(text)

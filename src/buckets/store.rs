@@ -1,6 +1,6 @@
-//! One bucket, and how it is asked.
+//! Signs and sends S3 requests to one bucket, and retries them while the object store is busy.
 //!
-//! Owns signatures, and asking again where a store is busy. Never: shows a URL, which has names of objects and a signature.
+//! URLs are never logged or included in errors, because they contain object keys and a signature.
 
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,51 +24,52 @@ use crate::objects::Version;
 use crate::xml::Element;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// For how many seconds a signature holds. Stores take a clock for right that differs by no more.
+/// Validity of a signature. Object stores tolerate the same amount of clock skew.
 const SIGNED_FOR: u64 = 900;
-/// An error says what it has to say in fewer bytes.
+/// Reading an error response stops after this many bytes.
 const LONGEST_ERROR: usize = 1 << 16;
-/// How often a busy store is asked the same.
+/// Maximum number of attempts while the object store is busy.
 const TRIES: u32 = 4;
-/// Amazon's stores: they say of themselves all that there is to know, and have buckets as hosts.
+/// Host suffixes of Amazon S3, which reports its bucket configuration reliably and supports
+/// virtual-hosted-style URLs.
 const AMAZON: [&str; 3] = [".amazonaws.com", ".amazonaws.com.cn", ".amazonaws.eu"];
 
-/// Google's.
+/// The host of Google Cloud Storage.
 const GOOGLE: &str = "storage.googleapis.com";
 
-/// A bucket, with the credentials of now.
+/// A client for one bucket, with a fixed set of credentials.
 pub struct Store {
     bucket: Bucket,
     key: String,
     secret: String,
     http: Http,
-    /// It is Amazon's.
+    /// Whether the endpoint is Amazon S3.
     pub amazon: bool,
-    /// It is Google's, which lists versions in a way of its own.
+    /// Whether the endpoint is Google Cloud Storage, which has its own format for version listings.
     pub google: bool,
-    /// It never kept versions, and says so. Somebody may switch them on: who keeps a store longer than for a batch relies on lists.
+    /// Whether the bucket reports that versioning was never enabled. Versioning can be enabled at
+    /// any time, so this is preset to `false` unless the client is used for a single batch.
     unversioned: OnceCell<bool>,
-    /// The access key wasn't refused an object yet.
+    /// Cleared once the access key has been denied reading an object.
     may_read: AtomicBool,
 }
 
-/// What a store is asked.
+/// An unsigned S3 request.
 #[derive(Clone, Copy)]
 pub struct Question<'a> {
-    /// How.
     pub method: Method,
-    /// Of which object; none: of the bucket.
+    /// The object key, or `None` for a bucket-level request.
     pub object: Option<&'a str>,
-    /// The rest.
+    /// Query parameters.
     pub query: &'a [(&'a str, &'a str)],
-    /// XML that goes with it.
+    /// XML request body.
     pub body: Option<&'a str>,
-    /// What the store is to do, with the permission for it.
+    /// Description of the operation for error messages, with the permission that it requires.
     pub doing: &'a str,
 }
 
 impl<'a> Question<'a> {
-    /// Something to read about the bucket.
+    /// Creates a bucket-level GET request.
     pub fn get(query: &'a [(&'a str, &'a str)], doing: &'a str) -> Self {
         Self {
             method: Method::Get,
@@ -79,7 +80,7 @@ impl<'a> Question<'a> {
         }
     }
 
-    /// What an object holds.
+    /// Creates a request for an object's content.
     pub fn object(object: &'a str, doing: &'a str) -> Self {
         Self {
             object: Some(object),
@@ -89,10 +90,8 @@ impl<'a> Question<'a> {
 }
 
 impl Store {
-    /// A bucket, with an access key, and the client that asks.
-    ///
-    /// # Errors
-    /// If the endpoint can't be used.
+    /// Creates a client from the bucket's settings and an access key. Fails if the endpoint is not
+    /// a valid URL.
     pub fn new(
         place: &ObjectStore,
         (key, secret): (&str, &str),
@@ -118,8 +117,9 @@ impl Store {
         })
     }
 
-    /// The same for a moment, in which nobody switches versions on: it is asked once whether there are any, and what has none is
-    /// asked for objects in a cheaper way.
+    /// Marks the client as short-lived, so that versioning is assumed not to change. The client
+    /// then checks versioning once, and looks up objects in an unversioned bucket with a cheaper
+    /// request.
     #[must_use]
     pub fn for_one_batch(self) -> Self {
         Self {
@@ -132,17 +132,18 @@ impl Store {
         &self.http
     }
 
-    /// The bucket's name.
+    /// Returns the bucket's name.
     pub fn name(&self) -> &str {
         self.bucket.name()
     }
 
-    /// The region that requests are signed for.
+    /// Returns the region that requests are signed for.
     pub fn region(&self) -> &str {
         self.bucket.region()
     }
 
-    /// Asks, and once more after a moment if the store is busy.
+    /// Sends a request and parses its XML response, retrying with backoff while the object store is
+    /// busy.
     pub async fn ask(&self, question: Question<'_>) -> Result<Element, Fault> {
         let mut tries = Tries::default();
         loop {
@@ -153,7 +154,7 @@ impl Store {
         }
     }
 
-    /// The same of what an object holds.
+    /// Like [`Self::send`], but streams the response body.
     pub async fn read(&self, question: Question<'_>) -> Result<Stream, Fault> {
         self.read_part(question, None).await
     }
@@ -168,16 +169,14 @@ impl Store {
         }
     }
 
-    /// Puts an object there: all of its bytes, or none.
-    ///
-    /// # Errors
-    /// If the store didn't take it, or didn't say so: then it may be there.
+    /// Writes an object atomically. After an error, the object may still have been written.
     pub async fn put(&self, object: &str, bytes: &Bytes) -> Result<(), Fault> {
         let question = Question {
             method: Method::Put,
             ..Question::object(object, "write objects (s3:PutObject)")
         };
-        // The store compares it with what it got; one with locks takes nothing without.
+        // The object store verifies the body against the digest. Buckets with Object Lock require
+        // it.
         let digest = STANDARD.encode(Md5::digest(bytes));
         let mut tries = Tries::default();
         loop {
@@ -202,8 +201,8 @@ impl Store {
         self.understand(reply.status, &reply.body, question)
     }
 
-    /// Whether an object is there, in a bucket that never kept versions. Stores charge less for it than for a list that says the
-    /// same. None: only a list can say it.
+    /// Returns whether an object exists in a bucket that was never versioned. This request costs
+    /// less than a listing. Returns `None` if only a listing can determine the result.
     pub async fn has_object(&self, object: &str) -> Result<Option<bool>, Fault> {
         let unversioned = self.unversioned.get_or_try_init(|| self.has_no_versions());
         if !self.may_read.load(Ordering::Relaxed) || !*unversioned.await? {
@@ -212,11 +211,11 @@ impl Store {
         let question = Question::object(object, "read objects (s3:GetObject)");
         match self.read_part(question, Some("bytes=0-0")).await {
             Ok(mut byte) => {
-                // A connection can be used again once its answer was read.
+                // Read the body so that the connection can be reused.
                 byte.next().await?;
                 Ok(Some(true))
             }
-            // It has not even a first byte.
+            // The object exists but is empty.
             Err(fault) if fault.code == "InvalidRange" => Ok(Some(true)),
             Err(fault) if fault.code == "NoSuchKey" => Ok(Some(false)),
             Err(fault) if fault.failure.reason == Reason::Refused => {
@@ -229,10 +228,11 @@ impl Store {
         }
     }
 
-    /// Whether a version was copied to another bucket, also by a rule that isn't there any more. None: the access key isn't told.
+    /// Returns whether a version was replicated to another bucket, even by a rule that has since
+    /// been removed. Returns `None` if the access key cannot read the replication status.
     pub async fn was_copied(&self, version: &Version) -> Result<Option<bool>, Failure> {
         let unversioned = self.unversioned.get_or_try_init(|| self.has_no_versions());
-        // Only what has versions is ever copied.
+        // Replication requires versioning.
         if *unversioned.await? {
             return Ok(Some(false));
         }
@@ -259,12 +259,13 @@ impl Store {
         if !reply.status.is_success() {
             return Ok(None);
         }
-        // It says nothing of one that no rule was for.
+        // The header is missing if no replication rule applied to the version.
         let status = reply.headers.get("x-amz-replication-status");
         Ok(Some(status.is_some_and(|status| status != "FAILED")))
     }
 
-    /// Whether the bucket says that versions were never switched on. A store that can't say it may have some.
+    /// Returns whether the bucket reports that versioning was never enabled. An object store that
+    /// cannot report this may have versions.
     async fn has_no_versions(&self) -> Result<bool, Fault> {
         let doing = "read the versioning configuration (s3:GetBucketVersioning)";
         match self.ask(Question::get(&[("versioning", "")], doing)).await {
@@ -296,7 +297,7 @@ impl Store {
         Err(refused.err().unwrap_or_else(|| protocol(NO_S3).into()))
     }
 
-    /// A question with its signature.
+    /// Builds the signed HTTP request.
     pub(crate) fn request(&self, question: Question<'_>) -> Result<RequestBuilder, Failure> {
         let digest = question.body.map(|body| STANDARD.encode(Md5::digest(body)));
         let url = self.signed(question, digest.as_deref())?;
@@ -322,7 +323,7 @@ impl Store {
         question: Question<'_>,
         digest: Option<&str>,
     ) -> Result<reqwest::Url, Failure> {
-        // Another release of jiff is what the signature takes.
+        // The signing crate uses a different version of jiff, so convert through a string.
         let now = Timestamp::now().to_string().parse();
         let now = now.map_err(|_| {
             protocol("failed to sign an S3 API call: the pod's system time is invalid")
@@ -330,7 +331,7 @@ impl Store {
         let mut query = question.query.to_vec();
         query.sort_unstable();
         let url = match question.object {
-            // A URL would lead to another object, maybe of another person.
+            // URL normalization would address a different object, possibly another data subject's.
             Some(object) if !has_url(object) => {
                 let words = "an object cannot be addressed by URL because its key contains a . or .. path segment; if it belongs to the \
                      data subject, export or delete it manually";
@@ -353,7 +354,7 @@ impl Store {
         ))
     }
 
-    /// What a whole answer says.
+    /// Parses a complete response into its XML document or an error.
     pub(crate) fn understand(
         &self,
         status: StatusCode,
@@ -368,7 +369,7 @@ impl Store {
             doing: question.doing,
         };
         match answer {
-            // What began well may end as an error.
+            // S3 can return an error document with a success status.
             Some(answer) if status.is_success() && answer.name != "Error" => {
                 accept(answer, question.query, who)
             }
@@ -387,22 +388,22 @@ impl Store {
     }
 }
 
-/// What is said of a server that isn't understood.
 const NO_S3: &str = "the endpoint did not return a valid S3 response; check the endpoint URL";
 
 fn protocol(words: &str) -> Failure {
     Failure::new(Reason::Protocol, words).perhaps_done()
 }
 
-/// How often the same was asked in vain.
+/// Counts the attempts of one request.
 #[derive(Default)]
 struct Tries(u32);
 
 impl Tries {
-    /// Whether to ask once more, which is said after a moment.
+    /// Returns whether to retry, and if so, first sleeps for a jittered exponential backoff.
     async fn again<T>(&mut self, answer: &Result<T, Fault>) -> bool {
         self.0 += 1;
-        // Without a code nobody answered: it was waited for already.
+        // An empty code means that there was no response, so the attempt has already waited for
+        // one.
         let busy = answer
             .as_ref()
             .is_err_and(|f| f.failure.reason == Reason::Unreachable && !f.code.is_empty());
@@ -415,9 +416,11 @@ impl Tries {
     }
 }
 
-/// The bucket as URLs name it, and whether it is Amazon's. A bucket's name is part of the host where the store is known to
-/// have it so, or where the endpoint begins with it; else it is the first folder. A Service of the cluster may be called as the
-/// bucket that it has.
+/// Returns the bucket with its URL style, and whether the endpoint is Amazon S3.
+///
+/// Virtual-hosted style is used for Amazon S3 and for endpoints whose host starts with the bucket
+/// name, and path style otherwise. A Kubernetes Service that has the same name as its bucket also
+/// uses path style.
 fn bucket(place: &ObjectStore) -> Option<(Bucket, bool)> {
     let region = &place.signing_region;
     let domain = match region.split('-').next() {
@@ -435,7 +438,7 @@ fn bucket(place: &ObjectStore) -> Option<(Bucket, bool)> {
     let named = domain.is_some();
     endpoint.set_host(domain.or(Some(&host))).ok()?;
     let amazon = AMAZON.iter().any(|of| host.ends_with(of));
-    // A certificate for all buckets has none with a dot.
+    // Amazon's wildcard certificate does not cover bucket names that contain a dot.
     let style = if named || amazon && !place.bucket.contains('.') {
         UrlStyle::VirtualHost
     } else {
@@ -445,12 +448,14 @@ fn bucket(place: &ObjectStore) -> Option<(Bucket, bool)> {
     Some((bucket.ok()?, amazon))
 }
 
-/// Whether what follows a name makes it a Service's: NAMESPACE, NAMESPACE.svc, NAMESPACE.svc.cluster.local.
+/// Returns whether the host after its first label has the form of a Service's domain: `NAMESPACE`,
+/// `NAMESPACE.svc` or `NAMESPACE.svc.cluster.local`.
 fn is_service(rest: &str) -> bool {
     rest.split('.').nth(1).is_none_or(|part| part == "svc")
 }
 
-/// Whether a URL leads to an object of this name. One through folders leads elsewhere.
+/// Returns whether a URL can address this key. URL normalization would resolve `.` and `..`
+/// segments to a different key.
 fn has_url(object: &str) -> bool {
     !object.split('/').any(|part| matches!(part, "." | ".."))
 }

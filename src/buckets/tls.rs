@@ -1,25 +1,25 @@
-//! What an error of TLS means for a target, whichever client it comes from.
+//! Converts the TLS errors of any client library into a target's failure, with a hint on where to
+//! configure a private CA.
 //!
-//! Owns where one gives the authority of a server that has one of its own.
-//! Never: passes on the text of an error, which may have a URL.
+//! The original error text is never passed on, because it may contain a URL.
 
 use domicile_shared::tls_trouble::TlsTrouble;
 
 use domicile_ledger::failure::{Failure, Reason};
 
-/// For whatever has a field `caFrom`.
+/// Remedy for an unknown CA, for targets that have a `caFrom` field.
 pub const CA_FROM: &str =
     "put the CA certificate (PEM) in a Secret and reference its key in caFrom";
-/// For what has a URL alone.
+/// Remedy for an unknown CA, for targets that are configured by a URL alone.
 pub const BESIDE_URL: &str =
     "add the CA certificate (PEM) as ca.crt to the Secret that holds the URL";
 
-/// What went wrong with TLS, if that is what an error comes from.
+/// Returns the failure for `error` if it was caused by TLS.
 pub fn tls_failure(error: &(dyn std::error::Error + 'static), remedy: &str) -> Option<Failure> {
     TlsTrouble::find(error, remedy).map(of_trouble)
 }
 
-/// The same of a client that tells no more than a text.
+/// Like [`tls_failure`], for clients that expose only an error message.
 pub fn tls_failure_in(text: &str, remedy: &str) -> Option<Failure> {
     TlsTrouble::read(text, remedy).map(of_trouble)
 }

@@ -1,32 +1,31 @@
-//! The XML that object stores speak.
+//! Parses S3 XML responses into an element tree, and escapes text for requests.
 //!
-//! Owns reading an answer into elements, and writing a text. Pure. Never: fails for an element that it doesn't know, or for
-//! one that is missing: whoever asked decides what they can't do without.
+//! Unknown or missing elements are not errors here. The caller decides which elements it requires.
 
 use std::borrow::Cow;
 
 use quick_xml::Reader;
 use quick_xml::events::Event;
 
-/// An answer is no deeper than this; a deeper one isn't read.
+/// Documents that are nested deeper than this are rejected.
 const DEEPEST: usize = 16;
 
-/// An element, without its attributes.
+/// An XML element, without its attributes.
 #[derive(Default)]
 pub struct Element {
-    /// Without its namespace.
+    /// The name without its namespace prefix.
     pub name: String,
-    /// Everything between its tags that is no element.
+    /// The text content, excluding child elements.
     pub text: String,
-    /// Its elements, in their order.
+    /// Child elements in document order.
     pub children: Vec<Element>,
 }
 
 impl Element {
-    /// Reads a document; none: it is no XML.
+    /// Parses a document and returns its root element, or `None` if it is not valid XML.
     pub fn parse(document: &[u8]) -> Option<Self> {
         let mut reader = Reader::from_str(std::str::from_utf8(document).ok()?);
-        // The first stands for the document itself.
+        // The bottom of the stack represents the document itself.
         let mut open = vec![Self::default()];
         loop {
             let event = reader.read_event().ok()?;
@@ -68,22 +67,22 @@ impl Element {
         }
     }
 
-    /// Its elements of this name.
     pub fn all<'e>(&'e self, name: &'e str) -> impl Iterator<Item = &'e Self> {
         self.children.iter().filter(move |child| child.name == name)
     }
 
-    /// The first of them.
+    /// Returns the first child with this name.
     pub fn child(&self, name: &str) -> Option<&Self> {
         self.children.iter().find(|child| child.name == name)
     }
 
-    /// The text of the first of them; empty if there is none.
+    /// Returns the text of the first child with this name, or an empty string if there is none.
     pub fn text_of(&self, name: &str) -> &str {
         self.child(name).map_or("", |child| &child.text)
     }
 
-    /// The same of an answer that was asked to write names as URLs do, if it did.
+    /// Like [`Self::child_text`], but URL-decodes the text if `encoded` is set. Returns `None` if
+    /// the encoding is invalid.
     pub fn name_of(&self, name: &str, encoded: bool) -> Option<String> {
         let text = self.text_of(name);
         if encoded {
@@ -94,7 +93,7 @@ impl Element {
     }
 }
 
-/// Undoes what a URL's query does to a text.
+/// Decodes URL query encoding (`%XX` and `+`).
 fn decode(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.bytes();
@@ -112,7 +111,8 @@ fn decode(text: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// A text as an element has it; none: XML has no way to write it.
+/// Escapes text for use in an element. Returns `None` if it contains a character that XML cannot
+/// represent.
 pub fn escape(text: &str) -> Option<Cow<'_, str>> {
     let special = |c: char| c < ' ' || "<>&\u{fffe}\u{ffff}".contains(c);
     if !text.contains(special) {
@@ -124,7 +124,7 @@ pub fn escape(text: &str) -> Option<Cow<'_, str>> {
             '<' => escaped.push_str("&lt;"),
             '>' => escaped.push_str("&gt;"),
             '&' => escaped.push_str("&amp;"),
-            // As themselves they would be read as another kind of space.
+            // A parser would normalize these whitespace characters if they were written literally.
             '\t' => escaped.push_str("&#9;"),
             '\n' => escaped.push_str("&#10;"),
             '\r' => escaped.push_str("&#13;"),
