@@ -1,35 +1,34 @@
-//! Rows of other people that go along with a person's: the answers to their messages, the members of their club.
+//! Warns when erasing one data subject also deletes rows of others, such as replies to the
+//! subject's messages or the members of the subject's team.
 //!
-//! Owns how that is known from foreign keys, and what is said of it, before anybody is erased. It is no fault: the application may
-//! want it so. Pure.
+//! The warnings are derived from foreign keys and rules, before any erasure runs. They are only
+//! advice, because the application may intend this behavior. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::rule_graph::{can_find_by, matches_column};
 use domicile_api::rights_targets::TableErasure;
 
-/// A foreign key.
+/// A foreign key, with the names of both tables.
 #[derive(Clone, Debug)]
 pub struct Reference<'a> {
-    /// The table that has it.
+    /// The ID of the referencing table.
     pub child: u32,
-    /// That table's name.
     pub child_name: &'a str,
-    /// The columns that refer.
+    /// The referencing columns.
     pub columns: &'a [String],
-    /// The table to which it refers.
+    /// The ID of the referenced table.
     pub parent: u32,
-    /// That table's name.
     pub parent_name: &'a str,
     /// Whether the database deletes the child's rows with the parent's, and no rule covers the key.
     pub cascades: bool,
 }
 
-/// The keys of listed tables and of what goes with them, and the rules of a table.
+/// Finds the foreign keys along which an erasure deletes rows of other data subjects.
 pub struct Along<'a, R> {
-    /// The keys.
+    /// The foreign keys of the listed tables and of the tables that depend on them.
     pub keys: &'a [Reference<'a>],
-    /// The rules that a table has.
+    /// A function that returns the rules of a table.
     pub rules: R,
 }
 
@@ -38,7 +37,7 @@ where
     R: Fn(u32) -> I,
     I: Iterator<Item = &'a TableErasure>,
 {
-    /// What is to be said: for each table, of one key.
+    /// Returns the warnings, at most one for each referencing table.
     #[must_use]
     pub fn findings(&self) -> Vec<String> {
         let people: BTreeSet<u32> = self.keys.iter().map(|key| key.parent).collect();
@@ -87,15 +86,16 @@ where
         findings
     }
 
-    /// Whether people themselves are in a table, rather than what is theirs: it is searched by identifiers, and refers to no other
-    /// such table.
+    /// Returns whether a table holds the data subjects themselves rather than rows that they own: a
+    /// rule searches it by identifier, and it refers to no other such table.
     fn has_people(&self, table: u32) -> bool {
         let searched = |table| (self.rules)(table).any(|rule| !rule.columns.is_empty());
         let mut refers = self.keys.iter().filter(|key| key.child == table);
         searched(table) && !refers.any(|key| key.parent != table && searched(key.parent))
     }
 
-    /// The columns by which the rows of a table are somebody's, in it or in those that it belongs to.
+    /// Returns the columns that identify the owner of a table's rows, in that table or in its
+    /// ancestors.
     fn owners(&self, table: u32, people: &BTreeSet<u32>) -> BTreeSet<&'a str> {
         let (mut owners, mut met, mut open) = (BTreeSet::new(), BTreeSet::new(), vec![table]);
         while let Some(table) = open.pop() {
@@ -116,8 +116,9 @@ where
     }
 }
 
-/// What is to be said of tables in which the same identifier is looked for in several columns: the person may be at either end of a row,
-/// and somebody else at the other.
+/// Returns a warning for each table in which several deleting rules match the same identifier in
+/// different columns, such as `sender` and `recipient`. A row that matches in one column can
+/// identify another data subject in the other.
 #[must_use]
 pub fn either_end(rules: &[TableErasure]) -> Vec<String> {
     let mut ends: BTreeMap<(&str, &str), BTreeSet<&str>> = BTreeMap::new();
@@ -140,7 +141,7 @@ pub fn either_end(rules: &[TableErasure]) -> Vec<String> {
     words.collect()
 }
 
-/// Whether a rule deletes the rows that a key leads to.
+/// Returns whether a rule deletes rows by following this foreign key.
 fn follows(rule: &TableErasure, key: &Reference<'_>) -> bool {
     let mut columns = key.columns.iter();
     rule.clear_columns.is_empty()
@@ -148,7 +149,7 @@ fn follows(rule: &TableErasure, key: &Reference<'_>) -> bool {
         && columns.any(|column| rule.follow.contains_key(column))
 }
 
-/// Whether a rule has thought of a column.
+/// Returns whether a rule matches or clears a column.
 fn names(rule: &TableErasure, column: &String) -> bool {
     matches_column(rule, column) || rule.clear_columns.contains(column)
 }
@@ -196,7 +197,7 @@ mod tests {
         }
     }
 
-    /// What is said of these keys: child, column, parent, whether it cascades.
+    /// Returns the warnings for keys given as `(child, column, parent, cascades)`.
     fn said(keys: &[(u32, &str, u32, bool)], rules: &[(u32, TableErasure)]) -> Vec<String> {
         let columns: Vec<Vec<String>> = keys.iter().map(|key| vec![key.1.to_owned()]).collect();
         let keys = keys.iter().zip(&columns);
@@ -234,7 +235,7 @@ mod tests {
             ),
             "{found:?}"
         );
-        // By a rule that follows, too; not if another rule says what becomes of the other end.
+        // A `follow` rule causes the same warning, unless another rule covers the other column.
         let ends = ends.map(|(child, column, parent, _)| (child, column, parent, false));
         let sent = (4, rule("sender", Some("users")));
         assert_eq!(said(&ends, &[users.clone(), sent.clone()]).len(), 1);
@@ -293,7 +294,7 @@ mod tests {
             "{found:?}"
         );
         assert_eq!(found.len(), 1);
-        // The same, although both columns have one name.
+        // The warning is the same if both columns have the same name.
         assert_eq!(said(&team("user_id", "user_id"), &[users]), found);
     }
 }

@@ -1,8 +1,10 @@
-//! Plans the export of rows that no rule lists, but that a deletion would reach through `ON DELETE CASCADE`.
+//! Plans the export of rows that no rule lists, but that a deletion would reach through
+//! `ON DELETE CASCADE`.
 //!
-//! A cascade can also delete rows of other data subjects, such as their comments on the subject's post. A row is therefore
-//! exported only if its table has no rule for own rows, and either its key is named as the owner's or none of its other keys leads
-//! to another data subject. Pure.
+//! A cascade can also delete rows of other data subjects, such as their comments on the subject's
+//! post. A row is therefore exported only if its table has no rule for the subject's own rows, and
+//! either its foreign key is named like an owner column or none of its other foreign keys leads to
+//! another data subject. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,26 +15,27 @@ use crate::key_names::names_owner;
 use crate::rule_graph::{ForeignKey, ReadAccess, RuleGraph, reachable};
 use domicile_ledger::model::Evidence;
 
-/// Each other key doubles the number of rules for a table. Keys beyond this number must be NULL.
+/// Limits the optional foreign keys per table, because each one doubles the table's rules. Any
+/// further keys must be NULL.
 const MAX_OPTIONAL_KEYS: usize = 3;
 
-/// A rule that only reads. Its index follows those of the workflow's rules.
+/// A generated rule that is used only for exports. These rules are indexed after the workflow's
+/// rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CascadeRule {
-    /// The table.
+    /// The table's ID in the catalog.
     pub table: u32,
-    /// Its name, as a workflow writes it.
+    /// The table's name, as written in a workflow.
     pub name: String,
-    /// Which of its rows are the data subject's.
+    /// The joins that select the data subject's rows.
     pub joins: RuleJoins,
 }
 
-/// What an export reads in addition to the rows of the workflow's rules.
+/// The rows that an export reads in addition to those of the workflow's rules.
 #[derive(Clone, Debug, Default)]
 pub struct CascadeExport {
-    /// The additional rules.
     pub rules: Vec<CascadeRule>,
-    /// Tables that the worker's role cannot read, and those that only they lead to.
+    /// Tables that the worker's role cannot read, and tables that are reachable only through those.
     pub unreadable: BTreeSet<String>,
     /// Tables in which a cascade can reach rows that are not exported, since they may be another data subject's.
     pub partial: BTreeSet<String>,
@@ -58,12 +61,12 @@ struct Draft<'a> {
     unset: Vec<ForeignKey<'a>>,
 }
 
-/// Which tables' rows are needed to find each table's rows.
+/// For each table, the tables whose rows are needed to find its rows.
 #[derive(Default)]
 struct Dependencies(BTreeMap<u32, BTreeSet<u32>>);
 
 impl Dependencies {
-    /// Adds the join along a key, unless it would close a cycle.
+    /// Adds the join along a foreign key and returns `true`, unless the join would create a cycle.
     fn add(&mut self, key: &ForeignKey<'_>) -> bool {
         let parents = |table| self.0.get(&table).into_iter().flatten().copied();
         let acyclic = !reachable(key.parent, parents).contains(&key.child);
@@ -141,8 +144,9 @@ pub fn plan(graph: &RuleGraph<'_>) -> CascadeExport {
     export
 }
 
-/// The other keys by which a row that `key` leads to could belong to another data subject. A direct key alone does not show
-/// ownership: either of `buyer_id` and `seller_id` could name the owner.
+/// Returns the other foreign keys by which a row that `key` leads to could belong to another data
+/// subject. A direct key alone does not show ownership: either of `buyer_id` and `seller_id` could
+/// identify the owner.
 fn other_keys<'a>(graph: &RuleGraph<'a>, key: &ForeignKey<'a>) -> Vec<ForeignKey<'a>> {
     let keys = graph.outgoing(key.child).iter();
     let owners: Vec<_> = keys.filter(|key| is_owner_key(graph, key)).collect();
@@ -155,7 +159,8 @@ fn other_keys<'a>(graph: &RuleGraph<'a>, key: &ForeignKey<'a>) -> Vec<ForeignKey
     others.copied().collect()
 }
 
-/// Whether a key refers to the data subjects themselves and is named as an owner's key, such as `comments.user_id`.
+/// Returns whether a foreign key refers to the data subjects' table and is named like an owner
+/// column, such as `comments.user_id`.
 fn is_owner_key(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
     // Posts that a rule finds by their author's e-mail address, and that refer to `users`, are not the data subjects.
     let mut upward = graph.outgoing(key.parent).iter();

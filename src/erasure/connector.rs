@@ -1,8 +1,8 @@
-//! What each connector does, and how it answers.
+//! Defines the [`Connector`] trait, its result types, and the settings that all connectors share.
 //!
-//! Owns the [`Connector`] trait, and what all connectors read of their target's configuration.
-//! Never: says that something is gone because nothing was heard ([`Presence::Absent`] comes from reading only); puts an
-//! identifier, or a value that a target sent, into a [`Failure`], an [`Evidence`] or a log.
+//! A connector reports [`Presence::Absent`] only after a successful read, never because a response
+//! is missing. It never puts an identifier, or a value from the target, into a [`Failure`], an
+//! [`Evidence`] or a log.
 
 use std::time::Duration;
 
@@ -14,17 +14,18 @@ use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Evidence, Finding, Identifiers};
 use domicile_ledger::workflow_file::Target;
 
-/// A person, as a target is asked about them.
+/// The data subject of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Subject<'a> {
-    /// What identifies them. Its `Debug` hides the values.
+    /// The subject's identifiers. Their `Debug` output omits the values.
     pub identifiers: &'a Identifiers,
 }
 
-/// One per subject, in the same order.
+/// One result for each data subject, in input order.
 pub type Answer<T> = Vec<Result<T, Failure>>;
 
-/// One answer per person, in the order given. Who has a failure already isn't among `answers`.
+/// Merges early failures and later results into one result for each data subject, in input order.
+/// `results` has no entry for a subject who already has a failure.
 pub fn in_order<T>(
     failures: Vec<Option<Failure>>,
     answers: impl IntoIterator<Item = Result<T, Failure>>,
@@ -37,7 +38,7 @@ pub fn in_order<T>(
     all.collect()
 }
 
-/// Whoever was forgotten wasn't erased.
+/// Returns the error for a data subject without a result, who must not count as erased.
 pub fn unanswered() -> Failure {
     Failure::new(
         Reason::Protocol,
@@ -45,29 +46,31 @@ pub fn unanswered() -> Failure {
     )
 }
 
-/// What a probe saw of a person.
+/// The result of probing a target for a data subject's data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Presence {
-    /// It read where they would be, and they weren't.
+    /// The probe read the target and found no data.
     Absent {
-        /// What it read, when, and where.
+        /// What was read, when, and from where.
         evidence: Evidence,
-        /// A copy that serves nobody may hold bytes until then; none: no such copy is known.
+        /// The time until which erased bytes may remain in copies that serve no queries. `None` if
+        /// no such copy is known.
         bounded: Option<Timestamp>,
     },
-    /// It read where they would be, and they weren't; but the target could still lose the erasure, in a crash say. The step
-    /// stays open, and is probed once more.
+    /// The probe found no data, but the target could still lose the erasure, for example in a
+    /// crash. The step stays open and is probed again.
     Unsettled {
-        /// What it read, when, and where.
+        /// What was read, when, and from where.
         evidence: Evidence,
-        /// After this time.
+        /// The delay before the next probe.
         again: Duration,
     },
-    /// They are there (still, or again).
+    /// The data is still present, or has reappeared.
     StillThere,
 }
 
-/// How long bytes may live on in copies that the target makes of itself: backups, snapshots, log segments.
+/// How long erased bytes may remain in a target's own copies, such as backups, snapshots and log
+/// segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Residue {
     /// Days after the erasure.
@@ -75,7 +78,7 @@ pub struct Residue {
 }
 
 impl Residue {
-    /// The latest that a byte may live, of what was erased at `erased`.
+    /// Returns the latest time until which data that was erased at `erased_at` may remain.
     #[must_use]
     pub fn until(self, erased: Timestamp) -> Timestamp {
         erased
@@ -84,28 +87,30 @@ impl Residue {
     }
 }
 
-/// A system that people are erased from.
+/// Erases, verifies and exports data subjects' data in one target system.
 ///
-/// Every method may be called again, any number of times, with the same people, whatever came of the last time. Each is
-/// bounded in time by itself. An outer error is the same failure for every person given; after it, as after a `Failure`
-/// of one person, nothing is known of what was erased.
+/// Every method is safe to retry with the same subjects, whatever the previous outcome, and
+/// enforces its own timeout. An outer error applies to all given subjects. After any error, outer
+/// or per subject, it is unknown what was erased.
 pub trait Connector: Send + Sync {
-    /// Erases these people, and says per person what was done.
+    /// Erases the data of `subjects`, and returns the evidence for each.
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<Answer<Evidence>, Failure>>;
 
-    /// Reads whether anything of these people is there, by another connection than the eraser's. `erased` is what
-    /// [`Connector::erase`] said per person, as long as it is known: empty evidence is allowed, and proves less.
+    /// Checks whether any data of `subjects` remains, using a different connection than the
+    /// erasure. `erased` is the evidence that [`Connector::erase`] returned for each subject. It
+    /// may be empty if it is no longer known, which weakens the proof.
     fn probe<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
     ) -> BoxFuture<'a, Result<Answer<Presence>, Failure>>;
 
-    /// Hands on everything that the target has of a person, by the rules by which they are erased, kept rows included; says how much
-    /// it was. Begun anew after a failure, from the first piece.
+    /// Streams all of a data subject's data to `writer`, and returns evidence of how much was
+    /// exported. Uses the erasure rules, and includes rows that an erasure keeps. A retry starts
+    /// again from the first chunk.
     fn export<'a>(
         &'a self,
         subject: Subject<'a>,
@@ -120,31 +125,34 @@ pub trait Connector: Send + Sync {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
-    /// Looks at the target's rules, not at people: what fails, what they leave out, what could be better. It is done when a
-    /// worker begins with the target, and every so often, so that nobody has to find out by their own deadline.
+    /// Checks the target's rules, and returns findings: errors, omissions and advice. Involves no
+    /// data subject. A worker calls this when it starts serving the target and then periodically,
+    /// so that problems surface before a request's deadline is at risk.
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, Failure>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
-    /// How long bytes may live on, if the target is said to keep copies.
+    /// Returns how long erased bytes may remain, if the target is declared to keep copies.
     fn residue(&self) -> Option<Residue>;
 }
 
-/// How long a connector waits. A connector bounds whatever it waits for by these, and by nothing else.
+/// A connector's timeouts. Every wait in a connector is bounded by these, and by no other limit.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// For a connection.
+    /// The timeout for establishing a connection.
     pub connect: Duration,
-    /// For one answer, a commit's included.
+    /// The timeout for one response, including that to a commit.
     pub answer: Duration,
-    /// For somebody else's lock.
+    /// The timeout for acquiring a lock that another session holds.
     pub lock: Duration,
-    /// For finding out who of a failed batch it was, or who is there at all: what can be done without knowing. Afterwards the
-    /// rest is left for the next time, or done for everybody.
+    /// The time budget for optional work: isolating the subject that made a batch fail, or finding
+    /// out which subjects have any data. When it runs out, the remaining subjects are left for the
+    /// next attempt, or are all processed.
     pub halving: Duration,
-    /// For standbys and replicas to have what the primary has.
+    /// How long to wait for standbys and replicas to catch up with the primary.
     pub standbys: Duration,
-    /// For a whole erasure or probe, where it is many answers: a walk through a keyspace.
+    /// The timeout for an entire erasure or probe that takes many round trips, such as a keyspace
+    /// scan.
     pub whole: Duration,
 }
 
@@ -162,7 +170,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Bounds a whole erasure or probe.
+    /// Runs an entire erasure or probe under the operation timeout.
     pub async fn in_time<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>> + Send,
@@ -178,17 +186,19 @@ impl Limits {
     }
 }
 
-/// What the target's own configuration says about its copies.
+/// Returns the residue period that the target declares in `residueDays`.
 pub fn residue_of(target: &Target) -> Option<Residue> {
     let days = target.residue_days.and_then(|d| u32::try_from(d).ok())?;
     Some(Residue { days })
 }
 
-/// For how many days copies may hold somebody that no question finds, if the target doesn't say (residueDays): a log that is
-/// written anew as it grows, blocks of a stream's files, the files of a replica.
+/// The residue period, in days, for a target that does not set `residueDays`. It covers data that
+/// no query returns, for example in an append-only log that awaits its rewrite, in the blocks of a
+/// stream, or in a replica's files.
 pub const ASSUMED_DAYS: u32 = 30;
 
-/// How long a target's copies may hold somebody. What had to be assumed is said in the evidence.
+/// Returns the declared residue period, or else the default. Records in `evidence` when the default
+/// is used.
 pub fn residue_or_assumed(
     residue: Option<Residue>,
     evidence: &mut serde_json::Map<String, serde_json::Value>,

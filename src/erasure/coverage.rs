@@ -1,7 +1,8 @@
-//! Coverage findings that follow from foreign keys alone, for PostgreSQL and MySQL.
+//! Derives coverage findings from foreign keys alone, for PostgreSQL and MySQL.
 //!
-//! Reports rows that are linked to a data subject and that an erasure leaves behind: rows that refer to an anonymized row,
-//! parent rows that look personal, and rows whose owner the rules leave ambiguous. Pure.
+//! Reports rows that are linked to a data subject but that an erasure leaves behind: rows that
+//! refer to an anonymized row, parent rows that appear to hold personal data, and rows whose owner
+//! the rules leave ambiguous. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name;
 use domicile_ledger::model::{Finding, Weight};
 
-/// Parts of column names that indicate personal data.
+/// Substrings of column names that indicate personal data.
 const PERSONAL_PARTS: [&str; 18] = [
     "addressline",
     "birth",
@@ -38,7 +39,7 @@ const PERSONAL_PARTS: [&str; 18] = [
 ];
 /// Column names that indicate personal data only as a whole.
 const PERSONAL_COLUMNS: [&str; 5] = ["address", "address1", "dob", "ssn", "zip"];
-/// Endings of table names that indicate personal data.
+/// Suffixes of table names that indicate personal data.
 const PERSONAL_TABLES: [&str; 7] = [
     "address",
     "addresses",
@@ -49,10 +50,11 @@ const PERSONAL_TABLES: [&str; 7] = [
     "persons",
 ];
 
-/// The column names of tables, by table.
+/// Column names by table ID.
 pub type TableColumns = BTreeMap<u32, Vec<String>>;
 
-/// The tables whose columns [`findings`] needs: parents of the data subject's rows that no rule erases from.
+/// Returns the tables whose columns [`findings`] needs: parents of the data subject's rows that no
+/// rule erases from.
 #[must_use]
 pub fn unlisted_parents(graph: &RuleGraph<'_>) -> BTreeSet<u32> {
     let erased = erased_tables(graph);
@@ -62,7 +64,7 @@ pub fn unlisted_parents(graph: &RuleGraph<'_>) -> BTreeSet<u32> {
         .collect()
 }
 
-/// The tables in which an erasure deletes or anonymizes the data subject's own rows.
+/// Returns the tables in which an erasure deletes or anonymizes the data subject's own rows.
 fn erased_tables(graph: &RuleGraph<'_>) -> BTreeSet<u32> {
     let listed = graph.rules.iter().map(|listed| listed.table);
     let cascading = graph.cascades().into_iter().map(|key| key.child);
@@ -72,7 +74,7 @@ fn erased_tables(graph: &RuleGraph<'_>) -> BTreeSet<u32> {
         .collect()
 }
 
-/// Omissions, each object once, and advice on cascades.
+/// Returns the omissions, at most one for each object, followed by advice on cascades.
 #[must_use]
 pub fn findings(graph: &RuleGraph<'_>, columns: &TableColumns) -> Vec<Finding> {
     let erased = erased_tables(graph);
@@ -104,8 +106,8 @@ pub fn findings(graph: &RuleGraph<'_>, columns: &TableColumns) -> Vec<Finding> {
         .collect()
 }
 
-/// Omissions for the uncovered foreign keys that make the database refuse a deletion. Only MySQL needs them: the coverage
-/// scan of PostgreSQL reports these keys itself.
+/// Returns omissions for the uncovered foreign keys that make the database reject a deletion. Only
+/// MySQL needs this function, because the PostgreSQL coverage scan reports these keys itself.
 #[must_use]
 pub fn restricting_keys(graph: &RuleGraph<'_>) -> Vec<Finding> {
     let deleting = graph.rules.iter().filter(|listed| {
@@ -137,7 +139,7 @@ fn omission((object, detail): (String, String)) -> Finding {
         .deferrable()
 }
 
-/// The columns of a key as a `follow` or `referencedBy` map that names `table`.
+/// Formats the columns of a key as a `follow` or `referencedBy` map that names `table`.
 fn as_map(key: &ForeignKey<'_>, table: &str) -> String {
     let entries = key
         .columns
@@ -155,7 +157,8 @@ fn follow_remedy(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> String {
     )
 }
 
-/// The name by which an omitted key is accepted: the table's, or `table.column` if a rule lists the table.
+/// Returns the name under which users accept the omission of a foreign key: the table's name, or
+/// `table.column` if a rule lists the table.
 fn object(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> String {
     let child = graph.name(key.child);
     match graph.rules_of(key.child).next() {
@@ -164,8 +167,9 @@ fn object(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> String {
     }
 }
 
-/// Whether the rows that refer to a data subject's row by `key` can no longer be found after the erasure: the database clears
-/// the key, or a rule clears a column by which it found the row.
+/// Returns whether the rows that refer to a data subject's row by `key` can no longer be found
+/// after the erasure: the database clears the key, or a rule clears a column by which it found the
+/// row.
 fn erasure_unlinks(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
     let mut rules = graph.own_rules_of(key.parent).peekable();
     let unlinks_on_delete = key.key.on_delete == OnDelete::Unlink;
@@ -191,9 +195,10 @@ fn uncovered_child(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> Option<(Strin
     }
     let mut rules = graph.own_rules_of(key.parent);
     let anonymized = rules.any(|(_, rule)| !rule.clear_columns.is_empty());
-    // Otherwise the database deletes the rows too, or refuses the erasure.
+    // Otherwise the database deletes the rows too, or rejects the erasure.
     let rows_stay = anonymized || key.key.on_delete == OnDelete::Unlink;
-    // Between two tables of own rows, such as an order and its address, the rules of each table decide.
+    // If both tables hold the subject's own rows, such as an order and its address, each table's
+    // rules decide what is erased.
     let decided = graph.has_own_rows(key.child) && !graph.identifies_subjects(key.parent);
     if !rows_stay || decided || graph.is_covered(key) {
         return None;
@@ -240,8 +245,9 @@ fn uncovered_parent(
     Some((parent.to_owned(), detail))
 }
 
-/// A `where` rule that [counts as clearing a reference](RuleGraph::clears_reference), although nothing shows that the data
-/// subject's own rows are linked to them in another way. A rule for guests' orders by e-mail address does not show that.
+/// Reports a `where` rule that [counts as clearing a reference](RuleGraph::clears_reference),
+/// although nothing shows that the data subject's own rows are linked to the subject in another
+/// way. A rule that finds guest orders by email address does not show that.
 fn ambiguous_reference(
     graph: &RuleGraph<'_>,
     index: usize,
@@ -277,7 +283,7 @@ fn ambiguous_reference(
     Some((format!("{name}.{columns}"), detail))
 }
 
-/// What indicates that a table holds personal data.
+/// Describes why a table appears to hold personal data. Returns `None` if it does not.
 fn personal_data(table: &str, columns: &[String]) -> Option<String> {
     let personal = |column: &&String| {
         let name = plain(column);
@@ -292,7 +298,8 @@ fn personal_data(table: &str, columns: &[String]) -> Option<String> {
     named.then(|| "its name".to_owned())
 }
 
-/// Rows of other data subjects that an erasure deletes, and cascading tables that an export cannot read.
+/// Returns advice on rows of other data subjects that an erasure deletes, and on cascading tables
+/// that an export cannot read.
 fn cascade_advice(graph: &RuleGraph<'_>) -> Vec<String> {
     let cascades = graph.cascades();
     let cascading: BTreeSet<_> = cascades

@@ -1,6 +1,7 @@
-//! A target's credentials, as its folder of mounted Secrets has them.
+//! Reads a target's credentials from its directory of mounted Secrets.
 //!
-//! They are read whenever a connector connects, so that changed ones are taken up. Never: shows what it reads.
+//! Connectors read the files on every connect, so rotated credentials take effect without a
+//! restart. File contents never appear in errors or logs.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -9,17 +10,17 @@ use domicile_api::rights_targets::files;
 
 use domicile_ledger::failure::{Failure, Reason};
 
-/// The URL, and the authority that the server is checked against, if it has one of its own.
+/// Reads the target's URL, and its CA bundle if it has one.
 pub fn url_and_authority(folder: &Path) -> Result<(String, Option<Vec<u8>>), Failure> {
     Ok((secret(folder, files::URL)?, authority(folder)?))
 }
 
-/// A text that the target can't do without.
+/// Reads a required credential.
 pub fn secret(folder: &Path, file: &str) -> Result<String, Failure> {
     std::fs::read_to_string(folder.join(file)).map_err(|e| unreadable(folder, file, &e))
 }
 
-/// Authorities in PEM. None: the public ones.
+/// Reads the target's CA bundle, in PEM format. `None` means that the public root CAs apply.
 pub fn authority(folder: &Path) -> Result<Option<Vec<u8>>, Failure> {
     match std::fs::read(folder.join(files::CA)) {
         Ok(ca) => Ok(Some(ca)),

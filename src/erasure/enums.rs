@@ -2,11 +2,8 @@
 
 use domicile_ledger::failure::{Failure, Reason};
 
-/// Requires `value` to be exactly one of `labels`. MySQL also accepts another letter case or a label's position, but stores the
-/// label, which the read-back would then report as not cleared.
-///
-/// # Errors
-/// If it is not a label. The message lists the labels.
+/// Requires `value` to be exactly one of `labels`. MySQL also accepts another letter case or a
+/// label's position, but stores the label, which the probe would then report as not cleared.
 pub fn check_enum_label(
     table: &str,
     column: &str,

@@ -1,29 +1,33 @@
-//! What a target has of a person, on its way into the archive of an access request.
+//! Defines the sink to which a connector streams a data subject's data for an access request.
 //!
-//! Owns how a connector hands it on: piece by piece, so that no export is ever in memory as a whole. What becomes of the pieces is
-//! the worker's business.
+//! Data is written in chunks, so an export is never held in memory as a whole. The worker
+//! implements the sink and builds the archive.
 
 use futures::future::BoxFuture;
 use serde_json::Value;
 
 use domicile_ledger::failure::Failure;
 
-/// Takes what a connector finds. Each call returns once there is room for more, so whoever calls it is slowed down as needed. An
-/// error is passed on as it is: nothing more can be taken.
+/// Receives the data that a connector exports.
+///
+/// Each call returns only when the writer can accept more data, which applies backpressure. An
+/// error means that the writer accepts no more data, and the connector must return it unchanged.
 pub trait ExportWriter: Send {
-    /// A record of a collection: a row of a table, a document of an index. The collection is called what the target calls it.
+    /// Writes one record, such as a table row or an indexed document. `collection` is the target's
+    /// own name for the table or index.
     fn record<'a>(
         &'a mut self,
         collection: &'a str,
         record: &'a Value,
     ) -> BoxFuture<'a, Result<(), Failure>>;
 
-    /// A file begins, called what the target calls it. What it holds follows in calls of [`ExportWriter::bytes`], until the next
-    /// call of another method.
+    /// Starts a file, under the name that it has in the target. Its content follows in calls to
+    /// [`ExportWriter::write_bytes`], until another method is called.
     fn file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), Failure>>;
 
-    /// Begins a file that holds a long value of the next record of `collection`. `field` is the value's path in that record,
-    /// without array indexes. Connectors must use this instead of [`ExportWriter::file`], so that `withhold` applies to the value.
+    /// Starts a file that holds a large value of the next record of `collection`. `field` is the
+    /// value's path in that record, without array indexes. Connectors must use this instead of
+    /// [`ExportWriter::start_file`], so that `withhold` applies to the value.
     fn value_file<'a>(
         &'a mut self,
         _collection: &'a str,
@@ -33,7 +37,7 @@ pub trait ExportWriter: Send {
         self.file(name)
     }
 
-    /// More of the file that began last.
+    /// Appends to the most recently started file.
     fn bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), Failure>>;
 }
 
@@ -42,12 +46,11 @@ pub trait ExportWriter: Send {
 pub struct TableColumns {
     /// The schema (PostgreSQL) or database (MySQL).
     pub schema: String,
-    /// The table name.
     pub table: String,
-    /// The column names.
     pub columns: Vec<String>,
     /// Whether the rules are known to reach the table.
     pub exported: bool,
-    /// PostgreSQL only: the schemas and names of the tables that it is a partition of, directly or not.
+    /// PostgreSQL only: the schemas and names of the tables that it is a direct or indirect
+    /// partition of.
     pub partition_of: Vec<(String, String)>,
 }

@@ -1,6 +1,8 @@
-//! Many people in one transaction, and whoever makes it fail by themselves.
+//! Erases data subjects in batches, and bisects a failed batch to isolate the subject that causes
+//! the failure.
 //!
-//! Owns the batches: one that fails is halved, until whoever it was is alone and the others are erased. Pure, but for the clock.
+//! A batch that fails is split in half until the failing subject is alone, so that the others are
+//! still erased. This module reads the clock but performs no I/O.
 
 use std::time::{Duration, Instant};
 
@@ -10,28 +12,27 @@ use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_ledger::failure::Failure;
 use domicile_ledger::model::Evidence;
 
-/// A person of a batch.
+/// A data subject in a batch.
 #[derive(Clone, Copy)]
 pub struct Person<'a> {
-    /// Where they were given.
+    /// The subject's position in the connector's input.
     pub place: usize,
-    /// Who they are.
     pub subject: Subject<'a>,
 }
 
-/// A batch that failed.
+/// A failed database operation, with its scope and its effect on the connection.
 #[derive(Clone, Debug)]
 pub struct Fault {
-    /// Why.
+    /// The error that is reported for the affected subjects.
     pub failure: Failure,
-    /// Whether it would be the same for every person: no use in trying them one by one.
+    /// Whether every subject would fail in the same way, so that bisecting the batch is pointless.
     pub whole: bool,
-    /// Whether the connection may not be used again.
+    /// Whether the connection must be discarded.
     pub broken: bool,
 }
 
 impl Fault {
-    /// One that is the same for everybody, on a connection that is still good.
+    /// Creates an error that affects every subject and leaves the connection usable.
     #[must_use]
     pub fn whole(failure: Failure) -> Self {
         Self {
@@ -41,7 +42,7 @@ impl Fault {
         }
     }
 
-    /// One that may be a single person's.
+    /// Creates an error that a single subject may have caused.
     #[must_use]
     pub fn of_one(failure: Failure) -> Self {
         Self {
@@ -51,7 +52,7 @@ impl Fault {
         }
     }
 
-    /// The same, of an erasure that may have been done.
+    /// Marks the error as one after which the erasure may have been applied.
     #[must_use]
     pub fn perhaps_done(self) -> Self {
         Self {
@@ -61,10 +62,12 @@ impl Fault {
     }
 }
 
-/// Answers that aren't all there yet.
+/// One slot for each data subject, which is `None` until the subject's result is known.
 pub type Answers<T> = Vec<Option<Result<T, Failure>>>;
 
-/// Sorts out who lacks an identifier, or has too many. `needs` has the identifiers of each rule.
+/// Validates the identifiers of each subject. Returns the subjects to process, and results that
+/// already hold an error for each subject with a missing or empty identifier or too many values.
+/// `rule_identifiers` lists the identifier names of each rule.
 pub fn sort_out<'a, T>(
     subjects: &'a [Subject<'a>],
     requirements: &IdentifierRequirements,
@@ -89,29 +92,29 @@ pub fn sort_out<'a, T>(
     (people, answers)
 }
 
-/// Whoever was forgotten wasn't erased.
+/// Completes the results. A subject without a result gets an error, and so never counts as erased.
 pub fn finished<T>(answers: Answers<T>) -> Answer<T> {
     let answers = answers.into_iter();
     let answers = answers.map(|answer| answer.unwrap_or_else(|| Err(unanswered())));
     answers.collect()
 }
 
-/// An erasure in batches.
+/// Schedules the batches of one erasure, and collects the result for each data subject.
 pub struct Halving<'p> {
     answers: Answers<Evidence>,
-    /// To do; whether each is what was left of one that failed.
+    /// A stack of pending batches, each with a flag that is set if it is half of a failed batch.
     batches: Vec<(&'p [Person<'p>], bool)>,
     limits: Limits,
     begun: Instant,
     done_any: bool,
-    /// Why a batch failed last.
+    /// The error of the last batch that was split.
     last: Option<Failure>,
-    /// Why nobody else is tried.
+    /// The error that affects all subjects. Once it is set, no further batch is attempted.
     end: Option<Failure>,
 }
 
 impl<'p> Halving<'p> {
-    /// Of these people, at most so many at once.
+    /// Splits `items` into batches of at most `batch_size`.
     #[must_use]
     pub fn new(
         people: &'p [Person<'p>],
@@ -130,10 +133,12 @@ impl<'p> Halving<'p> {
         }
     }
 
-    /// Whom to erase now, and for how long to wait for a lock: a locked table would cost every half its wait.
+    /// Returns the next batch and its lock timeout. The halves of a failed batch get a shorter
+    /// timeout, because each half would otherwise wait the full time for a locked table.
     pub fn next_batch(&mut self) -> Option<(&'p [Person<'p>], Duration)> {
         while let Some((batch, halved)) = self.batches.pop() {
-            // Who isn't reached now is next time.
+            // When the time budget runs out, the remaining halves fail and are left for the next
+            // attempt.
             let late = self.begun.elapsed() > self.limits.halving;
             let given_up = self
                 .end
@@ -149,10 +154,10 @@ impl<'p> Halving<'p> {
         None
     }
 
-    /// What came of a batch.
+    /// Records the result of a batch, and splits the batch if a single subject may have caused its
+    /// failure.
     ///
-    /// # Errors
-    /// If it would be the same for everybody, and nobody is erased yet.
+    /// Returns an error if the failure affects all subjects and no batch has succeeded yet.
     pub fn ended(
         &mut self,
         batch: &'p [Person<'p>],
@@ -183,7 +188,7 @@ impl<'p> Halving<'p> {
         Ok(())
     }
 
-    /// One answer per person.
+    /// Returns one result for each data subject.
     #[must_use]
     pub fn answers(self) -> Answer<Evidence> {
         finished(self.answers)

@@ -1,7 +1,8 @@
-//! Resolves the joins that table rules imply (`follow`, `referencedBy`) against the database's keys.
+//! Resolves the joins that table rules imply (`follow`, `referencedBy`) against the database's
+//! keys.
 //!
-//! Pure. A rule is refused if it joins by part of a key or contradicts the keys, since it would then reach rows of
-//! other data subjects.
+//! A rule is rejected if it joins by part of a key or contradicts the keys, because it would then
+//! reach rows of other data subjects. Performs no I/O.
 
 mod contradictions;
 mod shared_rows;
@@ -19,16 +20,17 @@ pub const SHARED_ROWS_KEPT: &str = "sharedRowsKeptIn";
 /// A join from a rule's table to the data subject's rows of another table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Join {
-    /// Indexes of the other table's rules: a row that any of them finds is the data subject's.
+    /// Indexes of the other table's rules. A row that any of them finds belongs to the data
+    /// subject.
     pub rules: Vec<usize>,
-    /// Pairs of columns, of the rule's table and of the other. All must match.
+    /// Pairs of a column in the rule's table and a column in the other table. All pairs must match.
     pub links: Vec<(String, String)>,
 }
 
 /// How a rule relates to other tables.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuleJoins {
-    /// All must lead to a row of the data subject.
+    /// A row matches only if every join leads to a row of the data subject.
     pub joins: Vec<Join>,
     /// Which of the joined rows the rule skips.
     pub exclusions: Exclusions,
@@ -41,16 +43,17 @@ pub struct RuleJoins {
 pub struct Exclusions {
     /// The columns of foreign keys that must be NULL.
     pub unset_keys: Vec<Vec<String>>,
-    /// The foreign keys by which no row but the data subject's may refer to the row.
+    /// Incoming foreign keys. A row is skipped if any row other than the data subject's own refers
+    /// to it by one of these.
     pub referrers: Vec<Referrer>,
 }
 
 /// A rule whose joins cannot be resolved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinError {
-    /// What is wrong, and the remedy.
+    /// The problem and its remedy.
     pub message: String,
-    /// The rules that contradict the keys. Empty if the error has another cause.
+    /// Indexes of the rules that contradict the keys. Empty if the error has another cause.
     pub contradicting: Vec<usize>,
 }
 
@@ -69,10 +72,10 @@ impl From<JoinError> for Failure {
     }
 }
 
-/// The joins of every rule, in the order of the rules.
+/// Returns the joins of every rule, in rule order.
 ///
-/// # Errors
-/// If a rule joins a table that has no rule, by unknown columns, against a foreign key, or in a cycle.
+/// Fails if a rule joins a table that has no rule, by unknown columns, against a foreign key, or in
+/// a cycle.
 pub fn resolve(graph: &RuleGraph<'_>) -> Result<Vec<RuleJoins>, JoinError> {
     let mut resolved = Vec::with_capacity(graph.rules.len());
     for (index, listed) in graph.rules.iter().enumerate() {
@@ -90,7 +93,7 @@ pub fn resolve(graph: &RuleGraph<'_>) -> Result<Vec<RuleJoins>, JoinError> {
     Ok(resolved)
 }
 
-/// The columns of a `follow` or `referencedBy` map, by the table that they name.
+/// Groups the columns of a `follow` or `referencedBy` map by the table that they name.
 fn columns_by_table(map: &BTreeMap<String, String>) -> BTreeMap<&str, Vec<&String>> {
     let mut by_table: BTreeMap<&str, Vec<&String>> = BTreeMap::new();
     for (column, table) in map {
@@ -121,8 +124,9 @@ fn follow_joins(
     Ok(joins)
 }
 
-/// The rules of `table` from whose rows the rule at `index` starts: those that find the data subject's own rows. The lines
-/// of an order belong to the customer, not to the seller.
+/// Returns the rules of `table` whose rows the rule at `index` joins to: those that find the data
+/// subject's own rows. For example, the lines of an order belong to the customer, not to the
+/// seller.
 fn source_rules(graph: &RuleGraph<'_>, index: usize, table: u32) -> Result<Vec<usize>, JoinError> {
     // A rule that clears `reply_to` starts from the subject's messages, not from the replies that it finds itself.
     let usable =
@@ -134,10 +138,11 @@ fn source_rules(graph: &RuleGraph<'_>, index: usize, table: u32) -> Result<Vec<u
     }
     let references: Vec<_> = graph.rules_of(table).filter(usable).collect();
     if references.is_empty() {
-        // Reported as a cycle.
+        // The self-reference is later reported as a cycle.
         return Ok(vec![index]);
     }
-    // A cleared reference is taken for the owner's only if the table has no other link to the same data subjects.
+    // A cleared reference counts as identifying the owner only if the table has no other link to
+    // the same data subjects.
     let mut cleared = graph.outgoing(table).iter().filter(|key| {
         graph
             .rules_of(table)
@@ -160,8 +165,9 @@ fn source_rules(graph: &RuleGraph<'_>, index: usize, table: u32) -> Result<Vec<u
     Ok(references.into_iter().map(|(at, _)| at).collect())
 }
 
-/// The columns of a `follow`: those of the foreign key that has exactly these columns, or else the one column with the other
-/// table's primary key, if no key contradicts that.
+/// Returns the column pairs of a `follow`: those of the foreign key that has exactly these columns,
+/// or else the single column paired with the other table's primary key, provided that no key
+/// contradicts that.
 fn links(
     graph: &RuleGraph<'_>,
     index: usize,
@@ -215,7 +221,8 @@ fn links(
     })
 }
 
-/// The rules in an order in which each comes after those that it depends on. Rules in a cycle, or behind one, are missing.
+/// Sorts the rule indexes topologically, so that each rule comes after its dependencies. Omits
+/// rules that are in a cycle or depend on one.
 #[must_use]
 pub fn dependency_order<'r>(rules: impl IntoIterator<Item = &'r RuleJoins>) -> Vec<usize> {
     let rules: Vec<&RuleJoins> = rules.into_iter().collect();
@@ -234,7 +241,7 @@ pub fn dependency_order<'r>(rules: impl IntoIterator<Item = &'r RuleJoins>) -> V
 }
 
 impl RuleJoins {
-    /// The rules whose rows are needed to find this rule's rows.
+    /// Returns the rules whose rows are needed to find this rule's rows.
     fn dependencies(&self) -> impl Iterator<Item = usize> {
         let joined = self.joins.iter().flat_map(|join| &join.rules);
         let referrers = self.exclusions.referrers.iter();
@@ -242,7 +249,7 @@ impl RuleJoins {
     }
 }
 
-/// No identifier finds the rows of a cycle.
+/// Rejects rules that depend on each other in a cycle, because no identifier can find their rows.
 fn refuse_cycles(graph: &RuleGraph<'_>, resolved: &[RuleJoins]) -> Result<(), JoinError> {
     let ordered: BTreeSet<usize> = dependency_order(resolved).into_iter().collect();
     let rules = graph.rules.iter().enumerate();

@@ -1,20 +1,20 @@
-//! Infers from names which table a key column or an identifier stands for. Pure.
+//! Infers which table a key column or an identifier refers to, from its name.
 
 use crate::kinds::plain;
 use domicile_api::table_name;
 
-/// Endings of the names of surrogate keys.
+/// Name suffixes of surrogate keys.
 const KEY_SUFFIXES: [&str; 8] = ["uuid", "guid", "id", "pk", "key", "number", "no", "nr"];
 
-/// The entity that a key is named after: `customer` for `customer_id`, and an empty string for `id`. `None` for a name that
-/// is not a surrogate key's.
+/// Returns the entity that a key is named after: `customer` for `customer_id`, and an empty string
+/// for `id`. Returns `None` if the name is not that of a surrogate key.
 pub fn entity(name: &str) -> Option<String> {
     let name = plain(name);
     let entity = KEY_SUFFIXES.iter().find_map(|end| name.strip_suffix(end));
     entity.map(str::to_owned)
 }
 
-/// Whether a key is named after no entity, as `id` is.
+/// Returns whether a key is named after no entity, as `id` is.
 pub fn is_generic(name: &str) -> bool {
     entity(name).is_some_and(|entity| entity.is_empty())
 }
@@ -48,19 +48,20 @@ pub fn match_name(name: &str, table: &str) -> NameMatch {
     matches.max().unwrap_or(NameMatch::Unrelated)
 }
 
-/// Whether a column or identifier is named after a table, exactly or by a suffix.
+/// Returns whether a column or identifier is named after a table, exactly or by a suffix.
 pub fn is_named_after(name: &str, table: &str) -> bool {
     match_name(name, table) != NameMatch::Unrelated
 }
 
-/// Whether a table's name contains another's, as the names of archives and shards do: `users_archive` or `deleted_users` for `users`.
+/// Returns whether a table's name contains another's, as the names of archives and shards do:
+/// `users_archive` or `deleted_users` for `users`.
 pub fn is_variant_of(table: &str, original: &str) -> bool {
     let name = |table| table_name::split(table).1.to_lowercase();
     name(table).contains(&name(original))
 }
 
-/// Whether a column that refers to a table of data subjects is named as the owner of its row: `user_id` for `users`, `author` or
-/// `owner_id`.
+/// Returns whether a column that refers to the data subjects' table is named like the owner of its
+/// row: `user_id` for `users`, `author` or `owner_id`.
 pub fn names_owner(column: &str, subjects: &str) -> bool {
     let role = entity(column).unwrap_or_else(|| plain(column));
     ["author", "owner"].contains(&role.as_str()) || is_named_after(column, subjects)

@@ -1,16 +1,17 @@
-//! Tables that have numbers of several kinds of things, such as `item_id` with `item_type` beside it.
+//! Detects polymorphic ID columns by name, such as `item_id` with the discriminator column
+//! `item_type`.
 //!
-//! Owns how such a column is known by its name, and what is said of a rule that doesn't tell the kinds apart: the product with the
-//! customer's number would go, too. Pure.
+//! A rule that matches such a column without filtering on the discriminator also erases unrelated
+//! rows, such as those of a product that has the same ID as the customer.
 
 use crate::legacy_text;
 use domicile_ledger::model::{Finding, Weight};
 
-/// What a column of numbers is called after its thing.
+/// Name suffixes of ID columns.
 const NUMBERS: [&str; 4] = ["uuid", "id", "pk", "key"];
-/// What the column beside it is called that says which kind of thing it is.
+/// Name suffixes of discriminator columns, which hold the entity type.
 const KINDS: [&str; 6] = ["type", "typeid", "kind", "class", "table", "model"];
-/// Words for a thing of any kind.
+/// Prefixes of ID columns that name no particular entity type.
 const ANYTHING: [&str; 8] = [
     "entity",
     "item",
@@ -21,17 +22,18 @@ const ANYTHING: [&str; 8] = [
     "row",
     "target",
 ];
-/// What says of which kind such a thing is, without repeating the word: Django's column, and that of tables that audit others.
+/// Discriminator columns that accompany a generic ID column without repeating its prefix, as in
+/// Django and in audit tables.
 const KINDS_OF_ANYTHING: [&str; 4] = ["contenttype", "contenttypeid", "tablename", "modelname"];
 
-/// A name in small letters, without what separates its words.
+/// Lowercases a name and removes its word separators.
 #[must_use]
 pub fn plain(name: &str) -> String {
     let letters = name.chars().filter(|c| !['_', '-', ' '].contains(c));
     letters.flat_map(char::to_lowercase).collect()
 }
 
-/// The column that says what a column has the number of, if its table has things of several kinds. `all`: the table's columns.
+/// Returns the discriminator among `table_columns`, if `column` is a polymorphic ID column.
 #[must_use]
 pub fn kind_column<'c>(column: &str, all: impl IntoIterator<Item = &'c str>) -> Option<&'c str> {
     let column = plain(column);
@@ -48,7 +50,8 @@ pub fn kind_column<'c>(column: &str, all: impl IntoIterator<Item = &'c str>) -> 
     all.into_iter().find(says)
 }
 
-/// What is said of a rule that finds rows by such a column, and doesn't say which kind it means.
+/// Returns the omission for a rule that matches a polymorphic column without filtering on its
+/// discriminator.
 #[must_use]
 pub fn unsaid(table: &str, column: &str, kind: &str) -> Finding {
     let detail = format!(

@@ -6,7 +6,7 @@
 /// How many omissions of one kind earlier releases listed before they counted the rest.
 pub const MAX_LISTED_PER_KIND: usize = 500;
 
-/// The summary of a kind that has `total` omissions.
+/// Returns the summary for a kind that has `total` omissions.
 pub fn overflow(kind: &str, total: usize) -> String {
     let more = total.saturating_sub(MAX_LISTED_PER_KIND);
     format!("{more} more {kind} like these")

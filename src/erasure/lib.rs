@@ -1,14 +1,18 @@
-//! Erasing people from a system: what every connector does, and the connector of PostgreSQL, which restores need, too.
+//! Defines the connector interface for erasing and exporting a data subject's data, and implements
+//! it for PostgreSQL.
 //!
-//! - [`connector`]: what each does, and how it answers
-//! - [`needs`]: which identifiers can be asked for
-//! - [`export`]: what connectors hand on for an access request; [`plain`]: how values look there
+//! - [`connector`]: the trait that every connector implements, and its result types
+//! - [`identifiers`]: validation of a request's identifiers
+//! - [`export`] and [`export_values`]: the sink for an access request's data, and its JSON encoding
 //! - [`tenants`]: rules for the same table in many schemas
-//! - [`credentials`]: a target's files
-//! - [`along`], [`enums`], [`halving`], [`kinds`], [`written`]: what those with tables need
-//! - [`rule_graph`]: table rules with the database's keys, from which follow [`joins`], [`coverage`] and [`cascade_export`]
+//! - [`credentials`]: a target's mounted Secrets
+//! - [`bisection`], [`cascading_deletes`], [`enums`], [`identifier_formats`],
+//!   [`polymorphic_columns`]: helpers for database connectors
+//! - [`rule_graph`]: table rules combined with the database's keys, which [`joins`], [`coverage`]
+//!   and [`cascade_export`] build on
 //!
-//! The connectors of all other systems are in the room `connectors`, which says how to write one.
+//! The PostgreSQL connector is in this crate because restores use it to replay erasures. All other
+//! connectors are in the `connectors` crate, which also explains how to write one.
 
 pub mod along;
 pub mod cascade_export;

@@ -1,26 +1,24 @@
-//! What a target is asked for of a person.
+//! Validates a request's identifiers against what a target's rules require.
 //!
-//! Owns which values identify nobody, and how many are looked for. Pure.
+//! Rejects missing and empty identifiers, and limits the number of value combinations that a rule
+//! searches for.
 
 use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::Identifiers;
 use domicile_ledger::spelling::trim;
 
-/// A person's identifier of this name, the first if there are several. An empty one is refused: it is what everybody has
-/// whose identifier isn't known, so it would match them all.
+/// Returns the first value of a required identifier.
 ///
-/// # Errors
-/// If the person has none, or an empty one among them.
+/// Fails if the identifier is missing or any of its values is empty. An empty value would match
+/// every data subject whose identifier is unknown.
 pub fn wanted<'a>(identifiers: &'a Identifiers, name: &str) -> Result<&'a str, Failure> {
     let first = given_values(identifiers, name)?.first();
     first.map(String::as_str).ok_or_else(|| missing_error(name))
 }
 
-/// The values of an identifier that the request may lack. A rule matches nothing without a value.
-///
-/// # Errors
-/// If a value is empty.
+/// Returns the values of an optional identifier, and fails if any of them is empty. A rule matches
+/// nothing without a value.
 pub fn given_values<'a>(identifiers: &'a Identifiers, name: &str) -> Result<&'a [String], Failure> {
     let values = identifiers.values(name);
     if values.iter().any(|value| trim(value).is_empty()) {
@@ -34,10 +32,8 @@ pub fn given_values<'a>(identifiers: &'a Identifiers, name: &str) -> Result<&'a 
     Ok(values)
 }
 
-/// Checks that every table or collection of a target can be searched by at least one of its alternative rules.
-///
-/// # Errors
-/// If the request lacks an identifier for that.
+/// Checks that the request has the identifiers to search every table or collection of a target by
+/// at least one of its alternative rules.
 pub fn check_requirements(
     identifiers: &Identifiers,
     requirements: &IdentifierRequirements,
@@ -56,13 +52,10 @@ fn missing_error(names: &str) -> Failure {
     )
 }
 
-/// How many combinations of values a rule is asked for at most.
+/// The maximum number of combinations of identifier values that one rule searches for.
 const MOST_COMBINATIONS: usize = 100;
 
-/// Whether a rule that needs these identifiers can be asked for every combination of their values.
-///
-/// # Errors
-/// If there are too many.
+/// Fails if the values of the identifiers in `names` form too many combinations for one rule.
 pub fn bounded(identifiers: &Identifiers, names: &[String]) -> Result<(), Failure> {
     let counts = names.iter().map(|name| identifiers.values(name).len());
     let combinations = counts.fold(1_usize, usize::saturating_mul);
@@ -90,7 +83,7 @@ mod tests {
         for empty in ["", " ", "\t\n", "\u{200b}"] {
             let failure = wanted(&of(empty), "a").unwrap_err();
             assert_eq!(failure.reason, Reason::Identifier);
-            // Among others, too.
+            // An empty value is also rejected next to a valid one.
             let two = Identifiers::from_iter([("a", "12"), ("a", empty)]);
             assert!(wanted(&two, "a").is_err());
         }

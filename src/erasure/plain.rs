@@ -1,7 +1,7 @@
-//! Values of a target as records of an export have them.
+//! Encodes a target's values as JSON for an export.
 //!
-//! Owns the forms of what JSON can't say, or what its readers would change: bytes that are no text, and numbers that they would
-//! round. Pure. Never: changes a value silently.
+//! No value changes silently. Bytes that are not UTF-8 are Base64-encoded and marked as such, and
+//! numbers that a JSON parser would round become strings.
 
 use std::collections::BTreeMap;
 
@@ -10,16 +10,17 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::value::RawValue;
 use serde_json::{Map, Number, Value, json};
 
-/// Above this a value is a file of its own, in pieces of this size.
+/// The size in bytes above which a value is exported as a separate file, and the chunk size of that
+/// file.
 pub const PIECE: usize = 1 << 18;
-/// Says that a value stands for bytes.
+/// The object key that marks a Base64-encoded value.
 const BASE64: &str = "base64";
-/// Says that a value is in a file of its own.
+/// The object key that marks a value stored in a separate file.
 const FILE: &str = "file";
-/// What lies deeper stays the text that it is: every reader has such a limit.
+/// Values that are nested deeper are kept as JSON text, because every parser has a depth limit.
 const DEEPEST: usize = 100;
 
-/// A text, or bytes that are none: `{"base64": …}`.
+/// Encodes UTF-8 as a string, and any other bytes as `{"base64": …}`.
 #[must_use]
 pub fn text_or_bytes(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
@@ -28,7 +29,8 @@ pub fn text_or_bytes(bytes: &[u8]) -> Value {
     }
 }
 
-/// What a message brings, and what that is: JSON, a text, or bytes. A number or a word by itself is a text, whatever it means.
+/// Decodes a message payload, and returns its format (`json`, `text` or `base64`) with its value.
+/// Only objects and arrays count as JSON; a bare number or literal is text.
 #[must_use]
 pub fn content(bytes: &[u8]) -> (&'static str, Value) {
     let Ok(text) = std::str::from_utf8(bytes) else {
@@ -41,20 +43,22 @@ pub fn content(bytes: &[u8]) -> (&'static str, Value) {
     }
 }
 
-/// What stands for a value that is in a file: `{"file": …}`.
+/// Returns the placeholder for a value that is stored in a separate file: `{"file": …}`.
 #[must_use]
 pub fn in_file(name: &str) -> Value {
     json!({FILE: name})
 }
 
-/// Whether an object stands for bytes or for a file, whose content cannot be inspected.
+/// Returns whether an object is a placeholder for bytes or for a file, whose content cannot be
+/// inspected.
 #[must_use]
 pub fn is_opaque(object: &Map<String, Value>) -> bool {
     let has = |key: &str| object.get(key).is_some_and(Value::is_string);
     object.len() == 1 && (has(BASE64) || has(FILE))
 }
 
-/// A text that is JSON. A number that would be rounded becomes a text. None: it isn't JSON.
+/// Parses JSON without loss: a number that would be rounded becomes a string. Returns `None` for
+/// invalid JSON.
 #[must_use]
 pub fn of_json(text: &str) -> Option<Value> {
     let value: &RawValue = serde_json::from_str(text).ok()?;
@@ -79,7 +83,7 @@ fn exact(value: &RawValue, deeper: usize) -> Value {
         Some(b'-' | b'0'..=b'9') => Some(number(text)),
         _ => serde_json::from_str(text).ok(),
     };
-    // Half a character, say, which PostgreSQL takes and nobody can write.
+    // For example a lone surrogate, which PostgreSQL accepts but which is not valid Unicode.
     known.unwrap_or_else(|| text.into())
 }
 
@@ -94,7 +98,7 @@ fn number(text: &str) -> Value {
     known.map_or_else(|| text.into(), Value::Number)
 }
 
-/// Whether two texts are the same number, however each is written.
+/// Returns whether two strings denote the same number, regardless of notation.
 #[must_use]
 pub fn same_number(one: &str, other: &str) -> bool {
     let (one, other) = (one.trim(), other.trim());
@@ -102,7 +106,8 @@ pub fn same_number(one: &str, other: &str) -> bool {
         && digits(one).is_some_and(|digits_of_one| Some(digits_of_one) == digits(other))
 }
 
-/// The digits that count, and the place of the last of them. The same for every way to write a number, but for its sign.
+/// Returns the significant digits of a number and the decimal exponent of the last digit. Ignores
+/// sign and notation.
 fn digits(number: &str) -> Option<(String, i64)> {
     let number = number.trim_start_matches('-');
     let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
@@ -120,7 +125,8 @@ fn digits(number: &str) -> Option<(String, i64)> {
     })
 }
 
-/// Names with their values: an object, unless a name is no text or there twice.
+/// Encodes name-value pairs as an object, or as an array of pairs if a name is repeated or is not
+/// UTF-8.
 #[must_use]
 pub fn named(pairs: &[(&[u8], &[u8])]) -> Value {
     let mut object = Map::new();

@@ -1,7 +1,8 @@
-//! A target's table rules together with the primary and foreign keys of its database.
+//! Combines a target's table rules with the primary and foreign keys of its database.
 //!
-//! Join checks, coverage findings and exports all classify tables and rules through this type, so that they agree on which
-//! rows belong to a data subject. Pure, and shared by the PostgreSQL and MySQL connectors.
+//! Join checks, coverage findings and exports all classify tables and rules through [`RuleGraph`],
+//! so that they agree on which rows belong to a data subject. The PostgreSQL and MySQL connectors
+//! share this module. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,17 +13,17 @@ use domicile_api::table_name::split_or;
 /// A primary key or a foreign key, as the catalog reports it.
 #[derive(Clone, Debug, Default)]
 pub struct Key {
-    /// The table that has the key.
+    /// The ID of the table that has the key.
     pub table: u32,
-    /// That table's name, as a workflow writes it.
+    /// The table's name, as written in a workflow.
     pub table_name: String,
-    /// The key's columns.
     pub columns: Vec<String>,
-    /// For a primary key: those of `columns` that the database numbers itself: serial, identity and `AUTO_INCREMENT` columns.
+    /// For a primary key: those of `columns` that the database generates (serial, identity and
+    /// `AUTO_INCREMENT` columns).
     pub auto_increment: Vec<String>,
     /// For a foreign key: the parent table, and its columns in the order of `columns`.
     pub refers_to: Option<(u32, Vec<String>)>,
-    /// The parent table's name, as a workflow writes it.
+    /// The parent table's name, as written in a workflow.
     pub parent_name: String,
     /// What the database does to this table's rows when their parent row is deleted.
     pub on_delete: OnDelete,
@@ -50,13 +51,13 @@ pub enum ReadAccess {
     /// Every column.
     #[default]
     Table,
-    /// The columns of the key.
+    /// Only the columns of the key.
     KeyColumns,
-    /// Not even those.
+    /// Not even the columns of the key.
     None,
 }
 
-/// A [`Key`] that refers to another table.
+/// A view of a [`KeyConstraint`] that is a foreign key.
 #[derive(Clone, Copy, Debug)]
 pub struct ForeignKey<'a> {
     /// The catalog entry.
@@ -72,28 +73,26 @@ pub struct ForeignKey<'a> {
 }
 
 impl ForeignKey<'_> {
-    /// Each referencing column with the column that it refers to.
+    /// Returns each referencing column with the column that it refers to.
     pub fn pairs(&self) -> impl Iterator<Item = (&String, &String)> {
         self.columns.iter().zip(self.referenced)
     }
 
-    /// Whether both are the same constraint.
+    /// Returns whether both are the same constraint.
     #[must_use]
     pub fn is(&self, other: &Self) -> bool {
         std::ptr::eq(self.key, other.key)
     }
 }
 
-/// A rule, and its table's number in the catalog.
+/// A rule, and the ID of its table in the catalog.
 #[derive(Clone, Copy)]
 pub struct Listed<'a> {
-    /// The rule.
     pub rule: &'a TableErasure,
-    /// The table.
     pub table: u32,
 }
 
-/// Rules and keys, indexed by table: with one schema per tenant there are thousands of each.
+/// Rules and keys, indexed by table. With one schema per tenant, there are thousands of each.
 pub struct RuleGraph<'a> {
     /// The rules, in the order of the workflow. A rule is identified by its index here.
     pub rules: Vec<Listed<'a>>,
@@ -106,7 +105,8 @@ pub struct RuleGraph<'a> {
 }
 
 impl<'a> RuleGraph<'a> {
-    /// `default_schema` is the schema or database of tables that a rule names without one.
+    /// Builds the graph. `default_schema` is the schema or database of tables that a rule names
+    /// without one.
     #[must_use]
     pub fn new(rules: Vec<Listed<'a>>, keys: &'a [Key], default_schema: &'a str) -> Self {
         let mut graph = Self {
@@ -142,20 +142,20 @@ impl<'a> RuleGraph<'a> {
         graph
     }
 
-    /// The table that a rule lists under this name.
+    /// Returns the ID of the table that a rule lists under this name.
     #[must_use]
     pub fn table_named(&self, name: &str) -> Option<u32> {
         let indexes = self.by_name.get(&split_or(self.default_schema, name))?;
         Some(self.rules.get(*indexes.first()?)?.table)
     }
 
-    /// The schema or database of a rule's table.
+    /// Returns the schema or database of a rule's table.
     #[must_use]
     pub fn schema(&self, rule: &TableErasure) -> String {
         split_or(self.default_schema, &rule.table).0
     }
 
-    /// A table's name: as its rule has it, or else as the catalog does.
+    /// Returns a table's name as its rule writes it, or else as the catalog reports it.
     #[must_use]
     pub fn name(&self, table: u32) -> &'a str {
         let listed = self.rules_of(table).next().map(|(_, rule)| &rule.table);
@@ -165,67 +165,68 @@ impl<'a> RuleGraph<'a> {
         name.map_or("", String::as_str)
     }
 
-    /// The rules of a table, with their indexes.
+    /// Returns the rules of a table, with their indexes.
     pub fn rules_of(&self, table: u32) -> impl Iterator<Item = (usize, &'a TableErasure)> {
         let indexes = self.by_table.get(&table).into_iter().flatten();
         indexes.filter_map(|index| Some((*index, self.rules.get(*index)?.rule)))
     }
 
-    /// The rules of a table that find the data subject's own rows: all but those that [only clear a
-    /// reference](Self::clears_reference).
+    /// Returns the rules of a table that find the data subject's own rows: all except those that
+    /// [only clear a reference](Self::clears_reference).
     pub fn own_rules_of(&self, table: u32) -> impl Iterator<Item = (usize, &'a TableErasure)> {
         self.rules_of(table)
             .filter(|(index, _)| !self.clears_reference(*index))
     }
 
-    /// Whether a rule finds the data subject's own rows in a table.
+    /// Returns whether a rule finds the data subject's own rows in a table.
     #[must_use]
     pub fn has_own_rows(&self, table: u32) -> bool {
         self.own_rules_of(table).next().is_some()
     }
 
-    /// The columns of a table's primary key.
+    /// Returns the columns of a table's primary key.
     #[must_use]
     pub fn primary_key(&self, table: u32) -> Option<&'a [String]> {
         Some(&self.primary_keys.get(&table)?.columns)
     }
 
-    /// Whether a column is part of the primary key and the database numbers it itself.
+    /// Returns whether a column is part of the primary key and is generated by the database.
     #[must_use]
     pub fn is_auto_increment(&self, table: u32, column: &String) -> bool {
         let key = self.primary_keys.get(&table);
         key.is_some_and(|key| key.auto_increment.contains(column))
     }
 
-    /// All foreign keys.
     pub fn foreign_keys(&self) -> impl Iterator<Item = &ForeignKey<'a>> {
         self.outgoing.values().flatten()
     }
 
-    /// The foreign keys that a table has.
+    /// Returns the foreign keys from a table to its parents.
     #[must_use]
     pub fn outgoing(&self, table: u32) -> &[ForeignKey<'a>] {
         self.outgoing.get(&table).map_or(&[], Vec::as_slice)
     }
 
-    /// The foreign keys that refer to a table.
+    /// Returns the foreign keys that refer to a table.
     #[must_use]
     pub fn incoming(&self, table: u32) -> &[ForeignKey<'a>] {
         self.incoming.get(&table).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether a column is part of a foreign key.
+    /// Returns whether a column is part of a foreign key.
     #[must_use]
     pub fn is_reference(&self, table: u32, column: &String) -> bool {
         let mut keys = self.outgoing(table).iter();
         keys.any(|key| key.columns.contains(column))
     }
 
-    /// Whether a rule only removes a reference to the data subject from rows of other data subjects.
+    /// Returns whether a rule only removes a reference to the data subject from rows of other data
+    /// subjects.
     ///
-    /// A `where` rule that clears just the columns that it matches is ambiguous: `invoice.customer_id` marks the subject's
-    /// own rows, `orders.seller_id` does not. It counts as a reference if another rule of the table finds the own rows, or
-    /// another foreign key leads to data subjects too.
+    /// A `where` rule that clears just the columns that it matches is ambiguous:
+    /// `invoice.customer_id` marks the subject's own rows, but `orders.seller_id` does not. The
+    /// rule counts as clearing a reference if another rule of the table finds the subject's own
+    /// rows, or if another foreign key also leads to data subjects.
     #[must_use]
     pub fn clears_reference(&self, index: usize) -> bool {
         let Some(&Listed { rule, table }) = self.rules.get(index) else {
@@ -251,7 +252,8 @@ impl<'a> RuleGraph<'a> {
             || (by_foreign_key && self.outgoing(table).iter().any(has_rival))
     }
 
-    /// Another foreign key of the same table that leads, directly or not, to the same data subjects as `key`.
+    /// Returns another foreign key of the same table that leads, directly or indirectly, to the
+    /// same data subjects as `key`.
     #[must_use]
     pub fn rival_key(&self, key: &ForeignKey<'a>) -> Option<&ForeignKey<'a>> {
         let ancestors = |table| reachable(table, |t| self.outgoing(t).iter().map(|key| key.parent));
@@ -269,10 +271,12 @@ impl<'a> RuleGraph<'a> {
         })
     }
 
-    /// Whether `key` names a row's owner and `other` only refers to one of the owner's rows, as `orders.customer_id` and
-    /// `orders.address_id` do if addresses are erased with their customer.
+    /// Returns whether `key` identifies a row's owner and `other` only refers to one of the owner's
+    /// rows, as `orders.customer_id` and `orders.address_id` do if addresses are erased with their
+    /// customer.
     ///
-    /// `reviews.moderator_id` and `reviews.order_id` have the same structure, so `key` must be named after its parent.
+    /// `reviews.moderator_id` and `reviews.order_id` have the same structure, so `key` must be
+    /// named after its parent.
     fn is_detail_of_owner(&self, key: &ForeignKey<'_>, other: &ForeignKey<'_>) -> bool {
         let names_parent = |column: &String| is_named_after(column, self.name(key.parent));
         let is_erased_along = |link: &ForeignKey<'_>| {
@@ -287,14 +291,16 @@ impl<'a> RuleGraph<'a> {
             && links.any(|link| link.parent == key.parent && is_erased_along(link))
     }
 
-    /// Whether a table identifies data subjects itself: a rule matches an identifier in a column that is not a foreign key.
+    /// Returns whether a table identifies data subjects itself: a rule matches an identifier in a
+    /// column that is not a foreign key.
     #[must_use]
     pub fn identifies_subjects(&self, table: u32) -> bool {
         let mut columns = self.own_rules_of(table).flat_map(|(_, r)| r.columns.keys());
         columns.any(|column| !self.is_reference(table, column))
     }
 
-    /// Whether a `where` rule finds own rows in `table`, or in a table that a chain of foreign keys leads to from there.
+    /// Returns whether a `where` rule finds the subject's own rows in `table`, or in a table that
+    /// is reachable from it by foreign keys.
     #[must_use]
     pub fn leads_to_subjects(&self, table: u32) -> bool {
         let ancestors = reachable(table, |t| self.outgoing(t).iter().map(|key| key.parent));
@@ -302,20 +308,23 @@ impl<'a> RuleGraph<'a> {
         rules.any(|(_, rule)| !rule.columns.is_empty())
     }
 
-    /// Whether only `referencedBy` rules find own rows in a table. They skip every row that another row refers to.
+    /// Returns whether only `referencedBy` rules find the subject's own rows in a table. Such rules
+    /// skip every row that another row refers to.
     #[must_use]
     pub fn is_shared_parent(&self, table: u32) -> bool {
         let mut rules = self.own_rules_of(table);
         self.has_own_rows(table) && rules.all(|(_, rule)| !rule.referenced_by.is_empty())
     }
 
-    /// Whether a rule finds all rows that refer to a data subject's row by this foreign key of its table.
+    /// Returns whether a rule finds all rows that refer to a data subject's row by this foreign key
+    /// of its table.
     #[must_use]
     pub fn matches_by(&self, rule: &TableErasure, key: &ForeignKey<'_>) -> bool {
         can_find_by(rule, key.columns) && self.uses_key(rule, key)
     }
 
-    /// Whether a rule finds rows by this foreign key of its table, possibly only some of them.
+    /// Returns whether a rule finds rows by this foreign key of its table, possibly only some of
+    /// them.
     #[must_use]
     pub fn uses_key(&self, rule: &TableErasure, key: &ForeignKey<'_>) -> bool {
         let matched = |column: &String| matches_column(rule, column);
@@ -327,14 +336,14 @@ impl<'a> RuleGraph<'a> {
         key.columns.iter().all(matched) || key.columns.iter().filter(distinctive).any(matched)
     }
 
-    /// Whether any rule of the referencing table finds rows by this foreign key.
+    /// Returns whether any rule of the referencing table covers this foreign key.
     #[must_use]
     pub fn is_covered(&self, key: &ForeignKey<'_>) -> bool {
         let mut rules = self.rules_of(key.child);
         rules.any(|(_, rule)| self.matches_by(rule, key))
     }
 
-    /// Whether a rule's `referencedBy` names this foreign key.
+    /// Returns whether a rule's `referencedBy` names this foreign key.
     #[must_use]
     pub fn is_referenced_by(&self, rule: &TableErasure, key: &ForeignKey<'_>) -> bool {
         let of_child = |(_, table): &(&String, &String)| self.table_named(table) == Some(key.child);
@@ -343,11 +352,13 @@ impl<'a> RuleGraph<'a> {
         named == key.columns.iter().collect()
     }
 
-    /// The foreign keys along which the database cascades a deletion by these rules, nearest first.
+    /// Returns the foreign keys along which the database cascades a deletion by these rules,
+    /// nearest first.
     ///
-    /// A key that a rule covers is left out, since the rule decides about its rows. So are the keys to rows that
-    /// `referencedBy` deletes, since only the data subject's own rows refer to those. In both cases the database still deletes
-    /// a row that a rule anonymizes without clearing the key, and the cascade continues from there.
+    /// Keys that a rule covers are omitted, because the rule decides what happens to their rows. So
+    /// are keys to rows that `referencedBy` deletes, because only the data subject's own rows refer
+    /// to those. In both cases the database still deletes a row that a rule anonymizes without
+    /// clearing the key, and the cascade continues from there.
     #[must_use]
     pub fn cascades(&self) -> Vec<ForeignKey<'a>> {
         let deletes = |l: &&Listed<'_>| l.rule.clear_columns.is_empty();
@@ -388,14 +399,15 @@ impl<'a> RuleGraph<'a> {
     }
 }
 
-/// Whether a rule finds rows by this column, in its `where` or its `follow`.
+/// Returns whether a rule finds rows by this column, in its `where` or its `follow`.
 #[must_use]
 pub fn matches_column(rule: &TableErasure, column: &str) -> bool {
     rule.columns.contains_key(column) || rule.follow.contains_key(column)
 }
 
-/// Whether a rule can find all rows that refer to a data subject's row by these columns: it matches all of them, or a part and
-/// nothing else. `where: {tenant_id, id}` does not find rows by `(tenant_id, manager_id)`.
+/// Returns whether a rule can find all rows that refer to a data subject's row by these columns: it
+/// matches all of them, or a subset and nothing else. `where: {tenant_id, id}` does not find rows
+/// by `(tenant_id, manager_id)`.
 #[must_use]
 pub fn can_find_by(rule: &TableErasure, key: &[String]) -> bool {
     let mut matched = rule.columns.keys().chain(rule.follow.keys()).peekable();
@@ -403,8 +415,9 @@ pub fn can_find_by(rule: &TableErasure, key: &[String]) -> bool {
         || (matched.peek().is_some() && matched.all(|column| key.contains(column)))
 }
 
-/// The columns of a foreign key to set to NULL in order to remove the reference, separated by commas. One suffices, so a column that
-/// has the same name in both tables, such as `tenant_id`, is spared.
+/// Returns the comma-separated columns of a foreign key to set to NULL in order to remove the
+/// reference. One NULL is enough, so a column that has the same name in both tables, such as
+/// `tenant_id`, is omitted.
 #[must_use]
 pub fn columns_to_clear(columns: &[String], referenced: &[String]) -> String {
     let renamed = columns
@@ -418,19 +431,19 @@ pub fn columns_to_clear(columns: &[String], referenced: &[String]) -> String {
     }
 }
 
-/// Whether the rows that a rule finds remain, and still refer to their parent by `key`.
+/// Returns whether the rows that a rule finds remain, and still refer to their parent by `key`.
 fn keeps_reference(rule: &TableErasure, key: &ForeignKey<'_>) -> bool {
     let mut cleared = rule.clear_columns.iter();
     !rule.clear_columns.is_empty() && !cleared.any(|column| key.columns.contains(column))
 }
 
-/// Whether a rule clears nothing but the columns by which it finds a row.
+/// Returns whether a rule clears only the columns by which it finds a row.
 #[must_use]
 pub fn clears_only_matched_columns(rule: &TableErasure) -> bool {
     !rule.clear_columns.is_empty() && rule.clear_columns.iter().all(|c| matches_column(rule, c))
 }
 
-/// `start`, and everything that repeating `next` leads to.
+/// Returns all nodes that are reachable from `start` through `next`, including `start`.
 pub fn reachable<T: Copy + Ord, I: IntoIterator<Item = T>>(
     start: T,
     next: impl Fn(T) -> I,

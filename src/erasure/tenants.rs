@@ -1,7 +1,8 @@
-//! Expands rules with a schema pattern (`tenant_*.contact`) into one ordinary rule per tenant. Pure.
+//! Expands rules with a schema pattern (`tenant_*.contact`) into one ordinary rule per tenant.
 //!
-//! Every tenant gets every rule of its pattern, whether or not it has the table. A table that was renamed in one tenant therefore
-//! fails as missing, and does not pass for empty.
+//! Every tenant gets every rule of its pattern, whether or not it has the table. A table that was
+//! renamed in one tenant therefore fails as missing, and is not mistaken for empty. Performs no
+//! I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,13 +11,14 @@ use domicile_api::schema_pattern::{SchemaPattern, qualify};
 use domicile_api::table_name;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// Each schema that has a table, with at least those of its tables that the rules name.
+/// Table names by schema. Has every schema that contains a table, with at least the tables that the
+/// rules name.
 pub type SchemaTables = BTreeMap<String, BTreeSet<String>>;
 
-/// The result of [`expand`].
+/// The result of [`expand_rules`].
 #[derive(Clone, Debug, Default)]
 pub struct Expansion {
-    /// The rules. One keeps its pattern only if no schema matches.
+    /// The expanded rules. A rule keeps its pattern only if no schema matches.
     pub rules: Vec<TableErasure>,
     /// For each rule, the index of the declared rule that it came from.
     pub origins: Vec<usize>,
@@ -43,13 +45,14 @@ impl TenantSchemas {
     }
 }
 
-/// Whether a rule's schema is a pattern.
+/// Returns whether a rule's schema is a pattern.
 #[must_use]
 pub fn has_pattern(rule: &TableErasure) -> bool {
     SchemaPattern::split(&rule.table).is_some()
 }
 
-/// The rule for one tenant: its table and those that it joins have the schema in place of the pattern.
+/// Returns the rule for one tenant, with the pattern replaced by `schema` in its table and in the
+/// tables that it joins.
 fn for_tenant(rule: &TableErasure, pattern: SchemaPattern<'_>, schema: &str) -> TableErasure {
     let mut rule = rule.clone();
     let joined = rule
@@ -66,10 +69,8 @@ fn for_tenant(rule: &TableErasure, pattern: SchemaPattern<'_>, schema: &str) -> 
     rule
 }
 
-/// Refuses a rule that finds its rows through the tables of many tenants: their keys overlap, so it would match other data subjects.
-///
-/// # Errors
-/// The first such rule.
+/// Rejects a rule that finds its rows through the tables of many tenants. Their keys overlap, so
+/// the rule would match other data subjects.
 pub fn check_sources(rules: &[TableErasure]) -> Result<(), Failure> {
     let pattern_of = |name| SchemaPattern::split(name).map(|(pattern, _)| pattern);
     for rule in rules {
@@ -110,8 +111,8 @@ pub fn expand(rules: &[TableErasure], schemas: &SchemaTables) -> Expansion {
     expansion
 }
 
-/// The schemas that a pattern stands for. `*` alone also matches schemas of extensions and tools, so there a tenant is recognized by
-/// having one of the listed tables.
+/// Returns the schemas that match a pattern. `*` alone also matches the schemas of extensions and
+/// tools, so in that case a schema must contain one of the listed tables.
 fn tenants<'s>(
     pattern: SchemaPattern<'_>,
     rules: &[TableErasure],

@@ -1,16 +1,16 @@
-//! How tables have an identifier.
-//!
-//! Owns which spellings of it are looked for, and the one form in which a number or a UUID is compared. Pure.
+//! Determines which spellings of an identifier to search for in a column, and parses numbers and
+//! UUIDs into the canonical form in which they are compared.
 
 use uuid::Uuid;
 
 use domicile_api::rights_targets::Likeness;
 use domicile_ledger::spelling::{codes, telephones, texts, trimmed_texts, whole_telephone};
 
-/// The longest number that is somebody's. Databases take more.
+/// The maximum length of a numeric identifier. Databases accept longer numbers.
 const LONGEST_NUMBER: usize = 1000;
 
-/// The texts by which a column is a person's. `is_text`: whether the column holds texts.
+/// Returns the spellings of an identifier to search for. `is_text` specifies whether the column has
+/// a text type.
 #[must_use]
 pub fn spellings(
     like: Likeness,
@@ -24,13 +24,15 @@ pub fn spellings(
         Likeness::AnyCase => trimmed_texts(identifier),
         Likeness::Code => codes(identifier),
         Likeness::Telephone if is_text => telephones(identifier, country),
-        // A number has no zero before it: 01512 3456789 would be one in Texas.
+        // Use only the international form, because a numeric column drops leading zeros: 01512
+        // 3456789 would become a number in Texas.
         Likeness::Telephone => whole_telephone(identifier, country).into_iter().collect(),
     }
 }
 
-/// Every form that databases read: with or without braces, a hyphen behind any four digits or none, either case. And the
-/// one with `urn:uuid:`, which means nothing else.
+/// Parses a UUID in every form that databases accept: with or without braces, with an optional
+/// hyphen after any group of four digits, and in either case. Also accepts the unambiguous
+/// `urn:uuid:` prefix.
 #[must_use]
 pub fn uuid(text: &str) -> Option<Uuid> {
     let text = text.strip_prefix("urn:uuid:").unwrap_or(text);
@@ -49,7 +51,8 @@ pub fn uuid(text: &str) -> Option<Uuid> {
     only_digits.then(|| Uuid::try_parse(&digits).ok())?
 }
 
-/// Digits, maybe with a sign, a point and leading zeros, which are left out. Nobody's number has an exponent.
+/// Normalizes a decimal number by removing a plus sign and leading zeros. Returns `None` for
+/// anything else, including exponent notation, which identifiers do not use.
 #[must_use]
 pub fn numeric(text: &str) -> Option<String> {
     let (sign, digits) = match text.strip_prefix('-') {

@@ -1,7 +1,9 @@
-//! Detects joins that compare the keys of two different entities, such as an address ID with a customer ID.
+//! Detects joins that compare the keys of two different entities, such as an address ID with a
+//! customer ID.
 //!
-//! The ranges of surrogate keys overlap, so such a join finds rows of other data subjects. A join that no foreign key
-//! declares is accepted unless the keys speak against it: many schemas declare few foreign keys, or none. Pure.
+//! The ranges of surrogate keys overlap, so such a join finds rows of other data subjects. A join
+//! without a declared foreign key is accepted unless the keys contradict it, because many schemas
+//! declare few foreign keys or none. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +12,7 @@ use crate::key_names::{NameMatch, entity, is_generic, is_named_after, is_variant
 use crate::kinds::plain;
 use crate::rule_graph::{ForeignKey, RuleGraph, reachable};
 
-/// A table and one of its columns.
+/// A table ID and the name of one of the table's columns.
 type Column<'a> = (u32, &'a String);
 
 /// Like [`match_name`], but `user_id` is unrelated to a table `group_users` that refers to `users` or `auth_user`.
@@ -25,7 +27,7 @@ fn match_table(graph: &RuleGraph<'_>, name: &str, table: u32) -> NameMatch {
     found
 }
 
-/// Whether the names of two columns indicate that `column` holds the values of `other`.
+/// Returns whether the names of two columns indicate that `column` holds the values of `other`.
 fn is_named_like(graph: &RuleGraph<'_>, column: Column<'_>, other: Column<'_>) -> bool {
     // `users.user_id` is named after its own table rather than after `admin_users`.
     let required = match_name(column.1, graph.name(column.0)).max(NameMatch::Suffix);
@@ -42,8 +44,8 @@ fn is_primary_key(graph: &RuleGraph<'_>, (table, column): Column<'_>) -> bool {
     graph.primary_key(table) == Some(std::slice::from_ref(column))
 }
 
-/// Whether the database numbers both keys independently of each other. Archives and shards are exempt: they copy the original's
-/// column definition, but hold the original's keys.
+/// Returns whether the database generates the two keys independently of each other. Archives and
+/// shards are exempt: they copy the original's column definition, but hold the original's keys.
 fn are_numbered_separately(graph: &RuleGraph<'_>, key: Column<'_>, original: Column<'_>) -> bool {
     graph.is_auto_increment(key.0, key.1)
         && graph.is_auto_increment(original.0, original.1)
@@ -95,7 +97,8 @@ pub(super) fn check_undeclared_join(
     Ok(())
 }
 
-/// Whether a column of a (composite) primary key is named like the table's own key: `id`, or `address_id` in `address`.
+/// Returns whether a column of a (composite) primary key is named like the table's own key: `id`,
+/// or `address_id` in `address`.
 fn is_surrogate_in_primary_key(graph: &RuleGraph<'_>, (table, column): Column<'_>) -> bool {
     graph
         .primary_key(table)
@@ -103,7 +106,8 @@ fn is_surrogate_in_primary_key(graph: &RuleGraph<'_>, (table, column): Column<'_
         && (is_generic(column) || is_named_after(column, graph.name(table)))
 }
 
-/// The keys whose values a column holds: the ends of its chains of foreign keys, or the column itself if it is a key.
+/// Returns the keys whose values a column holds: the ends of its foreign key chains, or the column
+/// itself if it is a key.
 fn origins<'a>(graph: &RuleGraph<'a>, column: Column<'a>) -> BTreeSet<Column<'a>> {
     let (mut origins, mut visited, mut open) = (BTreeSet::new(), BTreeSet::new(), vec![column]);
     while let Some(column) = open.pop() {
@@ -132,16 +136,16 @@ struct KeyMatch<'a> {
     rule: usize,
     column: Column<'a>,
     origins: BTreeSet<Column<'a>>,
-    /// How closely the key is named like the identifier.
+    /// How closely the key's name matches the identifier's.
     naming: NameMatch,
 }
 
-/// Matches by identifier and schema.
+/// Key matches, grouped by identifier and schema.
 type KeyMatches<'a> = BTreeMap<(&'a String, String), Vec<KeyMatch<'a>>>;
 
 /// Checks the joins that `where` implies: all columns that are compared with one identifier must hold the same key.
 pub(super) fn check_identifiers(graph: &RuleGraph<'_>) -> Result<(), JoinError> {
-    // By schema too: the tables of two tenants have the same identifier in unrelated keys.
+    // Group by schema too, because two tenants have the same identifier in unrelated keys.
     let mut matches: KeyMatches<'_> = BTreeMap::new();
     for (rule, listed) in graph.rules.iter().enumerate() {
         for (column, identifier) in &listed.rule.columns {
@@ -175,9 +179,10 @@ pub(super) fn check_identifiers(graph: &RuleGraph<'_>) -> Result<(), JoinError> 
     check_across_schemas(graph, &matches)
 }
 
-/// Checks the matches of different schemas whose tables a chain of foreign keys links. None links the tables of two tenants.
+/// Checks matches in different schemas whose tables are linked by a chain of foreign keys. No such
+/// chain links two tenants.
 fn check_across_schemas(graph: &RuleGraph<'_>, matches: &KeyMatches<'_>) -> Result<(), JoinError> {
-    // One match for each key, so that the work does not grow with the square of the number of tenants.
+    // Keep one match for each key, so that the work is not quadratic in the number of tenants.
     let mut by_table: BTreeMap<(&String, u32), Vec<(&String, &KeyMatch<'_>)>> = BTreeMap::new();
     for ((identifier, schema), matches) in matches {
         for found in matches {
@@ -230,7 +235,8 @@ fn check_matches(
     Ok(())
 }
 
-/// Whether the keys show that `suspect` holds the surrogate key of another entity than `anchor` does.
+/// Returns whether the keys show that `suspect` and `anchor` hold the surrogate keys of different
+/// entities.
 fn conflict(
     graph: &RuleGraph<'_>,
     identifier: &str,
@@ -238,7 +244,8 @@ fn conflict(
     suspect: &KeyMatch<'_>,
 ) -> bool {
     let parents = |table| graph.outgoing(table).iter().map(|key| key.parent);
-    // Without a foreign key, only a table that the identifier is named after shows whose key the identifier is.
+    // Without a foreign key, only a table that the identifier is named after shows which entity the
+    // identifier refers to.
     let are_own_keys = |a: Column<'_>, s: Column<'_>| {
         let naming = match_table(graph, identifier, a.0);
         let (table, original) = (graph.name(s.0), graph.name(a.0));

@@ -1,7 +1,9 @@
-//! `referencedBy`: rules for parent rows, such as the address that a customer refers to.
+//! Resolves `referencedBy` rules, which select parent rows such as the address that a customer
+//! refers to.
 //!
-//! Several data subjects can share such a row, so a rule skips it while any row refers to it that is not being erased. Only
-//! foreign keys show all referencing tables, which is why `referencedBy` requires one. Pure.
+//! Several data subjects can share such a row, so a rule skips it while it is referenced by any row
+//! that is not being erased. Only foreign keys reveal all referencing tables, which is why
+//! `referencedBy` requires one. Performs no I/O.
 
 use super::{Exclusions, Join, JoinError, RuleJoins, columns_by_table, source_rules};
 use crate::rule_graph::{ForeignKey, Listed, ReadAccess, RuleGraph, reachable};
@@ -11,11 +13,12 @@ use crate::rule_graph::{ForeignKey, Listed, ReadAccess, RuleGraph, reachable};
 pub struct Referrer {
     /// The referencing table.
     pub table: u32,
-    /// Its name, as a workflow writes it.
+    /// The referencing table's name, as written in a workflow.
     pub name: String,
-    /// Pairs of columns, of the parent table and of the referencing table.
+    /// Pairs of a column in the parent table and a column in the referencing table.
     pub links: Vec<(String, String)>,
-    /// The rules that find the data subject's own rows there. Those rows do not count as sharing.
+    /// The rules that find the data subject's own rows in the referencing table. Those rows do not
+    /// count as sharing.
     pub own_rules: Vec<usize>,
 }
 
@@ -26,7 +29,7 @@ fn links(key: &ForeignKey<'_>) -> Vec<(String, String)> {
         .collect()
 }
 
-/// The joins of a rule's `referencedBy`.
+/// Resolves the joins of a rule's `referencedBy`.
 pub(super) fn joins(
     graph: &RuleGraph<'_>,
     index: usize,
@@ -127,7 +130,8 @@ pub(super) fn add_exclusions(
                     .collect(),
             });
         }
-        // A row that names its owner is reached by that key, whichever other rows refer to it.
+        // A row that refers to its owner is reached through that foreign key, regardless of which
+        // other rows refer to it.
         let owners = graph.outgoing(listed.table).iter().filter(|key| {
             graph.has_own_rows(key.parent)
                 && !graph.is_shared_parent(key.parent)
@@ -141,8 +145,9 @@ pub(super) fn add_exclusions(
     Ok(())
 }
 
-/// Whether the rows of the referencing table are details of the parent row, such as notes on an address: a rule erases
-/// them with it, and they have no other link to a data subject.
+/// Returns whether the rows of the referencing table are details of the parent row, such as notes
+/// on an address: a rule erases them with the parent, and they have no other link to a data
+/// subject.
 fn is_dependent(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
     let mut other_keys = graph.outgoing(key.child).iter().filter(|k| !k.is(key));
     let mut rules = graph.own_rules_of(key.child);

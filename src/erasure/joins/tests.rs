@@ -1,4 +1,5 @@
-//! Which joins are refused as contradictions, and which undeclared ones stay accepted.
+//! Tests which joins are rejected as contradicting the keys, which undeclared joins are accepted,
+//! and the related coverage findings.
 
 use serde_json::{Value, json};
 

@@ -1,7 +1,8 @@
-//! People as parameters of a statement.
+//! Builds the array parameters of the statements in [`super::queries`] from a batch of data
+//! subjects.
 //!
-//! Owns the step from a person's identifiers, each with all of its values and spellings, to the arrays that
-//! [`super::queries`] takes. Pure. Never: leaves out a combination; who asks has made sure that there aren't too many.
+//! The arrays contain every combination of the values and spellings of each subject's identifiers.
+//! The caller must already have checked the limit on combinations.
 
 use tokio_postgres::types::{ToSql, Type};
 
@@ -11,18 +12,20 @@ use super::queries::Layout;
 use super::rules::Column;
 use super::values::Hidden;
 
-/// People per transaction: what a poisoned one costs the others, and how long locks are held.
+/// The maximum number of data subjects per transaction. Limits how long locks are held, and how
+/// much one failing subject delays the others.
 pub(super) const BATCH: usize = 500;
 
-/// What a statement is asked with.
+/// The statement parameters for one batch.
 pub struct Ask {
     parameters: Vec<(Hidden, Type)>,
-    /// By source: people of whom its columns can hold nothing, since an identifier can't be of the column's type.
+    /// For each source of the layout, the batch positions of the subjects that it cannot match,
+    /// because an identifier is not a valid value of the column's type.
     cant: Vec<Vec<usize>>,
 }
 
 impl Ask {
-    /// For these people, whose places become their numbers.
+    /// Builds the parameters. Statements identify each subject by its position in `batch`.
     #[must_use]
     pub fn new(layout: &Layout<'_>, people: &[Person<'_>]) -> Self {
         let mut ask = Self {
@@ -55,7 +58,7 @@ impl Ask {
         ask
     }
 
-    /// As the driver takes them.
+    /// Returns the parameters in the form that `tokio_postgres` takes.
     #[must_use]
     pub fn parameters(&self) -> Vec<Parameter<'_>> {
         let all = self.parameters.iter().map(|(values, ty)| {
@@ -65,7 +68,8 @@ impl Ask {
         all.collect()
     }
 
-    /// Whether the columns of a source can hold nothing of a person.
+    /// Returns whether the column types of a source cannot hold the identifiers of the subject at
+    /// `position`.
     #[must_use]
     pub fn cant_hold(&self, source: usize, person: usize) -> bool {
         let cant = self.cant.get(source);
@@ -73,7 +77,7 @@ impl Ask {
     }
 }
 
-/// Every way in which the columns may be the person's: a value for each.
+/// Returns every combination of values, one for each column, that identifies the data subject.
 fn combinations(person: &Person<'_>, columns: &[Column]) -> Vec<Vec<String>> {
     let mut all = vec![Vec::with_capacity(columns.len())];
     for column in columns {

@@ -1,8 +1,8 @@
-//! What the database says of the tables that a target lists.
+//! Reads the definitions of a target's tables from the PostgreSQL system catalog.
 //!
-//! Owns what is asked of the system catalogue. It is read again with every erasure and every probe, in its own
-//! transaction: a table may be dropped, or exchanged for a view, at any time. What follows from it is for [`super::rules`].
-//! Never: takes what can't be seen for what isn't there.
+//! Every erasure and probe reads the catalog again, in its own transaction, because a table can be
+//! dropped or replaced by a view at any time. Privileges and row-level security are read too, so
+//! that [`super::rules`] never mistakes invisible rows for absent ones.
 
 use std::collections::HashMap;
 
@@ -13,73 +13,72 @@ pub use crate::rule_graph::Key;
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name::{self, split_or};
 
-/// Where a table is that is named without a schema.
+/// The schema of a table that a rule names without one.
 pub const DEFAULT_SCHEMA: &str = "public";
 
-/// A table as the catalogue has it.
+/// A table's definition, and the worker's privileges on it.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
-    /// Its number there.
     pub oid: u32,
-    /// `relkind`.
+    /// `pg_class.relkind`.
     pub kind: String,
-    /// Whether rows are hidden from us.
+    /// Whether row-level security applies to the worker's role.
     pub hides: bool,
-    /// Whether we may use its schema.
+    /// Whether the worker's role has `USAGE` on the table's schema.
     pub usable: bool,
-    /// Whether we may delete from it.
+    /// Whether the worker's role has `DELETE` on the table.
     pub may_delete: bool,
-    /// By name.
+    /// The columns that the rules name, by name.
     pub columns: HashMap<String, ColumnType>,
 }
 
-/// A column as the catalogue has it.
+/// A column's definition, and the worker's privileges on it.
 #[derive(Clone, Debug, Default)]
 pub struct ColumnType {
-    /// Schema of its type.
     pub type_schema: String,
-    /// Its type; a domain's base type.
+    /// The name of the column's type, or of the base type for a domain.
     pub type_name: String,
-    /// The labels of its type, if that is an enum.
+    /// The labels of the column's type, if it is an enum.
     pub labels: Option<Vec<String>>,
-    /// How many characters it takes, if that is limited.
+    /// The maximum length in characters, if the type has one.
     pub longest: Option<usize>,
-    /// Its collation, quoted, if it isn't the database's own.
+    /// The quoted name of the column's collation, unless it is the database default.
     pub collation: Option<String>,
-    /// Whether the server sorts its texts otherwise than when its indexes were made.
+    /// Whether the collation's version has changed since it was recorded, so that indexes may be in
+    /// an outdated sort order.
     pub resorted: bool,
-    /// Whether it can't be NULL.
     pub not_null: bool,
-    /// Whether PostgreSQL computes it.
+    /// Whether this is a generated column.
     pub generated: bool,
-    /// Whether we may read it.
+    /// Whether the worker's role has `SELECT` on the column.
     pub may_select: bool,
-    /// Whether we may change it.
+    /// Whether the worker's role has `UPDATE` on the column.
     pub may_update: bool,
 }
 
-/// What was read of the catalogue.
+/// The catalog entries for a target's rules.
 #[derive(Clone, Debug, Default)]
 pub struct Catalogue {
-    /// By the rule's place.
+    /// The table of each rule, by rule index. A missing table has no entry.
     pub tables: HashMap<usize, Table>,
     /// Keys of these tables, and foreign keys that refer to them. Empty if the rules imply no join.
     pub keys: Vec<Key>,
 }
 
-/// The names of a rule's table: schema and table.
+/// Splits a rule's table name into schema and table.
 #[must_use]
 pub fn split(name: &str) -> (String, String) {
     split_or(DEFAULT_SCHEMA, name)
 }
 
-/// The schemas and the table names of rules, as the two array parameters of a catalog query.
+/// Returns the schemas and the table names of `rules`, as the two array parameters of a catalog
+/// query.
 #[must_use]
 pub fn split_tables(rules: &[TableErasure]) -> (Vec<String>, Vec<String>) {
     rules.iter().map(|rule| split(&rule.table)).unzip()
 }
 
-/// A table's name as a statement has it: without the schema if the rule doesn't name it.
+/// Quotes a rule's table name for use in SQL. Omits the schema if the rule does.
 #[must_use]
 pub fn in_statement(name: &str) -> String {
     match table_name::split(name) {
@@ -88,7 +87,7 @@ pub fn in_statement(name: &str) -> String {
     }
 }
 
-/// The tables. Parameters: schemas and names.
+/// Selects the listed tables. Parameters: schemas and table names.
 pub const TABLES: &str = "SELECT w.n::pg_catalog.int4, c.oid, c.relkind::pg_catalog.text, \
      pg_catalog.row_security_active(c.oid), pg_catalog.has_schema_privilege(c.relnamespace, 'USAGE'), \
      pg_catalog.has_table_privilege(c.oid, 'DELETE') \
@@ -97,8 +96,9 @@ pub const TABLES: &str = "SELECT w.n::pg_catalog.int4, c.oid, c.relkind::pg_cata
      JOIN pg_catalog.pg_class AS c ON c.relnamespace OPERATOR(pg_catalog.=) s.oid \
        AND c.relname OPERATOR(pg_catalog.=) w.t::pg_catalog.name";
 
-/// Their columns, as far as rules name them. Parameters: schemas, names, columns. 100 is the database's own collation; of
-/// texts, `atttypmod` is four more than the longest.
+/// Selects the columns that the rules name. Parameters: schemas, table names and column names.
+///
+/// OID 100 is the default collation. For character types, `atttypmod` is the maximum length plus 4.
 pub const COLUMNS: &str = "WITH RECURSIVE seen AS ( \
        SELECT a.attrelid, a.attname, a.attnotnull, a.attgenerated, a.atttypid, a.atttypmod, a.attcollation, \
          pg_catalog.has_column_privilege(a.attrelid, a.attnum, 'SELECT') AS may_select, \
@@ -132,8 +132,8 @@ pub const COLUMNS: &str = "WITH RECURSIVE seen AS ( \
      JOIN pg_catalog.pg_type AS t ON t.oid OPERATOR(pg_catalog.=) b.oid AND t.typtype::pg_catalog.text OPERATOR(pg_catalog.<>) 'd' \
      JOIN pg_catalog.pg_namespace AS n ON n.oid OPERATOR(pg_catalog.=) t.typnamespace";
 
-/// All columns of a table, in their order: whether each has a length of its own, is of bytes, may be read, and is numeric. Parameter:
-/// the table's number. 17 is bytea, 1700 numeric.
+/// Selects all columns of a table in order, each with whether it has a variable length, is `bytea`
+/// (OID 17), is readable, and is `numeric` (OID 1700). Parameter: the table's OID.
 pub const ALL_COLUMNS: &str = "SELECT a.attname::pg_catalog.text, a.attlen OPERATOR(pg_catalog.<) 0, \
      a.atttypid OPERATOR(pg_catalog.=) 17::pg_catalog.oid, pg_catalog.has_column_privilege(a.attrelid, a.attnum, 'SELECT'), \
      1700::pg_catalog.oid OPERATOR(pg_catalog.=) ANY (ARRAY[t.oid, t.typbasetype]) \
@@ -142,10 +142,7 @@ pub const ALL_COLUMNS: &str = "SELECT a.attname::pg_catalog.text, a.attlen OPERA
        AND a.attnum OPERATOR(pg_catalog.>) 0 AND NOT a.attisdropped ORDER BY a.attnum";
 
 impl Catalogue {
-    /// From the answers to [`TABLES`] and [`COLUMNS`], without the keys.
-    ///
-    /// # Errors
-    /// If an answer hasn't the form asked for.
+    /// Parses the results of [`TABLES_SQL`] and [`COLUMNS_SQL`]. Leaves `keys` empty.
     pub fn from_rows(tables: &[Row], columns: &[Row]) -> Result<Self, tokio_postgres::Error> {
         let mut by_oid: HashMap<u32, HashMap<String, ColumnType>> = HashMap::new();
         for row in columns {
@@ -179,7 +176,7 @@ impl Catalogue {
                 may_delete: row.try_get(5)?,
                 columns: by_oid.get(&oid).cloned().unwrap_or_default(),
             };
-            // Counted from 1.
+            // `WITH ORDINALITY` counts from 1.
             if let Some(place) = usize::try_from(place).ok().and_then(|p| p.checked_sub(1)) {
                 seen.tables.insert(place, table);
             }

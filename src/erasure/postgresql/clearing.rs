@@ -1,17 +1,17 @@
-//! What stands in a column of a row that is kept, once the person is gone from it.
-//!
-//! Owns what is written in place of what was there, and how one tells that it is nobody's. Pure.
+//! Generates the SQL for `clearColumns` and `clearWith`: the value that replaces a column's content
+//! in a row that is kept, and the condition that detects a column that has not been cleared.
 
 use postgres_protocol::escape::escape_literal;
 
 use super::statements::quote;
 
-/// Stands for another text in every row.
+/// The placeholder in `clearWith` that expands to a different random string in each row.
 const RANDOM: &str = "{random}";
-/// Its length: digits and letters of a random UUID, enough that no two rows of a large table have the same.
+/// The number of hex digits, taken from a random UUID, that replace the placeholder. Enough to
+/// avoid collisions in a large table.
 const RANDOM_LENGTH: usize = 16;
 
-/// Types that have an equality, so that a probe can tell what was written there.
+/// Types with an equality operator, which a probe needs to recognize the replacement value.
 const COMPARABLE: [&str; 18] = [
     "bool",
     "bytea",
@@ -33,10 +33,12 @@ const COMPARABLE: [&str; 18] = [
     "uuid",
 ];
 
-/// Words that PostgreSQL reads as another time whenever it reads them.
+/// Date and time keywords that PostgreSQL evaluates relative to the current time.
 const MOVING: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
 
-/// The word in a date or a time by which it would be another one at each look, so that nobody could tell it from a person's.
+/// Returns the relative time keyword in a replacement for a date or time column. Such a value
+/// changes between the erasure and the probe, so the probe could not distinguish it from personal
+/// data.
 #[must_use]
 pub fn moving(with: &str, type_name: &str) -> Option<&'static str> {
     let is_time = type_name == "date" || type_name.starts_with("time");
@@ -45,28 +47,27 @@ pub fn moving(with: &str, type_name: &str) -> Option<&'static str> {
     words.find_map(moving).filter(|_| is_time)
 }
 
-/// A column that is cleared.
+/// A column to clear, and its replacement value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Clear {
-    /// Its name.
     pub column: String,
     written: Written,
 }
 
-/// What is written there.
+/// The value that is written to a cleared column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Written {
     Null,
-    /// A text, maybe with [`RANDOM`] in it.
+    /// A string, which may contain [`RANDOM_PLACEHOLDER`].
     Text(String),
-    /// Another value, and the type that reads it.
+    /// A literal, and the built-in type that it is cast to.
     Value(String, &'static str),
     /// A label of the column's enum type.
     Label(String),
 }
 
 impl Clear {
-    /// A column that becomes NULL.
+    /// Sets the column to NULL.
     #[must_use]
     pub fn null(column: &str) -> Self {
         Self {
@@ -75,10 +76,8 @@ impl Clear {
         }
     }
 
-    /// A column of texts, of at most `longest` characters.
-    ///
-    /// # Errors
-    /// How long the text would be, if it is too long.
+    /// Sets a text column to `replacement`. If the expanded text exceeds `max_length` characters,
+    /// returns its length as the error.
     pub fn text(column: &str, with: &str, longest: Option<usize>) -> Result<Self, usize> {
         let randoms = with.matches(RANDOM).count();
         let length = with.replace(RANDOM, "").chars().count() + randoms * RANDOM_LENGTH;
@@ -91,7 +90,9 @@ impl Clear {
         })
     }
 
-    /// A column of another type of PostgreSQL's own. None: nobody could tell afterwards what was written there.
+    /// Sets a column of another built-in type to a constant. Returns `None` if a probe could not
+    /// recognize the value, because the type has no equality operator or the value contains the
+    /// random placeholder.
     #[must_use]
     pub fn value(column: &str, with: &str, type_name: &str) -> Option<Self> {
         let ty = COMPARABLE.iter().find(|ty| **ty == type_name)?;
@@ -101,7 +102,7 @@ impl Clear {
         })
     }
 
-    /// An enum column that is set to one of its labels.
+    /// Sets an enum column to one of its labels.
     #[must_use]
     pub fn label(column: &str, label: &str) -> Self {
         Self {
@@ -110,13 +111,13 @@ impl Clear {
         }
     }
 
-    /// Whether it writes what the workflow says, rather than NULL.
+    /// Returns whether the column gets a `clearWith` value rather than NULL.
     #[must_use]
     pub fn replaces(&self) -> bool {
         self.written != Written::Null
     }
 
-    /// What is written, as SQL. Another one in each row, if it is random.
+    /// Returns the SQL expression for the new value. A random value differs in each row.
     #[must_use]
     pub fn new_value(&self) -> String {
         match &self.written {
@@ -135,11 +136,11 @@ impl Clear {
         }
     }
 
-    /// The condition that something else is there still, in a row `t`.
+    /// Returns the SQL condition that this column of row `t` has not been cleared.
     #[must_use]
     pub fn is_left(&self) -> String {
         let column = format!("t.{}", quote(&self.column));
-        // By its characters, whatever the column itself takes for equal.
+        // Compare bytewise, regardless of the column's type and collation.
         let text = format!("{column}::pg_catalog.text COLLATE \"pg_catalog\".\"C\"");
         let other = match &self.written {
             Written::Null => return format!("{column} IS NOT NULL"),
@@ -155,17 +156,17 @@ impl Clear {
                 format!("{text} OPERATOR(pg_catalog.!~) {pattern}")
             }
             Written::Text(text_there) => {
-                // char(n) has no blanks at its end.
+                // `char(n)` drops trailing spaces.
                 let there = escape_literal(text_there.trim_end_matches(' '));
                 format!("pg_catalog.rtrim({text}, ' ') OPERATOR(pg_catalog.<>) {there}")
             }
         };
-        // NULL, which is left alone, is neither the same nor another.
+        // For NULL the comparison is not true, so a NULL counts as cleared and is left alone.
         format!("({other})")
     }
 }
 
-/// A regular expression that matches a text and nothing else.
+/// Escapes a string so that a regular expression matches it literally.
 fn literally(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {

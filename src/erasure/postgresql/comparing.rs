@@ -1,26 +1,26 @@
-//! How a column is compared with an identifier.
+//! Generates the SQL that compares a column with an identifier.
 //!
-//! Owns which spellings of an identifier are looked for, and what of the column they are compared with: the column itself,
-//! or an expression of it, on which an index can be made as well. Pure.
+//! Determines which spellings of the identifier are searched for, and whether they are compared
+//! with the column itself or with an expression on it. Every such expression can be indexed.
 
 use super::statements::quote;
 use super::values::Kind;
 use crate::written::spellings;
 use domicile_api::rights_targets::{Comparison, Likeness};
 
-/// How a column is compared.
+/// How a column is compared with an identifier.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Comparing {
-    /// What the column holds.
     pub kind: Kind,
     like: Likeness,
     country: Option<String>,
-    /// Of the column, quoted, if it isn't the database's own.
+    /// The quoted name of the column's collation, unless it is the database default.
     collation: Option<String>,
 }
 
 impl Comparing {
-    /// As the workflow says it, or as is usual. None: every spelling is the same value of such a column already.
+    /// Uses the rule's `compare` entry, or else the default mode. Returns `None` if the mode does
+    /// not apply to the column's type, whose values are already compared regardless of formatting.
     #[must_use]
     pub fn new(
         kind: Kind,
@@ -31,7 +31,7 @@ impl Comparing {
         let fits = match like {
             Likeness::Exact | Likeness::Text => true,
             Likeness::AnyCase => kind.is_text(),
-            // A code or a telephone number may be kept as a number.
+            // A code or a phone number can be stored in a numeric column.
             Likeness::Code | Likeness::Telephone => kind != Kind::Uuid,
         };
         fits.then(|| Self {
@@ -42,8 +42,8 @@ impl Comparing {
         })
     }
 
-    /// The values by which a row is the person's, as the column's type writes them. None: the column can hold no spelling
-    /// of the identifier.
+    /// Returns the values to search for, in the canonical form of the column's type. Empty if the
+    /// column can hold no spelling of the identifier.
     #[must_use]
     pub fn values(&self, identifier: &str) -> Vec<String> {
         let is_text = self.kind.is_text();
@@ -56,7 +56,7 @@ impl Comparing {
             .collect()
     }
 
-    /// What turns the parameter of all values into an array that the column is compared with.
+    /// Returns the SQL cast for the array parameter that holds the search values.
     #[must_use]
     pub fn cast(&self) -> String {
         if self.is_plain() {
@@ -66,7 +66,8 @@ impl Comparing {
         }
     }
 
-    /// The condition that a column, such as `t."email"`, has a value, such as `s.c0`.
+    /// Returns the SQL condition that a column, such as `t."email"`, matches a value, such as
+    /// `s.c0`.
     #[must_use]
     pub fn condition(&self, column: &str, value: &str) -> String {
         if self.is_plain() {
@@ -83,7 +84,7 @@ impl Comparing {
         let value = if self.like == Likeness::Telephone {
             value.to_owned()
         } else {
-            // By the column's own rules of what is a small letter, whatever the database's are.
+            // Lowercase by the column's collation, which may differ from the database's.
             let collation = self.collation.as_deref();
             let collation = collation.unwrap_or("\"pg_catalog\".\"default\"");
             format!("pg_catalog.lower({value} COLLATE {collation})")
@@ -91,11 +92,12 @@ impl Comparing {
         format!("{held} OPERATOR(pg_catalog.=) {value}")
     }
 
-    /// What an index must be made on, as one writes it in CREATE INDEX.
+    /// Returns the column or expression to use in `CREATE INDEX`.
     #[must_use]
     pub fn index_key(&self, column: &str) -> String {
         let name = quote(column);
-        // citext has functions of the same names, which an index on text can't use.
+        // `citext` overloads these functions, and the overloads would not match the `text`
+        // expression in the condition.
         let text = match self.kind {
             Kind::CaseInsensitive(_) => format!("{name}::text"),
             _ => name.clone(),
@@ -108,16 +110,18 @@ impl Comparing {
         }
     }
 
-    /// Whether an ordinary index on the column serves.
+    /// Returns whether the column is compared as it is, so that an ordinary index on it is
+    /// sufficient.
     #[must_use]
     pub fn is_plain(&self) -> bool {
         !self.kind.is_text() || matches!(self.like, Likeness::Exact | Likeness::Text)
     }
 }
 
-/// Leaves of a telephone number its digits and its plus sign, without the zero that isn't dialled from abroad.
+/// Arguments to `regexp_replace` that reduce a phone number to its digits and plus sign, and remove
+/// the trunk prefix `(0)`.
 const NOT_A_DIGIT: &str = "'[(]0[)]|[^0-9+]', '', 'g'";
-/// What a code is written with for the eye.
+/// Arguments to `translate` that remove spaces and hyphens from a code.
 const SEPARATORS: &str = "' -', ''";
 
 #[cfg(test)]
@@ -152,7 +156,7 @@ mod tests {
         let exact = comparing(Kind::Uuid, Likeness::Exact);
         assert_eq!(exact.values(uuid), [uuid.to_lowercase()]);
         assert_eq!(exact.values(&uuid.replace('-', "")), [""; 0]);
-        // A blank at its end would match whoever has none.
+        // With its trailing space, the value would also match identifiers that have none.
         let padded = comparing(Kind::Padded, Likeness::Text);
         assert_eq!(padded.values("a "), ["a"]);
     }
@@ -196,7 +200,7 @@ mod tests {
             key(Kind::CaseInsensitive("x".into()), Likeness::Code),
             "lower(translate(\"No\"::text, ' -', ''))"
         );
-        // citext counts spaces.
+        // `citext` ignores case but not spaces, so it needs the expression too.
         assert_eq!(
             key(Kind::CaseInsensitive("x".into()), Likeness::AnyCase),
             "lower(btrim(\"No\"::text))"

@@ -1,9 +1,11 @@
-//! A connection to the database, and the statements it has prepared.
+//! A database connection with a cache of prepared statements.
 //!
-//! Owns which statements are prepared: those of which neither text nor cost depends on whom they concern. To plan them anew
-//! each time was half of what one erasure cost the database. What erases and what reads a target's own tables is planned
-//! for the people it concerns. Never: prepares behind an address that may be a pooler's, which may give each transaction
-//! another server, where nothing is prepared.
+//! Only statements whose text and cost do not depend on the data subjects are prepared. Planning
+//! them on every call would double the database's cost of an erasure. Statements on the target's
+//! own tables are planned for each batch.
+//!
+//! Nothing is prepared if the address may be a pooler's, because a pooler can assign each
+//! transaction to a different backend.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -13,19 +15,19 @@ use tokio_postgres::{Error, Row, Statement};
 
 use domicile_shared::postgres::Session;
 
-/// A statement's parameter, and its type.
+/// A statement parameter and its type.
 pub type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
-/// A connection.
+/// A session with the target database, and its prepared statements.
 pub struct Connection {
-    /// The session itself.
     pub session: Session,
-    /// None: nothing is prepared.
+    /// Prepared statements by SQL text. `None` if preparing is disabled.
     prepared: Option<Mutex<HashMap<&'static str, Statement>>>,
 }
 
 impl Connection {
-    /// `prepares`: whether the server at its other end is the same for as long as it lasts.
+    /// Wraps a session. Set `use_prepared` only if the session keeps the same backend for its
+    /// lifetime.
     pub fn new(session: Session, prepares: bool) -> Self {
         Self {
             session,
@@ -33,8 +35,8 @@ impl Connection {
         }
     }
 
-    /// The rows of a statement of ours. Statements asked for together are sent together, in their
-    /// order, once they are prepared.
+    /// Runs a static statement and returns its rows. Concurrent calls are pipelined in order, once
+    /// their statements are prepared.
     pub async fn rows(&self, sql: &'static str, of: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
         let client = &self.session.client;
         match self.statement(sql, of).await? {
@@ -43,7 +45,7 @@ impl Connection {
         }
     }
 
-    /// The row of a statement that has exactly one.
+    /// Runs a static statement that returns exactly one row.
     pub async fn row(&self, sql: &'static str, of: &[Parameter<'_>]) -> Result<Row, Error> {
         let client = &self.session.client;
         match self.statement(sql, of).await? {

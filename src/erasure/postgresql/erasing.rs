@@ -1,7 +1,8 @@
-//! Erasing: batches, and their halves when somebody in one makes it fail.
+//! Erases batches of data subjects from PostgreSQL, and builds the evidence.
 //!
-//! Owns one transaction for many people, and what its evidence says. Never: leaves one table of a person erased and
-//! another not; takes a commit for done that the standbys didn't wait for, or one for undone whose answer was lost.
+//! Each batch is one transaction, so a subject is erased from all tables or from none. A commit
+//! whose wait for synchronous replication was canceled never counts as successful, and a commit
+//! whose response was lost never counts as rolled back.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::Ordering;
@@ -27,11 +28,11 @@ use crate::joins::SHARED_ROWS_KEPT;
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Evidence, Identifiers};
 
-/// PostgreSQL's code for a row that a trigger has changed before the statement came to it.
+/// The SQLSTATE for a row that a trigger modified before the statement reached it.
 const CHANGED_BEFORE: &str = "27000";
 
 impl PostgreSql {
-    /// One transaction: everything of these people.
+    /// Erases a batch in one transaction, and returns the evidence for each subject.
     async fn erase_batch(
         &self,
         connection: &Connection,
@@ -63,7 +64,7 @@ impl PostgreSql {
                 rows.insert(rule.name.clone(), json!(before.unwrap_or(0) + gone));
             }
         }
-        // Somebody may have asked twice: the rows were there for both.
+        // A subject can appear twice in a batch. Both requests then count as having found rows.
         let found: BTreeSet<&Identifiers> = counts
             .iter()
             .filter(|(_, gone)| **gone > 0)
@@ -95,7 +96,7 @@ impl PostgreSql {
                 .map(|(_, rule)| rule.name.as_str())
                 .collect();
             if !cant.is_empty() {
-                // Their columns are of a type that the identifier can't be of.
+                // The identifier is not a valid value of the column type in these tables.
                 evidence.insert("cannotHold".into(), json!(cant));
             }
             Evidence(evidence)
@@ -103,7 +104,8 @@ impl PostgreSql {
         Ok(evidence.collect())
     }
 
-    /// Erases by the layout's rules in one statement. How many rows went, by the places of rule and person.
+    /// Applies the layout's rules in one statement, and writes the journal entry if one is given.
+    /// Returns the row counts by rule index and batch position.
     async fn erase_rows(
         &self,
         connection: &Connection,
@@ -116,7 +118,7 @@ impl PostgreSql {
         let sql = queries::erase(rules, layout, self.backwards.load(Ordering::Relaxed));
         let parameters = ask.parameters();
         let answer = async {
-            // Sent together.
+            // Both statements are pipelined in one round trip.
             join!(
                 connection.session.client.query_typed(&sql, &parameters),
                 noting::write(connection, note),
@@ -127,7 +129,7 @@ impl PostgreSql {
             let code = e.as_db_error().map_or("", |db| db.code().code()).to_owned();
             let of_one = |words: String| Fault::of_one(Failure::new(Reason::Refused, words));
             if code == CHANGED_BEFORE {
-                // See `erase_once`.
+                // Reverse the table order, with which `erase_with_retry` tries again.
                 self.backwards.fetch_xor(true, Ordering::Relaxed);
                 return of_one(format!(
                     "failed to {doing} (SQLSTATE {code}): a BEFORE trigger modifies other rows that the same statement erases. Change it \
@@ -161,8 +163,8 @@ impl PostgreSql {
         Ok(gone)
     }
 
-    /// Ends the transaction, and says where it stands in the log. What fails here may have been done, unless PostgreSQL
-    /// itself says that it wasn't.
+    /// Commits the transaction and returns its WAL position. After an error the erasure may have
+    /// been applied, unless PostgreSQL explicitly rejected the commit.
     async fn commit(&self, connection: &Connection, transaction: &str) -> Result<Committed, Fault> {
         let (session, client) = (&connection.session, &connection.session.client);
         session.take_unreplicated();
@@ -220,6 +222,8 @@ impl PostgreSql {
         Ok(halving.answers())
     }
 
+    /// Erases a batch. Retries after a stale connection, once in reverse table order, and once if
+    /// rows were missed.
     async fn erase_once(&self, people: &[Person<'_>], lock: u128) -> Result<Vec<Evidence>, Fault> {
         let mut slot = self.eraser.lock().await;
         let (mut turned, mut again) = (false, false);
@@ -230,12 +234,12 @@ impl PostgreSql {
             if self.put(&mut slot, taken, done.as_ref().err()).await {
                 continue;
             }
-            // A trigger was in the way, which may not be if the tables are taken in the other order.
+            // A trigger conflicted with the statement, which the reverse table order may avoid.
             if !turned && self.backwards.load(Ordering::Relaxed) != backwards {
                 turned = true;
                 continue;
             }
-            // Somebody may have changed a row at just that time.
+            // A concurrent transaction may have just updated one of the rows.
             let missed = |fault: &Fault| fault.failure.reason == Reason::StillThere;
             if !again && done.as_ref().is_err_and(missed) {
                 again = true;
@@ -246,7 +250,8 @@ impl PostgreSql {
     }
 }
 
-/// Rows stayed to which nothing would lead once the others are gone, so that no probe would find them.
+/// Returns the error for child rows that were not erased. Without their parent rows, no probe could
+/// find them.
 fn missed(table: &str) -> Fault {
     let words = format!(
         "the erasure was rolled back, because rows of {table} were not erased. With their parent rows gone, Domicile could not have \
@@ -256,7 +261,7 @@ fn missed(table: &str) -> Fault {
     Fault::of_one(Failure::new(Reason::StillThere, words))
 }
 
-/// Where a transaction stands.
+/// The WAL position, server and time of a commit.
 struct Committed {
     position: String,
     system: String,

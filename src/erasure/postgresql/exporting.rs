@@ -1,8 +1,8 @@
-//! Handing on what the tables have of a person.
+//! Exports a data subject's rows from PostgreSQL.
 //!
-//! Owns one transaction that sees all tables as they were at one moment, and the way of a row from there to the writer: no
-//! more than a row is in memory, and of a long value no more than a piece. Never: reads from a standby; holds up those who
-//! erase, by whose connections it would have to wait.
+//! One transaction reads all tables from the same snapshot and streams the rows to the writer. At
+//! most one row, or one chunk of a large value, is held in memory. An export never reads from a
+//! standby, and uses its own connection so that it does not delay erasures.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -126,7 +126,8 @@ impl PostgreSql {
         Ok(export)
     }
 
-    /// Looks for what would keep an export from a table's rows, in the transaction that has begun.
+    /// Returns advice for each table that an export could not read. Runs in the caller's open
+    /// transaction.
     pub(super) async fn look_at_exports(
         &self,
         connection: &Connection,
@@ -149,7 +150,8 @@ impl PostgreSql {
         Ok(findings)
     }
 
-    /// What is handed on of each row.
+    /// Returns the columns to export for a group of rules. Fails if the worker's role cannot read
+    /// one of them.
     async fn columns(
         &self,
         connection: &Connection,
@@ -188,7 +190,7 @@ impl PostgreSql {
         Ok(columns)
     }
 
-    /// Hands on the rows of a statement, as fast as they are taken.
+    /// Streams the result of an export statement to the writer, with backpressure.
     async fn hand_on(
         &self,
         connection: &Connection,
@@ -214,18 +216,19 @@ impl PostgreSql {
     }
 }
 
-/// A table whose rows are handed on.
+/// The state of one table's export.
 struct Table<'t> {
     name: &'t str,
     columns: &'t [Handed],
-    /// How many there were.
+    /// The number of rows exported so far.
     rows: u64,
-    /// The long values of the next row: columns, and names of files.
+    /// The files that hold the large values of the next row, by column name.
     files: BTreeMap<&'t str, String>,
 }
 
 impl Table<'_> {
-    /// Takes a piece of a column's value, or a row: see [`export`].
+    /// Writes one result row of [`export_sql`]: a chunk of a large value, or the table row itself
+    /// if `column` is 0.
     async fn take(
         &mut self,
         column: i32,

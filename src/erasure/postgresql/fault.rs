@@ -1,6 +1,7 @@
-//! What an error of PostgreSQL means for a batch.
+//! Classifies PostgreSQL errors by SQLSTATE, and builds their messages.
 //!
-//! Owns the words. Never: passes on PostgreSQL's message or detail, which quote values; only codes and names of objects.
+//! PostgreSQL's own message and detail are never passed on, because they quote values. Only error
+//! codes and object names are used.
 
 use std::time::Duration;
 
@@ -15,10 +16,11 @@ const MISSING: &str = "a table, column or other database object does not exist";
 const PRIVILEGE: &str = "the worker's role lacks a privilege (often one that a trigger needs), or row-level security hides rows from it";
 const IDENTITY: &str = "PostgreSQL cannot modify a published table that has no replica identity";
 const RULE: &str = "erasure is not supported on a table that has a rewrite rule";
-/// Of a domain that refuses NULL.
+/// For a domain that does not allow NULL, where the error names no column.
 const NO_COLUMN: &str = "a cleared column does not allow NULL";
-/// What is said where PostgreSQL names the cause in its message only, and the kind of findings in which a survey names it. A
-/// function that looks for a table where it isn't fails like one whose table went.
+/// The messages for errors in which only PostgreSQL's message text names the object, each with the
+/// kind of coverage finding that names it too. A trigger function with the wrong search path fails
+/// in the same way as one whose table was dropped.
 const UNNAMED: [(&str, &str); 5] = [
     (MISSING, kinds::TRIGGERS),
     (PRIVILEGE, kinds::TRIGGERS),
@@ -27,7 +29,7 @@ const UNNAMED: [(&str, &str); 5] = [
     (NO_COLUMN, kinds::NEVER_NULL),
 ];
 
-/// The kind of findings in which the cause of a failure has a name that the failure lacks.
+/// Returns the kind of coverage finding that can name the cause of `failure`.
 #[must_use]
 pub fn kind_of(failure: &Failure) -> Option<&'static str> {
     let mut all = UNNAMED.iter();
@@ -36,7 +38,8 @@ pub fn kind_of(failure: &Failure) -> Option<&'static str> {
 }
 
 impl Fault {
-    /// The connection answered too late, so that nothing can be said of it any more.
+    /// Creates the error for a response timeout. The connection's state is then unknown, so it must
+    /// be discarded.
     #[must_use]
     pub fn late(doing: &str, timeout: Duration) -> Self {
         Self {
@@ -49,7 +52,7 @@ impl Fault {
         }
     }
 
-    /// The fault for an error. `doing` completes "failed to …".
+    /// Classifies a driver error. `action` completes the phrase "failed to …".
     #[must_use]
     pub fn of(error: &tokio_postgres::Error, doing: &str) -> Self {
         let Some(db) = error.as_db_error() else {
@@ -74,7 +77,8 @@ impl Fault {
                 format!("failed to {doing} (SQLSTATE {code}): {words}"),
             ),
             whole,
-            // 25006: it has become a standby. 26000: somebody's trigger took away what is prepared.
+            // 25006: the server has become a standby. 26000: a trigger has deallocated the prepared
+            // statements.
             broken: code.starts_with("57P")
                 || code.starts_with("08")
                 || ["25006", "26000"].contains(&code),
@@ -86,6 +90,7 @@ fn source_is_io(error: &tokio_postgres::Error) -> bool {
     std::error::Error::source(error).is_some_and(|e| e.is::<std::io::Error>())
 }
 
+/// Returns the failure reason, whether the error affects the whole batch, and the message.
 fn meaning(db: &DbError) -> (Reason, bool, String) {
     let table = || match (db.schema(), db.table()) {
         (Some(schema), Some(table)) => format!("{schema}.{table}"),
@@ -207,7 +212,7 @@ fn meaning(db: &DbError) -> (Reason, bool, String) {
     }
 }
 
-/// Of a connection that didn't come about.
+/// Converts a failure to connect.
 #[must_use]
 pub fn of_trouble(trouble: &Trouble) -> Failure {
     let reason = match trouble {

@@ -1,10 +1,11 @@
-//! Kinds of findings that errors of PostgreSQL come from. A survey finds them, and an error is explained by them.
+//! The kinds of coverage findings that can explain a PostgreSQL error. The coverage scan names the
+//! object that the error does not.
 
-/// Triggers that need more than the worker's role has.
+/// Triggers that fail under the worker's role.
 pub const TRIGGERS: &str = "triggers";
 /// Published tables without a replica identity.
 pub const PUBLISHED: &str = "published tables";
-/// Rules of the rule system.
+/// Rewrite rules (`CREATE RULE`).
 pub const RULES: &str = "rules";
-/// Columns that can't be cleared.
+/// Columns that cannot be cleared to NULL.
 pub const NEVER_NULL: &str = "columns that do not allow NULL";

@@ -1,4 +1,5 @@
-//! Joins between PostgreSQL tables: the columns from [`crate::joins`], with the operators that compare them. Pure.
+//! Adds PostgreSQL equality operators to the joins that [`crate::joins`] resolves, and attaches the
+//! joins to the rules.
 
 use super::catalogue::{Catalogue, DEFAULT_SCHEMA, Key};
 use super::rules::{Rule, readable};
@@ -9,36 +10,38 @@ use crate::rule_graph::{Listed, RuleGraph};
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::failure::Failure;
 
-/// A way to another table's rows.
+/// A join to the data subject's rows in another table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Follow {
-    /// Places of that table's rules: a row that any of them finds is the person's.
+    /// Indexes of the other table's rules. A row that any of them finds belongs to the data
+    /// subject.
     pub rules: Vec<usize>,
-    /// All must match.
+    /// All pairs must match.
     pub links: Vec<Link>,
 }
 
-/// A column that refers to another.
+/// Two columns that a join compares.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// The column of this table.
+    /// The column in the rule's table.
     pub column: String,
-    /// What it refers to in the other.
+    /// The column in the other table.
     pub referenced: String,
-    /// The operator by which they are the same.
+    /// The schema-qualified equality operator.
     pub equals: String,
 }
 
 /// A foreign key by which other rows can share a row: see [`joins::Referrer`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Referrer {
-    /// The referencing table, as a workflow names it.
+    /// The table's name, as written in a workflow.
     pub name: String,
-    /// The rules that find the data subject's own rows there, and the columns of the key.
+    /// The rules that find the data subject's own rows in that table, and the columns of the
+    /// foreign key.
     pub join: Follow,
 }
 
-/// The graph of `rules`, whose tables have these OIDs.
+/// Builds the graph of `rules`, whose tables have the given OIDs.
 pub fn graph<'a>(
     rules: &'a [TableErasure],
     oids: impl IntoIterator<Item = u32>,
@@ -49,10 +52,8 @@ pub fn graph<'a>(
     RuleGraph::new(listed.collect(), keys, DEFAULT_SCHEMA)
 }
 
-/// Adds their joins to `rules`, which were resolved from `specs`.
-///
-/// # Errors
-/// If a join is refused, or the worker's role cannot read its columns.
+/// Adds the joins to `rules`, which were resolved from `specs`. Fails if a join is rejected, or if
+/// the worker's role cannot read its columns.
 pub fn add_joins(
     specs: &[TableErasure],
     rules: &mut [Rule],
@@ -79,7 +80,8 @@ pub fn add_joins(
 }
 
 impl Rule {
-    /// `oids`: the table of each rule that the joins can name.
+    /// Stores the rule's joins and exclusions. `oids` holds the table of each rule that the joins
+    /// can refer to.
     pub fn set_joins(&mut self, graph: &RuleGraph<'_>, oids: &[u32], joins: RuleJoins) {
         let own = self.oid;
         let follow = |other: Option<u32>, join: Join| Follow {
@@ -111,7 +113,8 @@ impl Rule {
     }
 }
 
-/// A pair of columns with the operator of their foreign key, in whichever direction that runs.
+/// Builds a column pair with the equality operator of the foreign key between the two tables, in
+/// either direction.
 fn link(
     graph: &RuleGraph<'_>,
     own: u32,

@@ -1,7 +1,7 @@
-//! Whether an index leads to the rows of a rule.
+//! Reports large tables in which no index supports a rule, so that each erasure would scan the
+//! whole table.
 //!
-//! Owns the question, which PostgreSQL's own planner answers, and what is to be made where none does. Without one each
-//! erasure reads the whole table. Never: runs what it has planned.
+//! The check asks PostgreSQL's planner with `EXPLAIN`, and never executes the query.
 
 use super::PostgreSql;
 use super::connection::Connection;
@@ -11,15 +11,17 @@ use super::rules::Rule;
 use super::statements::quote;
 use domicile_ledger::model::{Finding, Weight};
 
-/// Tables with fewer rows are read whole in no time.
+/// Tables with fewer rows are cheap to scan and are not checked.
 const MANY_ROWS: f32 = 10_000.0;
 const DOING: &str = "check for missing indexes";
-/// PostgreSQL makes no index on a partitioned table CONCURRENTLY; those that its partitions have by then are taken over.
+/// PostgreSQL cannot index a partitioned table `CONCURRENTLY`, but it attaches matching indexes
+/// that the partitions already have.
 const BLOCKS: &str = ". Creating the index blocks all writes to the partitioned table, unless you first create the index CONCURRENTLY on \
     each partition";
 
 impl PostgreSql {
-    /// Large tables that no index leads to, in a transaction that reads and has begun.
+    /// Returns advice for each large table that lacks a usable index. Runs in the caller's open
+    /// read-only transaction.
     pub(super) async fn missing_indexes(
         &self,
         connection: &Connection,
@@ -59,7 +61,8 @@ impl PostgreSql {
     }
 }
 
-/// About how many rows a table has, those of its partitions included; and whether it has any.
+/// Returns a query for a table's estimated row count, including its partitions, and for whether it
+/// is partitioned.
 fn size(rule: &Rule) -> String {
     format!(
         "SELECT GREATEST(c.reltuples, (SELECT pg_catalog.sum(p.reltuples) FROM pg_catalog.pg_partition_tree(c.oid) AS t \
@@ -70,7 +73,8 @@ fn size(rule: &Rule) -> String {
     )
 }
 
-/// Asks for the plan by which rows are found that have one value, whichever it is, in each column.
+/// Returns an `EXPLAIN` of a lookup by all of a rule's columns, with values that are unknown to the
+/// planner.
 fn plan(rule: &Rule, rules: &[Rule]) -> String {
     let columns = rule.columns.iter().map(|column| {
         let value = format!("(SELECT (NULL{})[1])", column.comparing.cast());
@@ -96,7 +100,8 @@ fn plan(rule: &Rule, rules: &[Rule]) -> String {
     )
 }
 
-/// The index that leads there, as one makes it; `CONCURRENTLY` where that can be, so that nobody waits for it.
+/// Returns the `CREATE INDEX` statement to recommend. Uses `CONCURRENTLY` where possible, so that
+/// writes are not blocked.
 fn index(rule: &Rule, partitioned: bool) -> String {
     let columns = rule.columns.iter().map(|c| c.comparing.index_key(&c.name));
     let links = rule.follows.iter().flat_map(|f| &f.links);

@@ -15,14 +15,15 @@ use crate::rule_graph::{Key, OnDelete, ReadAccess, clears_only_matched_columns};
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name;
 
-/// The keys of the listed tables, and the foreign keys that refer to them. `$1`, `$2`: schemas and names. `$3`: whether to
-/// include the foreign keys of all tables that refer to those, directly or not.
+/// Selects the keys of the listed tables, and the foreign keys that refer to them. `$1`, `$2`:
+/// schemas and table names. `$3`: whether to include the foreign keys of all tables that refer to
+/// those, directly or indirectly.
 ///
-/// A foreign key of an unlisted partition counts as its root table's. The copies that PostgreSQL keeps of a constraint for
-/// each partition are returned only for listed partitions.
+/// A foreign key of an unlisted partition counts as its root table's. The copies that PostgreSQL
+/// keeps of a constraint for each partition are returned only for listed partitions.
 ///
-/// The last column lists the columns of a primary key that own a sequence. Its subqueries keep the planner on the catalog's indexes
-/// while statistics are stale.
+/// The last column lists the columns of a primary key that own a sequence. Its subqueries keep the
+/// planner on the catalog's indexes while statistics are stale.
 const KEYS: &str = "WITH RECURSIVE listed AS ( \
        SELECT c.oid FROM unnest($1::pg_catalog.text[], $2::pg_catalog.text[]) AS w(s, t) \
        JOIN pg_catalog.pg_namespace AS s ON s.nspname OPERATOR(pg_catalog.=) w.s::pg_catalog.name \
@@ -66,14 +67,16 @@ const KEYS: &str = "WITH RECURSIVE listed AS ( \
        OR k.to_listed OR (k.of_listed AND NOT p.relispartition) END \
      ORDER BY 1, 4, 5";
 
-/// Changes whenever a constraint is added or dropped.
+/// Selects a fingerprint that changes whenever a constraint is added or dropped.
 pub const CONSTRAINTS_VERSION: &str = "SELECT pg_catalog.concat(pg_catalog.count(*), ' ', \
      pg_catalog.sum(k.oid::pg_catalog.int8)) FROM pg_catalog.pg_constraint AS k";
 
-/// Bounds how long a renamed column or a new sequence goes unnoticed, which do not change [`CONSTRAINTS_VERSION`].
+/// Limits how long a renamed column or a new sequence goes unnoticed. Neither changes the result of
+/// [`CONSTRAINTS_VERSION_SQL`].
 const CACHE_MAX_AGE: Duration = Duration::from_secs(60);
 
-/// The keys that the last erasure used. Planning [`KEYS`] takes longer than erasing a small batch.
+/// Caches the keys that the last erasure used, because planning [`KEYS_SQL`] takes longer than
+/// erasing a small batch.
 #[derive(Default)]
 pub struct KeyCache(Mutex<Option<CachedKeys>>);
 
@@ -102,7 +105,7 @@ impl KeyCache {
     }
 }
 
-/// Whether rules imply a join that must be checked against the keys.
+/// Returns whether the rules imply a join that must be checked against the keys.
 #[must_use]
 pub fn are_needed(rules: &[TableErasure]) -> bool {
     rules.len() > 1
@@ -111,7 +114,8 @@ pub fn are_needed(rules: &[TableErasure]) -> bool {
             .any(|rule| rule.columns.is_empty() || !rule.follow.is_empty())
 }
 
-/// Whether the joins depend on the keys of unlisted tables too: see [`crate::rule_graph::RuleGraph::rival_key`].
+/// Returns whether the joins also depend on the keys of unlisted tables. See
+/// [`crate::rule_graph::RuleGraph::alternative_key`].
 fn need_descendants(rules: &[TableErasure]) -> bool {
     let erases_more = rules
         .iter()
@@ -153,7 +157,8 @@ fn from_row(row: &Row) -> Result<Key, tokio_postgres::Error> {
 }
 
 impl PostgreSql {
-    /// The keys against which the joins of `rules` are resolved. `version` is the result of [`CONSTRAINTS_VERSION`].
+    /// Returns the keys against which the joins of `rules` are resolved. `version` is the result of
+    /// [`CONSTRAINTS_VERSION_SQL`].
     pub(super) async fn join_keys(
         &self,
         connection: &Connection,
@@ -172,7 +177,8 @@ impl PostgreSql {
         Ok(keys)
     }
 
-    /// The keys of the tables of `rules`, and of all tables that refer to them, directly or not.
+    /// Returns the keys of the tables of `rules`, and of all tables that refer to them, directly or
+    /// indirectly.
     pub(super) async fn descendant_keys(
         &self,
         connection: &Connection,

@@ -1,10 +1,13 @@
-//! PostgreSQL: rows by key, those of all tables by one statement.
+//! The PostgreSQL connector, which erases, probes and exports rows according to a target's table
+//! rules.
 //!
-//! Owns the connections, one that erases and one that reads back, and what both do: looking at the tables, asking for many
-//! people at once. [`erasing`], [`reading`] and [`exporting`] are what is done with them. From the workflow's rules to a
-//! statement: [`catalogue`] says what is there, [`rules`] what the rules come to on it, [`queries`] writes it down.
-//! Never: takes a table that it can't see whole for empty; keeps a connection of which it isn't certain; waits without a
-//! limit.
+//! This module manages the connections, one for erasures and one for probes, and starts their
+//! transactions. [`erase`], [`probe`] and [`export`] implement the operations. For each of them,
+//! [`catalog`] reads the table definitions, [`rules`] resolves the workflow's rules against those,
+//! and [`queries`] generates the SQL.
+//!
+//! A table that the worker's role cannot fully read is never treated as empty. A connection in an
+//! unknown state is never reused, and every wait has a timeout.
 
 mod asking;
 mod catalogue;
@@ -59,68 +62,68 @@ use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::{System, Target};
 use domicile_shared::postgres::{Address, Database};
 
-/// A PostgreSQL database.
+/// The connector for one PostgreSQL database.
 pub struct PostgreSql {
     source: Source,
     rules: Vec<TableErasure>,
-    /// Empty, except in the result of [`Self::expanded`].
+    /// Empty, except in the result of [`Self::with_expanded_rules`].
     tenants: TenantSchemas,
     requirements: IdentifierRequirements,
-    /// The identifiers of each rule.
+    /// The identifier names of each rule.
     needs: Vec<Vec<String>>,
     residue: Option<Residue>,
     limits: Limits,
     eraser: Mutex<Option<Connection>>,
     prober: Mutex<Option<Connection>>,
-    /// Whether the last table is erased from first: see [`queries::erase`].
+    /// Whether erasures process the tables in reverse order. See [`queries::erase_sql`].
     backwards: AtomicBool,
     surveyed: Arc<survey::LastSurvey>,
     key_cache: keys::KeyCache,
 }
 
+/// Where the connector gets its address and credentials from.
 #[derive(Clone)]
 enum Source {
     Store {
         database: Database,
         role: String,
         tls: PathBuf,
-        /// Of a store that isn't the ledger's: a certificate of its own authority, in place of that in `tls`.
+        /// For a store other than the ledger's, the directory with a client certificate from that
+        /// store's CA. If the certificate exists, it replaces the one in `tls_dir`.
         own: PathBuf,
     },
-    /// A directory with `url`, and maybe `ca.crt`.
+    /// A directory that contains `url` and optionally `ca.crt`.
     Url(PathBuf),
-    /// On this machine, before anybody else can reach it.
+    /// A local server that is being restored and does not accept other clients yet.
     Socket(Socket),
 }
 
-/// A database of a server on this machine.
+/// The address of a database that is reached through a Unix socket.
 #[derive(Clone, Debug)]
 pub struct Socket {
-    /// The folder of the server's Unix socket.
+    /// The directory that contains the server's socket.
     pub folder: PathBuf,
-    /// Its port.
     pub port: u16,
-    /// The database.
     pub database: String,
-    /// Whom we are there.
+    /// The role to connect as.
     pub role: String,
 }
 
-/// How a transaction began.
+/// An open transaction, and the rules as resolved within it.
 struct Begun {
     rules: Vec<Rule>,
     /// What `rules` were resolved from, if a declared rule has a schema pattern.
     expansion: Option<Expansion>,
     /// The indexes of the rules of each statement.
     groups: Vec<Vec<usize>>,
-    /// What the statement that marks its beginning says.
+    /// The first column of the result of the transaction's initial query.
     mark: String,
-    /// For whom it is to be noted who is erased.
+    /// The public key with which journal entries are encrypted. Only a store with backups sets it.
     sealed_for: Option<String>,
 }
 
 impl PostgreSql {
-    /// A connector that hasn't connected yet.
+    /// Creates a connector, which connects on first use.
     #[must_use]
     pub fn new(
         target: &Target,
@@ -143,7 +146,7 @@ impl PostgreSql {
         Self::on(source, target, rules, limits)
     }
 
-    /// A connector to a database on this machine.
+    /// Creates a connector for a local database, with which a restore replays erasures.
     #[must_use]
     pub fn over_socket(socket: Socket, rules: &[TableErasure], limits: Limits) -> Self {
         let target = Target {
@@ -184,7 +187,8 @@ impl PostgreSql {
     }
 
     async fn connect(&self, name: &str) -> Result<Connection, Failure> {
-        // Read again every time: certificates and passwords change while we run.
+        // Read the credentials on every connect, because certificates and passwords are rotated at
+        // run time.
         let address = match &self.source {
             Source::Store {
                 database,
@@ -215,8 +219,9 @@ impl PostgreSql {
         Ok(Connection::new(session, prepares))
     }
 
-    /// A connection for one piece of work, and whether it is one that was kept. It is out of its slot meanwhile: work
-    /// that is dropped half-way must not leave a connection with half a transaction.
+    /// Takes the connection out of `slot`, or opens a new one, and returns it with whether it was
+    /// reused. The slot stays empty meanwhile, so that a canceled operation cannot leave a
+    /// connection with an open transaction in it.
     async fn take(
         &self,
         slot: &mut Option<Connection>,
@@ -228,9 +233,13 @@ impl PostgreSql {
         }
     }
 
-    /// Puts the connection back, if it is still good. Returns whether the work should be done once more at once: the
-    /// server went and came back since the connection was kept (and everything here may be done twice). Not so if
-    /// something may have been erased: whoever did it again would find nothing, and say that there never was anything.
+    /// Returns the connection to `slot` if it is still usable, after a rollback if the operation
+    /// failed.
+    ///
+    /// Returns whether to retry immediately, which is the case if a reused connection was stale,
+    /// for example after a server restart. All operations are idempotent. An erasure that may have
+    /// been applied is not retried, because the retry would find nothing and report that there
+    /// never was any data.
     async fn put(
         &self,
         slot: &mut Option<Connection>,
@@ -254,7 +263,7 @@ impl PostgreSql {
         false
     }
 
-    /// An answer, in time.
+    /// Awaits a query under the response timeout, and classifies its error.
     async fn asked<T>(
         &self,
         answer: impl Future<Output = Result<T, tokio_postgres::Error>>,
@@ -264,7 +273,8 @@ impl PostgreSql {
         answer.map_err(|e| Fault::of(&e, doing))
     }
 
-    /// Begins a transaction and looks at the tables, in one round trip but for a connection's first.
+    /// Starts a transaction, runs the query `initial`, and resolves the rules against the catalog.
+    /// The statements are pipelined in one round trip, except on a connection's first use.
     async fn begin(
         &self,
         connection: &Connection,
@@ -299,9 +309,9 @@ impl PostgreSql {
         };
         let (begun, mark, tables, columns, constraints) = self
             .asked(
-                // Boxed: that many answers are large.
+                // Boxed because the joined future is large.
                 Box::pin(async {
-                    // Sent together, in this order.
+                    // Pipelined in this order.
                     Ok(join!(
                         connection.session.client.batch_execute(begin),
                         connection.row(mark, &[]),
@@ -340,8 +350,9 @@ impl PostgreSql {
         })
     }
 
-    /// For the statement that erases or reads all tables: an answer's time for each, as long as that is no more than a whole
-    /// erasure may take. Whoever asked has given up by then, and the rows would stay locked.
+    /// Returns the timeout for a statement that erases or reads all tables: one response timeout
+    /// for each table, capped at the operation timeout. Beyond that the caller has given up, and
+    /// the statement would only keep rows locked.
     fn patience(&self) -> Duration {
         if self.has_patterns() {
             return self.limits.whole;
@@ -350,7 +361,7 @@ impl PostgreSql {
         patience(&self.limits, tables)
     }
 
-    /// Names of the tables, for words.
+    /// Returns an abbreviated list of the table names, for error messages.
     fn tables(&self) -> String {
         const NAMED: usize = 3;
         let mut names: Vec<&str> = self.rules.iter().map(|r| r.table.as_str()).collect();
@@ -363,7 +374,7 @@ impl PostgreSql {
         }
     }
 
-    /// Sorts out who lacks an identifier, or has too many.
+    /// Separates the subjects to process from those whose identifiers are invalid for this target.
     fn people<'a, T>(&self, subjects: &'a [Subject<'a>]) -> (Vec<Person<'a>>, Answers<T>) {
         sort_out(subjects, &self.requirements, &self.needs)
     }
@@ -373,13 +384,13 @@ fn patience(limits: &Limits, tables: u32) -> Duration {
     (limits.answer * tables).min(limits.whole)
 }
 
-/// What the server is told, in milliseconds, where we wait so long: it gives up before us, so that the reason is
-/// PostgreSQL's, and the connection stays good.
+/// Returns the server-side timeout, in milliseconds, for a client-side timeout. The server times
+/// out first, so that PostgreSQL reports the cause and the connection remains usable.
 fn limit_within(patience: Duration) -> u128 {
     (patience * 4 / 5).as_millis()
 }
 
-/// What is answered in this time.
+/// Awaits a future under a timeout.
 async fn within<T>(
     time: Duration,
     answer: impl Future<Output = T>,

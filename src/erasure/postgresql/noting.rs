@@ -1,7 +1,9 @@
-//! Noting who is erased from a store that has backups: a restore of an older one erases them again.
+//! Records erasures in the erasure journal of a store that has backups, so that a restore can
+//! replay them.
 //!
-//! Owns the note: a row of `domicile.erased`, written by the transaction that erases, and waited for until it is where the backups are.
-//! Never: notes what no rule asks for; ends a step whose note could be lost with the store.
+//! An entry is a row of `domicile.erased`, inserted by the transaction that erases. It contains
+//! only the identifiers that the rules use. A step stays open until its entry is archived to the
+//! backup bucket, because the entry could otherwise be lost with the store.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -19,20 +21,22 @@ use domicile_ledger::erased::Erased;
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Evidence, Identifiers};
 
-/// How evidence names the note.
+/// The evidence key for the ID of the journal entry.
 pub(super) const NOTE: &str = "notedForRestores";
-/// An erasure this young is waited for: its note is on its way.
+/// A probe waits briefly for the entry of an erasure that is more recent than this, because its
+/// upload is imminent.
 const YOUNG: Duration = Duration::from_secs(5);
-/// When one whose note isn't there yet is probed again: the longer it takes, the later.
+/// The minimum and maximum delay before the next probe while an entry is not archived. The delay
+/// grows with the entry's age.
 const AGAIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
-/// Who is erased by one transaction.
+/// The encrypted journal entry of one transaction.
 pub struct Note {
     pub id: Uuid,
     sealed: Vec<u8>,
 }
 
-/// Writes a note, if there is to be one.
+/// Inserts the journal entry, if one is given.
 pub async fn write(connection: &Connection, note: Option<&Note>) -> Result<(), Fault> {
     let Some(note) = note else {
         return Ok(());
@@ -46,7 +50,7 @@ pub async fn write(connection: &Connection, note: Option<&Note>) -> Result<(), F
     Ok(())
 }
 
-/// What a probe says of somebody whose note isn't where the backups are.
+/// Returns [`Presence::NotDurable`] if the journal entry of an erasure is not yet archived.
 pub fn waits(
     erased: Option<&Evidence>,
     unnoted: &BTreeSet<Uuid>,
@@ -75,7 +79,8 @@ fn age(erased: &Evidence, at: Timestamp) -> Option<Duration> {
 }
 
 impl PostgreSql {
-    /// What is to be noted of these people; none: there are no backups that could bring them back.
+    /// Builds the journal entry for a batch. Returns `None` without a recipient key, because the
+    /// store then has no backups from which the data could return.
     pub(super) fn note(
         &self,
         people: &[Person<'_>],
@@ -106,7 +111,8 @@ impl PostgreSql {
         Ok(Some(Note { id, sealed }))
     }
 
-    /// Which notes of these erasures aren't where the backups are. Waits a little for those that are on their way.
+    /// Returns the IDs of these erasures' journal entries that are not yet archived. Waits briefly
+    /// if an erasure is recent.
     pub(super) async fn unnoted(
         &self,
         connection: &Connection,

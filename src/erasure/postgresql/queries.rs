@@ -1,8 +1,10 @@
-//! The statement that erases people by all rules of a target, and the one that reads them back.
+//! Generates the SQL statements that erase and probe a batch of data subjects by all rules of a
+//! target. [`export`] generates the statements for exports.
 //!
-//! One statement sees every table as it was before: a row that goes doesn't take along the way to those that belong to it,
-//! and foreign keys are checked when the statement is over, in whichever circle they go.
-//! Owns the text of both, and which parameters it takes; [`export`] has those that hand on what the rules find. Pure. Names are quoted, values are parameters.
+//! All tables are changed by a single statement, which sees each of them as it was before the
+//! statement. Deleting a parent row therefore does not hide its child rows, and foreign keys, even
+//! circular ones, are checked only at the end. Names are quoted, and identifier values are passed
+//! as parameters.
 
 pub mod export;
 
@@ -14,23 +16,24 @@ use super::following::Follow;
 use super::rules::{Column, Rule};
 use super::statements::quote;
 
-/// PostgreSQL's own, whatever the search path says.
+/// The built-in equality operator, independent of the search path.
 const IS: &str = "OPERATOR(pg_catalog.=)";
 
-/// Which rules ask for the same values of people: their parameters are sent once.
+/// Assigns statement parameters to rules. Rules that search for the same values share a *source*, a
+/// set of array parameters that is sent once.
 #[derive(Clone)]
 pub struct Layout<'r> {
-    /// Columns, with the number of the first parameter. That one has the people's numbers, the next the values of the first
-    /// column, and so on.
+    /// For each source, the number of its first parameter and its columns. The first parameter
+    /// holds the subjects' batch positions, and is followed by one parameter for each column.
     pub sources: Vec<(usize, &'r [Column])>,
-    /// By rule: its place among the sources; none: it follows others only.
+    /// For each rule, the index of its source. `None` if the rule finds rows only through joins.
     of: Vec<Option<usize>>,
-    /// The rules that the statement applies; all if unset. It reads the tables of others only to follow them.
+    /// The rules that the statement applies, or all rules if unset. The tables of other rules are
+    /// read only for joins.
     group: Option<&'r [usize]>,
 }
 
 impl<'r> Layout<'r> {
-    /// Of these rules.
     #[must_use]
     pub fn new(rules: &'r [Rule]) -> Self {
         let (mut sources, mut next): (Vec<(usize, &[Column])>, usize) = (Vec::new(), 1);
@@ -55,7 +58,8 @@ impl<'r> Layout<'r> {
         }
     }
 
-    /// The same parameters, for a statement that applies only these rules.
+    /// Returns a layout with the same parameters, for a statement that applies only the rules in
+    /// `group`.
     #[must_use]
     pub fn for_group(&self, group: &'r [usize]) -> Self {
         Self {
@@ -68,29 +72,30 @@ impl<'r> Layout<'r> {
         self.group.is_none_or(|group| group.contains(&rule))
     }
 
-    /// The columns that a rule's people are asked by, as [`Layout::sources`] has them.
+    /// Returns the index of a rule's source in [`ParameterLayout::sources`].
     #[must_use]
     pub fn source(&self, rule: usize) -> Option<usize> {
         self.of.get(rule).copied().flatten()
     }
 }
 
-/// Whether the same values are looked for, though in columns of other names.
+/// Returns whether two column lists search for the same values, regardless of the column names.
 fn ask_alike(some: &[Column], others: &[Column]) -> bool {
     let alike =
         |(a, b): (&Column, &Column)| a.identifier == b.identifier && a.comparing == b.comparing;
     some.len() == others.len() && some.iter().zip(others).all(alike)
 }
 
-/// Where a rule's people come from, and which rows are theirs.
+/// The SQL fragments that select a rule's rows for the data subjects in a batch.
 struct Match {
-    /// Tables of people: their numbers, and values or keys.
+    /// The `FROM` items, which pair each subject's batch position with identifier values or parent
+    /// keys.
     from: String,
-    /// Their conditions among each other.
+    /// Conditions between the `FROM` items.
     joined: Vec<String>,
-    /// Their conditions on a row `t`.
+    /// Conditions on the table row `t`.
     rows: Vec<String>,
-    /// The person's number.
+    /// The expression for the subject's batch position.
     person: String,
 }
 
@@ -106,17 +111,17 @@ impl Match {
     }
 }
 
-/// A statement that is being written.
+/// Builds a statement and its common table expressions (CTEs).
 struct Writer<'r> {
     rules: &'r [Rule],
     layout: &'r Layout<'r>,
-    /// `name AS (…)`, each of which may use those before it.
+    /// The CTEs, each as `name AS (…)`. A CTE may refer to earlier ones.
     parts: Vec<String>,
-    /// Rows that others belong to, and the name under which they are there.
+    /// The CTEs that select parent rows, with their names, for reuse.
     followed: Vec<(Followed, String)>,
 }
 
-/// Rules, and the columns that are referred to.
+/// Identifies a CTE of parent rows by its rule indexes and referenced columns.
 type Followed = (Vec<usize>, Vec<String>);
 
 impl<'r> Writer<'r> {
@@ -129,15 +134,16 @@ impl<'r> Writer<'r> {
         }
     }
 
-    /// The rows that a rule erases.
+    /// Returns the selection of the rows that a rule erases.
     fn matching(&mut self, at: usize, rule: &'r Rule) -> Match {
         let mut found = self.matching_with_shared(at, rule);
         found.rows.extend(self.unshared(rule));
         found
     }
 
-    /// The conditions that no row refers to `t` but those of the data subjects in this batch. Two subjects who share a row
-    /// and are erased together must not each leave it to the other.
+    /// Returns the conditions that only rows of the data subjects in this batch refer to `t`. If
+    /// two subjects who share a row are erased together, the row must not be kept for either of
+    /// them.
     fn unshared(&mut self, rule: &Rule) -> Vec<String> {
         let mut conditions = Vec::with_capacity(rule.referrers.len());
         for referrer in &rule.referrers {
@@ -169,7 +175,8 @@ impl<'r> Writer<'r> {
         conditions
     }
 
-    /// The table OID and tuple ID of each row that any of these rules erases, each once.
+    /// Returns a query for the table OID and tuple ID of each distinct row that any of these rules
+    /// erases.
     fn rows(&mut self, places: &[usize]) -> String {
         self.rows_by(places, Self::matching)
     }
@@ -194,7 +201,7 @@ impl<'r> Writer<'r> {
         found.collect::<Vec<_>>().join(" UNION ")
     }
 
-    /// The rows that a rule leads to, including those that other data subjects share.
+    /// Returns the selection of a rule's rows, including rows that other data subjects share.
     fn matching_with_shared(&mut self, at: usize, rule: &'r Rule) -> Match {
         let (mut from, mut joined, mut rows) = (Vec::new(), Vec::new(), Vec::new());
         let mut person: Option<String> = None;
@@ -236,7 +243,8 @@ impl<'r> Writer<'r> {
         }
     }
 
-    /// The name of the rows that a rule follows: whose they are, and what refers to them.
+    /// Returns the name of the CTE that selects a join's parent rows, as batch positions and
+    /// referenced columns. Adds the CTE on first use.
     fn followed(&mut self, follow: &Follow) -> String {
         let referenced = follow.links.iter().map(|l| l.referenced.clone());
         let wanted: Followed = (follow.rules.clone(), referenced.collect());
@@ -248,7 +256,7 @@ impl<'r> Writer<'r> {
             let Some(rule) = self.rules.get(*at) else {
                 continue;
             };
-            // Rules don't follow each other in a circle.
+            // The recursion ends because rules with cyclic joins are rejected.
             let found = self.matching(*at, rule);
             let mut keys = String::new();
             for (k, link) in follow.links.iter().enumerate() {
@@ -279,8 +287,12 @@ impl<'r> Writer<'r> {
     }
 }
 
-/// Which person it is, and a value per column. With several arrays, `unnest` is syntax rather than a name, and stands for
-/// PostgreSQL's own; a rule without columns doesn't come here.
+/// Returns the `unnest` call that yields each subject's batch position and one value for each
+/// column.
+///
+/// With several arrays, `unnest` is SQL syntax rather than a function name, and always means the
+/// built-in. There are always several, because this function is not called for a rule without
+/// columns.
 fn people(first: usize, columns: &[Column]) -> String {
     let mut arrays = format!("${first}::pg_catalog.int4[]");
     let mut names = "n".to_owned();
@@ -291,13 +303,14 @@ fn people(first: usize, columns: &[Column]) -> String {
     format!("unnest({arrays}) AS s({names})")
 }
 
-/// A rule's table, with its schema.
+/// Returns the quoted, schema-qualified name of a rule's table.
 #[must_use]
 pub fn table(rule: &Rule) -> String {
     format!("{}.{}", quote(&rule.schema), quote(&rule.table))
 }
 
-/// Whether something of a row is left: all of it, or what is to be cleared.
+/// Returns an `AND` clause that selects rows with a column that is not yet cleared. Empty for a
+/// rule that deletes rows.
 fn is_left(rule: &Rule) -> String {
     if rule.clears.is_empty() {
         return String::new();
@@ -306,19 +319,22 @@ fn is_left(rule: &Rule) -> String {
     format!(" AND ({})", left.join(" OR "))
 }
 
-/// In place of a person: rows that were found by following others, and weren't erased. Whoever leaves them there, and erases
-/// those that lead to them, never finds them again.
+/// Stands in for the batch position in the count of rows that a join found but that the statement
+/// did not erase. Once their parent rows are erased, such rows could never be found again.
 pub const MISSED: i32 = -1;
 
-/// Erases by all rules; returns how many rows, by rule and person, [`MISSED`] among them. Rows that a rule skips as shared
-/// are counted under its index plus the number of rules.
-/// `backwards`: the last table first,
-/// which matters to triggers that change rows of one table before rows of another go.
+/// Returns the statement that erases by all rules of the layout.
+///
+/// The statement returns row counts by rule index and batch position, including [`MISSED_ROWS`].
+/// Rows that a rule skips as shared are counted under its index plus the number of rules.
+/// `reverse_order` processes the last table first, which matters if a trigger modifies one table
+/// before rows of another are deleted.
 #[must_use]
 pub fn erase(rules: &[Rule], layout: &Layout<'_>, backwards: bool) -> String {
     let mut writer = Writer::new(rules, layout);
     let mut counts = Vec::with_capacity(rules.len());
-    // Asked last, since what is asked of first is erased from first.
+    // These checks come last, because PostgreSQL runs the data-modifying CTEs in the order in which
+    // they are first read.
     let mut missed = Vec::new();
     for (at, rule) in rules.iter().enumerate().filter(|(_, r)| !r.is_view) {
         if !layout.applies(at) {
@@ -367,7 +383,7 @@ pub fn erase(rules: &[Rule], layout: &Layout<'_>, backwards: bool) -> String {
         counts.reverse();
     }
     if counts.is_empty() {
-        // Materialized views alone.
+        // All rules are for materialized views.
         counts.push("SELECT 0, 0, 0::pg_catalog.int8 WHERE false".to_owned());
     }
     counts.append(&mut missed);
@@ -391,10 +407,13 @@ pub fn erase(rules: &[Rule], layout: &Layout<'_>, backwards: bool) -> String {
     writer.finish(&counts.join(" UNION ALL "))
 }
 
-/// Erases by several rules of one table, of which some delete rows and some clear them. A statement changes a row once
-/// only, so what becomes of each is decided first: whatever a rule deletes goes, and of the others all is cleared that any
-/// rule clears. A row that somebody else has changed meanwhile (`x`) is left for the next time, and counts as `missed` if
-/// there would be no way to it.
+/// Adds the CTEs for several rules of one table, of which some clear columns or use joins. Returns
+/// the query for their row counts.
+///
+/// A statement can modify a row only once, so each row's outcome is determined first: the row is
+/// deleted if any rule deletes it, and otherwise every column that any matching rule clears is
+/// cleared. A row that was updated concurrently (its `xmin`, selected as `x`, differs) is left for
+/// the next attempt, and is counted in `missed` if a join found it.
 fn erase_together<'r>(
     writer: &mut Writer<'r>,
     places: &[usize],
@@ -450,7 +469,7 @@ fn erase_together<'r>(
         changed.push(format!("SELECT o, c FROM d{first}"));
         kept = format!(" AND NOT {goes}");
     }
-    // What is written into a column is the same by every rule.
+    // All rules of a table write the same value to a column.
     let mut clears: Vec<(&Clear, Vec<usize>)> = Vec::new();
     for (at, rule) in &rules {
         for clear in &rule.clears {
@@ -493,7 +512,8 @@ fn erase_together<'r>(
     )
 }
 
-/// Reads by all rules; returns the people of whom something is left, some maybe twice.
+/// Returns the statement that probes by all rules of the layout. It selects the batch positions of
+/// the subjects whose data remains, possibly with duplicates.
 #[must_use]
 pub fn probe(rules: &[Rule], layout: &Layout<'_>) -> String {
     let mut writer = Writer::new(rules, layout);

@@ -1,7 +1,9 @@
-//! Reading back, on the primary, that nothing is left; and which standbys show it.
+//! Verifies an erasure by reading back from the primary, and reports how many standbys have
+//! replayed it.
 //!
-//! Owns what a reading proves. Never: reads from a standby; takes a reading for proof that is older than the erasure, or
-//! of another database system; waits for a standby without a limit.
+//! A probe never reads from a standby. It counts as proof only if the server has the same system
+//! identifier as the one that ran the erasure, and a WAL position at or after the erasure's commit.
+//! The wait for standbys has a timeout.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -20,39 +22,43 @@ use crate::connector::{Answer, Presence, Residue, Subject};
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::Evidence;
 
-/// For how long a store's files may hold rows that no query finds: its instances see to it that vacuum and log are done
-/// with them long before.
+/// The days for which a store's files may still contain erased rows. Its instances vacuum the
+/// tables and recycle the WAL well within this time.
 const STORE_DAYS: u32 = 1;
-/// What a standby that is away may still hold, and for how long, unless the target says (residueDays): it serves
-/// nobody before it has replayed the erasure, but its files are there. By then, bring it back or delete its volume.
+/// The minimum residue period, in days, if a standby is offline or lagging or the store has
+/// retained volumes. Such a standby serves no queries before it has replayed the erasure, but its
+/// files still contain the data. Within this period, it must be brought back or its volume deleted.
 const AWAY_DAYS: u32 = 30;
-/// The same of another PostgreSQL whose target doesn't say (residueDays): when it vacuums, and how long it keeps log and
-/// backups, is assumed.
+/// The residue period, in days, for an external PostgreSQL server whose target does not set
+/// `residueDays`. Its vacuum schedule and its WAL and backup retention are unknown.
 const ASSUMED_DAYS: u32 = 30;
-/// What evidence says of backups while none is made: whoever is in them stays there.
+/// The evidence text while backups are suspended, during which existing backups do not expire.
 const RESTING: &str = "the data remains in the existing backups until the store resumes taking backups or the existing ones are deleted";
-/// How evidence names the place in the log.
+/// The evidence key for the WAL position after the erasure's commit.
 pub(super) const POSITION: &str = "position";
-/// How evidence names the database system.
+/// The evidence key for the server's system identifier.
 pub(super) const SYSTEM: &str = "system";
 
-/// Who answered a probe, and when.
+/// The result of probing a batch, and the state of the server at that time.
 struct Reading {
     system: String,
     position: u64,
     written: String,
     at: Timestamp,
-    /// Whether its commits wait for standbys.
+    /// Whether `synchronous_standby_names` is set.
     awaits_standbys: bool,
-    /// After how many days its backups can't bring back who is gone now; none: it has none that we know of.
+    /// The days after which no backup can restore data that is erased now. `None` if no backups are
+    /// known.
     backups_gone_after: Option<u32>,
-    /// None is made at present, and none goes.
+    /// Whether backups are suspended, so that none is taken and none expires.
     backups_rest: bool,
+    /// Whether data remains, for each batch position.
     still_there: Vec<bool>,
 }
 
 impl PostgreSql {
-    /// Standbys that there should be; none: it isn't a store, so nobody says.
+    /// Returns the number of standbys that a store should have, or `None` if the target is not a
+    /// store.
     fn standbys(&self) -> Option<usize> {
         match &self.source {
             Source::Store { database, .. } => Some(database.hosts.len().saturating_sub(1)),
@@ -60,7 +66,7 @@ impl PostgreSql {
         }
     }
 
-    /// Volumes of instances that the store has no more.
+    /// Returns the retained volumes of instances that were removed from the store.
     fn kept_volumes(&self) -> &[String] {
         match &self.source {
             Source::Store { database, .. } => &database.kept_volumes,
@@ -68,7 +74,7 @@ impl PostgreSql {
         }
     }
 
-    /// Reads on the primary whether something is left of these people.
+    /// Checks on the primary whether any data of the batch's subjects remains.
     async fn read(&self, connection: &Connection, people: &[Person<'_>]) -> Result<Reading, Fault> {
         let client = &connection.session.client;
         let begin =
@@ -126,8 +132,8 @@ impl PostgreSql {
         })
     }
 
-    /// How many standbys stream, and how many of them show what is written up to this position. Waits a little for
-    /// those that stream.
+    /// Returns how many standbys are streaming, and how many of them have replayed the WAL up to
+    /// `lsn`. Waits briefly for them to catch up.
     async fn followers(
         &self,
         connection: &Connection,
@@ -152,7 +158,8 @@ impl PostgreSql {
         }
     }
 
-    /// A reading, and who of the standbys shows what it saw.
+    /// Probes a batch. Also returns the standbys' replay progress, and the journal entries that are
+    /// not yet archived.
     async fn read_with_standbys(
         &self,
         connection: &Connection,
@@ -164,7 +171,8 @@ impl PostgreSql {
         let unnoted = self.unnoted(connection, of_these, reading.at).await?;
         let mut followers = None;
         if self.standbys().is_some() {
-            // The latest erasure's place; if it isn't known, where the log was when we read.
+            // Use the LSN of the latest erasure, or the LSN at the time of the probe if that of any
+            // erasure is unknown.
             let furthest = people
                 .iter()
                 .map(|person| erased.get(person.place).and_then(|e| text(e, POSITION)))
@@ -213,8 +221,8 @@ impl PostgreSql {
         Ok(finished(answers))
     }
 
-    /// No query finds them. Their bytes are in files of tables and of the log until PostgreSQL has used the place anew, so
-    /// it is never said that none is left.
+    /// Builds the result for a data subject that no query finds. Erased bytes remain in table files
+    /// and in the WAL until PostgreSQL reuses the space, so the result always has a residue period.
     fn absent(&self, reading: &Reading, followers: Option<(usize, usize)>) -> Presence {
         let mut evidence = serde_json::Map::new();
         evidence.insert("readAt".into(), json!(reading.at));
@@ -230,7 +238,7 @@ impl PostgreSql {
             );
             let kept = self.kept_volumes();
             if !kept.is_empty() {
-                // Nobody can say when they go.
+                // It is unknown when these volumes will be deleted.
                 evidence.insert("staysInVolumes".into(), json!(kept));
             }
             let own = if behind > 0 || !kept.is_empty() {
@@ -255,7 +263,7 @@ impl PostgreSql {
         let days = match reading.backups_gone_after {
             Some(backups) => {
                 if reading.backups_rest {
-                    // Nobody can say when they go.
+                    // It is unknown when these backups will expire.
                     evidence.insert("staysInBackups".into(), json!(RESTING));
                 } else {
                     evidence.insert("unreadableInBackupsAfterDays".into(), json!(backups));
@@ -272,7 +280,8 @@ impl PostgreSql {
 }
 
 impl Reading {
-    /// Whether this was read from what was erased from, after it was.
+    /// Checks that the probe read from the database system that ran the erasure, at or after the
+    /// erasure's commit.
     fn proves(&self, erased: Option<&Evidence>) -> Result<(), Failure> {
         let system = erased.and_then(|e| text(e, SYSTEM));
         if system.is_some_and(|s| s != self.system) {
@@ -297,7 +306,7 @@ fn text<'e>(evidence: &'e Evidence, name: &str) -> Option<&'e str> {
     evidence.0.get(name)?.as_str()
 }
 
-/// A place in the log, as a number.
+/// Parses an LSN from its text form, such as `1/A0`.
 fn position(text: &str) -> Option<u64> {
     let (high, low) = text.split_once('/')?;
     let (high, low) = (

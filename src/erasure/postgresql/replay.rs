@@ -23,10 +23,11 @@ pub struct ReplayableRules {
 }
 
 impl PostgreSql {
-    /// The rules without those that contradict the database's keys, and without those that depend on these.
+    /// Returns the rules that are safe to replay: all except those that contradict the database's
+    /// keys, and those that depend on such a rule.
     ///
-    /// # Errors
-    /// If the catalog cannot be read. Rules that are refused for another reason are returned, and fail when they run.
+    /// Fails if the catalog cannot be read. Rules that are invalid for another reason are returned,
+    /// and fail when they run.
     pub async fn replayable_rules(&self) -> Result<ReplayableRules, Failure> {
         let connection = self.connect("domicile-restore").await?;
         let doing = "read the definitions of the restored tables";

@@ -1,7 +1,8 @@
-//! What a target's rules come to, on the tables that are there.
+//! Resolves a target's rules against the catalog, and validates the tables, columns and privileges
+//! that they need.
 //!
-//! Owns which tables, columns and privileges are refused, with words. Pure.
-//! Never: lets a rule pass that could take rows of somebody else, or miss rows that nobody could see.
+//! A rule is rejected if it could erase rows of another data subject, or miss rows that the
+//! worker's role cannot see. Performs no I/O.
 
 use postgres_protocol::escape::escape_literal;
 
@@ -15,62 +16,60 @@ use crate::enums::check_enum_label;
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// What PostgreSQL cuts longer names to.
+/// The length in bytes to which PostgreSQL truncates names.
 const LONGEST_NAME: usize = 63;
 
-/// A rule, understood.
+/// A table rule that has been resolved against the catalog.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rule {
-    /// As the workflow names the table.
+    /// The table's name, as written in the workflow.
     pub name: String,
-    /// Its schema.
     pub schema: String,
-    /// Its name.
+    /// The table's name without its schema.
     pub table: String,
-    /// Its number in the catalogue.
+    /// The table's OID.
     pub oid: u32,
-    /// Whether it is a materialized view: it is read back like a table, and what it shows goes when it is refreshed.
+    /// Whether the table is a materialized view. A view is probed like a table, but its rows
+    /// disappear only when it is refreshed.
     pub is_view: bool,
-    /// All must match.
+    /// The columns of the rule's `where`. All must match.
     pub columns: Vec<Column>,
-    /// All must have the value that the workflow says.
+    /// The rule's `only` filters. All must match.
     pub only: Vec<Only>,
-    /// All must lead to a row that is the person's.
+    /// A row matches only if every join leads to a row of the data subject.
     pub follows: Vec<Follow>,
     /// The columns of foreign keys that must be NULL.
     pub unset_keys: Vec<Vec<String>>,
     /// A row is skipped while another data subject's row refers to it by one of these keys.
     pub referrers: Vec<Referrer>,
-    /// Whether the rows are other data subjects', from which the rule only removes a reference.
+    /// Whether the rows belong to other data subjects, and the rule only removes a reference from
+    /// them.
     pub clears_reference: bool,
-    /// To be cleared; none: rows are deleted.
+    /// The columns to clear. If empty, the rule deletes the rows.
     pub clears: Vec<Clear>,
 }
 
-/// A column that a rule matches.
+/// A column that a rule compares with an identifier.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Column {
-    /// Its name.
     pub name: String,
-    /// Name of the identifier that it must equal.
+    /// The name of the identifier that the column must match.
     pub identifier: String,
-    /// What is equal.
     pub comparing: Comparing,
 }
 
-/// A column that has the same value in all rows that a rule finds.
+/// An `only` filter: a constant value that a column must have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Only {
-    /// Its name.
     pub column: String,
-    /// The value, as SQL.
+    /// The value, as a SQL literal.
     value: String,
-    /// The operator by which it is the same; none: it is compared as a text.
+    /// The equality operator. If unset, the column is compared as text.
     equals: Option<String>,
 }
 
 impl Only {
-    /// The condition on a row of this name.
+    /// Returns the SQL condition for the table with the given alias.
     #[must_use]
     pub fn condition(&self, row: &str) -> String {
         let column = format!("{row}.{}", quote(&self.column));
@@ -84,10 +83,8 @@ impl Only {
     }
 }
 
-/// The rules of a target, in the order of the workflow.
-///
-/// # Errors
-/// If a table or column is missing, can't be erased from, or can't be seen whole.
+/// Resolves a target's rules, in workflow order. Fails if a table or column is missing, cannot be
+/// erased from, or is not fully visible to the worker's role.
 pub fn understand(rules: &[TableErasure], seen: &Catalogue) -> Result<Vec<Rule>, Failure> {
     let mut understood = Vec::with_capacity(rules.len());
     for (place, rule) in rules.iter().enumerate() {
@@ -102,7 +99,8 @@ pub fn understand(rules: &[TableErasure], seen: &Catalogue) -> Result<Vec<Rule>,
     Ok(understood)
 }
 
-/// What one rule writes into a column must not be what another takes for the person's.
+/// Rejects rules that write different values to the same column. Each rule would mistake the
+/// other's value for personal data.
 fn refuse_quarrels(rules: &[Rule]) -> Result<(), Failure> {
     for (at, rule) in rules.iter().enumerate() {
         let others = rules.iter().skip(at + 1).filter(|r| r.oid == rule.oid);
@@ -122,12 +120,12 @@ fn refuse_quarrels(rules: &[Rule]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What a person must mend.
+/// Returns an error that an administrator must resolve.
 pub fn refused(words: String) -> Failure {
     Failure::new(Reason::Refused, words)
 }
 
-/// What is said of a table that isn't there.
+/// Returns the error for a table that does not exist.
 pub fn missing(table: &str) -> Failure {
     let (schema, name) = split(table);
     Failure::new(
@@ -139,12 +137,13 @@ pub fn missing(table: &str) -> Failure {
     )
 }
 
-/// Whether rows of the table can be found and proven gone.
+/// Checks that the rule can find and erase rows of the table, and that a probe can verify the
+/// erasure.
 fn check_table(rule: &TableErasure, table: &Table) -> Result<(), Failure> {
     let name = &rule.table;
     let (schema, short) = split(name);
     if schema.len() > LONGEST_NAME || short.len() > LONGEST_NAME {
-        // The catalogue was asked for the name cut off, which may be another table.
+        // The catalog lookup truncated the name, and so may have found a different table.
         return Err(missing(name));
     }
     match table.kind.as_str() {
@@ -193,7 +192,8 @@ fn check_table(rule: &TableErasure, table: &Table) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A column that must be there and readable.
+/// Returns a column's definition. Fails if the column does not exist or the worker's role cannot
+/// read it.
 pub fn readable<'t>(name: &str, table: &'t Table, column: &str) -> Result<&'t ColumnType, Failure> {
     let facts = table.columns.get(column).ok_or_else(|| {
         Failure::new(
@@ -211,7 +211,8 @@ pub fn readable<'t>(name: &str, table: &'t Table, column: &str) -> Result<&'t Co
     )))
 }
 
-/// An index on texts may lead past them if it was made by another order.
+/// Rejects a text column whose collation version has changed, because an index that was built in
+/// the old sort order can miss rows.
 fn refuse_resorted(name: &str, column: &str, facts: &ColumnType) -> Result<(), Failure> {
     let is_text = Kind::of(&facts.type_schema, &facts.type_name).is_some_and(|kind| kind.is_text());
     if !is_text || !facts.resorted {
@@ -285,9 +286,10 @@ fn understand_one(rule: &TableErasure, table: &Table) -> Result<Rule, Failure> {
     })
 }
 
-/// What `only` says of a column. None: the column can't have such a value.
+/// Builds the `only` filter for a column. Returns `None` if the value is not valid for the column's
+/// type.
 fn only(facts: &ColumnType, column: &str, value: &str) -> Option<Only> {
-    // Whatever has a text of its own, such as an enum, is compared by that.
+    // Any other type, such as an enum, is compared by its text representation.
     let kind = Kind::of(&facts.type_schema, &facts.type_name);
     let (value, ty) = match &kind {
         Some(Kind::Integer) => (Kind::Integer.written(value)?, "int8"),

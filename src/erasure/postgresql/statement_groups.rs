@@ -1,8 +1,9 @@
-//! Splits the rules of many tenants into several statements of one transaction. Pure.
+//! Splits the rules of many tenants into several statements of one transaction.
 //!
-//! PostgreSQL's planning time grows with the square of a statement's tables, and its parser runs out of stack at a few thousand. One
-//! statement is needed only where tables depend on each other, so schemas are never split, and a schema that another one follows or
-//! refers to is changed last.
+//! PostgreSQL's planning time is quadratic in the number of a statement's tables, and its parser
+//! runs out of stack at a few thousand. A single statement is needed only where tables depend on
+//! each other, so schemas are never split, and a schema that another one follows or refers to is
+//! changed last.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -13,7 +14,8 @@ use domicile_api::rights_targets::TableErasure;
 /// A target declares at most this many rules, so only expanded ones are split.
 const MAX_RULES_PER_STATEMENT: usize = 64;
 
-/// The indexes of the rules of each statement, in the order of execution. `listed` and `rules` correspond by index.
+/// Returns the rule indexes of each statement, in execution order. `listed` and `rules` correspond
+/// by index.
 pub fn statement_groups(listed: &[TableErasure], rules: &[Rule], keys: &[Key]) -> Vec<Vec<usize>> {
     if rules.len() <= MAX_RULES_PER_STATEMENT {
         return vec![(0..rules.len()).collect()];
@@ -41,7 +43,7 @@ pub fn statement_groups(listed: &[TableErasure], rules: &[Rule], keys: &[Key]) -
     groups
 }
 
-/// The schemas on which a listed table of another schema depends.
+/// Returns the schemas on which a listed table of another schema depends.
 fn shared_schemas(listed: &[TableErasure], rules: &[Rule], keys: &[Key]) -> BTreeSet<String> {
     let schemas: HashMap<u32, &String> =
         rules.iter().map(|rule| (rule.oid, &rule.schema)).collect();

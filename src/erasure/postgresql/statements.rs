@@ -1,20 +1,24 @@
-//! What is said around an erasure and a reading: how they begin and end, and where the server's log is.
+//! The SQL that starts and ends the connector's transactions, and that reads the server's WAL and
+//! replication state.
 //!
-//! Owns their text; [`super::queries`] has what erases and reads. Everything that isn't the target's own is named with its
-//! schema: the search path stays the target's, since its triggers may rely on it. Pure.
+//! The statements on the target's own tables are in [`super::queries`]. All other objects are
+//! schema-qualified, because the search path is left unchanged for the target's triggers, which may
+//! rely on it.
 
-/// A name, in quotes: taken literally, upper and lower case included.
+/// Quotes a SQL identifier, so that it is taken literally and case-sensitively.
 #[must_use]
 pub fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// How an erasure begins. `lock` and `statement` are milliseconds.
+/// Returns the SQL that starts an erasure transaction.
 ///
-/// `row_security = off` turns rows that a policy would hide into an error: a DELETE that doesn't see them would succeed.
-/// A commit is waited for until standbys show it (if the server has synchronous ones).
-/// `random_page_cost` is that of a disk without moving parts: by default, 256 people would be looked for in the whole of a table that has
-/// an index for them.
+/// - `row_security = off` raises an error if a policy would hide rows. A `DELETE` that cannot see
+///   them would otherwise succeed.
+/// - `remote_apply` makes the commit wait until the synchronous standbys, if there are any, have
+///   replayed it.
+/// - `random_page_cost` is set for SSDs. With the default, a batch of 256 subjects would scan the
+///   whole table despite an index.
 #[must_use]
 pub fn begin(lock: u128, statement: u128) -> String {
     format!(
@@ -31,7 +35,7 @@ pub fn begin(lock: u128, statement: u128) -> String {
 /// subjects of a shared row would otherwise both keep it. A row lock would need the UPDATE privilege.
 pub const LOCK_SHARED_ROWS: &str = "SELECT pg_catalog.pg_advisory_xact_lock(1685024105, 1)";
 
-/// How a reading begins.
+/// Returns the SQL that starts a read-only transaction for a probe or a coverage scan.
 #[must_use]
 pub fn begin_reading(lock: u128, statement: u128) -> String {
     format!(
@@ -42,8 +46,11 @@ pub fn begin_reading(lock: u128, statement: u128) -> String {
     )
 }
 
-/// How an export begins: it sees all tables as they were at one moment, and is one process of the server, so that the pieces
-/// of a row stay together. Whatever the database prefers, times are told in ISO form and UTC, and no digit is left out.
+/// Returns the SQL that starts an export transaction.
+///
+/// The transaction reads all tables from one snapshot. Parallel query is disabled, so that the
+/// chunks of a row stay together. Regardless of the database's settings, times are formatted as ISO
+/// 8601 in UTC, and floating-point numbers keep all digits.
 #[must_use]
 pub fn begin_export(lock: u128, statement: u128) -> String {
     format!(
@@ -56,38 +63,46 @@ pub fn begin_export(lock: u128, statement: u128) -> String {
     )
 }
 
-/// Ends an erasure. Without a limit of the server's: a limit that strikes while a commit waits for standbys makes it
-/// return as if they had it. The time is watched on this side.
+/// Commits an erasure with `statement_timeout` disabled. If that timeout fired during the wait for
+/// synchronous replication, the commit would return as if the standbys had confirmed it. The client
+/// enforces the timeout instead.
 pub const COMMIT: &str = "SET LOCAL statement_timeout = 0; COMMIT";
 
-/// Makes every erasure write something, so that its commit waits for the standbys even if no row was left: the rows may
-/// have gone by an earlier commit that nobody saw arrive there. Returns the transaction's number, and for
-/// whom it is to be noted who is erased: a store with backups says so.
+/// The initial query of an erasure. Returns the transaction ID, and the public key for journal
+/// entries if the store has backups.
+///
+/// It also writes a WAL record, so that the commit waits for the standbys even if no row is
+/// changed. The rows may have been erased by an earlier commit whose replication was never
+/// confirmed.
 pub const MARK: &str = "SELECT pg_catalog.pg_current_xact_id()::pg_catalog.text, \
      pg_catalog.current_setting('domicile.sealed_for', true) FROM pg_catalog.pg_logical_emit_message(true, 'domicile', '')";
 
-/// Notes who is erased, so that a restore of an older backup erases them again.
+/// Inserts an erasure journal entry, from which the restore of an older backup replays the erasure.
 pub const NOTE: &str = "INSERT INTO domicile.erased (id, sealed) VALUES ($1, $2)";
 
-/// Which of these notes isn't where the backups are. None is waited for without backups, or while nothing may be written there.
+/// Selects those of the given journal entries that are not yet archived. Selects none if the store
+/// has no backups or they are suspended.
 pub const UNNOTED: &str = "SELECT e.id FROM domicile.erased AS e \
      WHERE e.id OPERATOR(pg_catalog.=) ANY ($1) AND e.object IS NULL \
      AND pg_catalog.current_setting('domicile.sealed_for', true) OPERATOR(pg_catalog.<>) '' \
      AND COALESCE(pg_catalog.current_setting('domicile.backups_rest', true), '') OPERATOR(pg_catalog.=) ''";
 
-/// What a reading asks instead.
+/// The initial query of a read-only transaction, which does nothing.
 pub const NO_MARK: &str = "SELECT ''::pg_catalog.text";
 
-/// What an export asks: whether a standby answers.
+/// The initial query of an export. Returns whether the server is a standby.
 pub const IS_STANDBY: &str = "SELECT pg_catalog.pg_is_in_recovery()::pg_catalog.text";
 
-/// What became of the transaction, and where the log is now.
+/// Selects whether a transaction has committed, the WAL flush LSN, the system identifier and the
+/// current time.
 pub const COMMITTED: &str = "SELECT pg_catalog.pg_xact_status($1::pg_catalog.text::pg_catalog.xid8) = 'committed', \
      pg_catalog.pg_current_wal_flush_lsn()::pg_catalog.text, s.system_identifier::pg_catalog.text, \
      pg_catalog.clock_timestamp() FROM pg_catalog.pg_control_system() AS s";
 
-/// Which server answers a probe, how far it is, whether its commits wait for standbys, after how many days no backup of it brings
-/// anybody back who is erased now, and whether its backups are off: a store with backups says so.
+/// Selects the server state for a probe: whether it is a standby, its WAL flush LSN, its system
+/// identifier, the current time, and whether it has synchronous standbys. For a store with backups,
+/// also selects the days after which no backup can restore data that is erased now, and whether
+/// backups are suspended.
 pub const WHERE: &str = "SELECT pg_catalog.pg_is_in_recovery(), \
      CASE WHEN pg_catalog.pg_is_in_recovery() THEN NULL ELSE pg_catalog.pg_current_wal_flush_lsn()::pg_catalog.text END, \
      s.system_identifier::pg_catalog.text, pg_catalog.clock_timestamp(), \
@@ -96,7 +111,8 @@ pub const WHERE: &str = "SELECT pg_catalog.pg_is_in_recovery(), \
      COALESCE(pg_catalog.current_setting('domicile.backups_rest', true), '') OPERATOR(pg_catalog.<>) '' \
      FROM pg_catalog.pg_control_system() AS s";
 
-/// How many standbys stream, and how many show what was written up to a position. The store's instance manager makes
-/// the function: the view beneath shows only part of itself to an ordinary role.
+/// Selects how many standbys are streaming, and how many have replayed up to an LSN. The store's
+/// instance manager creates the function, because the underlying view hides some of its columns
+/// from unprivileged roles.
 pub const REPLAYED: &str =
     "SELECT standbys, replayed FROM domicile.replayed($1::pg_catalog.text::pg_catalog.pg_lsn)";

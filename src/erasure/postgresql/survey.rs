@@ -1,9 +1,12 @@
-//! A look at a target's rules: what they leave out, and what will fail, before anybody's deadline runs.
+//! Runs the PostgreSQL coverage scan, which finds data that a target's rules omit and rules that
+//! will fail, before a request depends on them.
 //!
-//! Owns the questions to the catalogue, as the worker's role. What the answers mean is decided in [`findings`], without I/O;
-//! [`last_survey`] has what erasures need of the last one. It reads names of objects and numbers, and asks the statistics for values that
-//! the workflow itself names, in one transaction that changes nothing.
-//! Never: reads a row of the application's, or calls anything that it made; waits without a limit.
+//! This module queries the catalog as the worker's role, in one read-only transaction with a
+//! timeout. The `findings` module evaluates the results without I/O, and [`cache`] keeps what
+//! erasures and probes need from the last scan.
+//!
+//! The scan reads object names and counts, and looks up the values of `only` filters in the planner
+//! statistics. It never reads the application's rows or calls its functions.
 
 mod findings;
 mod last_survey;
@@ -40,11 +43,11 @@ use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Finding, Weight};
 
 const DOING: &str = "run the coverage scan";
-/// How deep calls of functions are followed.
+/// How many levels of function calls are followed from a trigger.
 const CALLS: usize = 4;
-/// What looking for copies among all tables may take, as a part of what any answer may.
+/// The search for look-alike tables may take the response timeout divided by this.
 const SEARCH: u32 = 5;
-/// Names that say nothing of what a column identifies.
+/// Column names that are too generic to indicate an identifier.
 const COMMON: [&str; 10] = [
     "id", "name", "key", "code", "number", "type", "value", "uuid", "guid", "status",
 ];
@@ -56,7 +59,7 @@ impl PostgreSql {
             limit_within(self.limits.answer),
         );
         let mut all = Vec::new();
-        // What every erasure would be refused for.
+        // Report an error that would fail every erasure as a finding.
         match self.begin(connection, &begin, statements::NO_MARK).await {
             Ok(begun) => {
                 all.extend(self.missing_indexes(connection, &begun.rules).await?);
@@ -111,10 +114,10 @@ impl PostgreSql {
         rows.await?.iter().map(read).collect()
     }
 
-    /// Reads everything, in the transaction that has begun.
+    /// Reads all inputs of the scan in the open transaction, and then commits it.
     async fn read_catalogue(&self, connection: &Connection) -> Result<(TablesSeen, Search), Fault> {
         let client = &connection.session.client;
-        // Where the role looks for names, before it is changed for our own queries.
+        // Read the role's search path before it is changed for the catalog queries.
         let path = "SELECT unnest(pg_catalog.current_schemas(false))::pg_catalog.text AS name";
         let path = self.ask::<seen::Name>(connection, path, &[]);
         let ours = client.batch_execute("SET LOCAL search_path = pg_catalog, pg_temp");
@@ -193,7 +196,8 @@ impl PostgreSql {
         Ok((seen, search))
     }
 
-    /// The findings that follow from foreign keys alone. None while a rule's table is missing.
+    /// Returns the findings that follow from foreign keys alone. Returns none while a rule's table
+    /// is missing.
     async fn coverage(
         &self,
         connection: &Connection,
@@ -224,7 +228,7 @@ impl PostgreSql {
         Ok(coverage::findings(&graph, &columns))
     }
 
-    /// Which values of `only` no row seems to have.
+    /// Returns the `only` filters whose value no row has, according to the planner statistics.
     async fn unseen(&self, connection: &Connection) -> Result<Vec<Unseen>, Fault> {
         let mut of: [Vec<String>; 4] = Default::default();
         for rule in &self.rules {
@@ -249,7 +253,7 @@ impl PostgreSql {
         self.ask(connection, queries::UNSEEN, &of).await
     }
 
-    /// Tables that rows are deleted from.
+    /// Returns the OIDs of the tables from which a rule deletes rows.
     fn emptied(&self, listed: &[Listed]) -> Vec<u32> {
         let deletes = |l: &&Listed| {
             let rule = self.rules.get(l.rule);
@@ -258,7 +262,8 @@ impl PostgreSql {
         listed.iter().filter(deletes).map(|l| l.oid).collect()
     }
 
-    /// What triggers call, and the tables that they may mean.
+    /// Reads the functions that triggers call, directly or indirectly, and the tables that those
+    /// functions may refer to.
     async fn read_functions(
         &self,
         connection: &Connection,
@@ -299,7 +304,9 @@ impl PostgreSql {
         Ok(())
     }
 
-    /// Looks for copies among all tables of the database, of which there may be very many: in a short time, or not at all.
+    /// Searches all tables of the database for possible copies of the listed ones. There may be
+    /// very many tables, so the search has a short timeout, after which it returns an empty result
+    /// marked as timed out.
     async fn search(
         &self,
         connection: &Connection,
@@ -343,7 +350,8 @@ impl PostgreSql {
         }
     }
 
-    /// Names of identifiers, and of the columns that hold them, in small letters and without what separates words.
+    /// Returns the normalized names of the identifiers and of the columns that hold them, except
+    /// for short and generic names.
     fn telling_names(&self) -> Vec<String> {
         let columns = self.rules.iter().flat_map(|r| &r.columns);
         let names = columns.flat_map(|(column, identifier)| [column, identifier]);

@@ -9,10 +9,11 @@ use super::fault::Fault;
 use crate::export::TableColumns;
 use domicile_ledger::failure::Failure;
 
-/// Parameters: the schemas and tables of the rules, whether each rule deletes rows, and further table names.
+/// Selects the columns of the exported tables. Parameters: the schemas and tables of the rules,
+/// whether each rule deletes rows, and additional table names.
 ///
-/// A partition counts only if a rule lists it: its rows are otherwise exported under the parent's name, so a `withhold` entry
-/// with the partition's name would match nothing.
+/// A partition counts only if a rule lists it: its rows are otherwise exported under the parent's
+/// name, so a `withhold` entry with the partition's name would match nothing.
 const TABLE_COLUMNS_SQL: &str = "WITH RECURSIVE reached(oid, deletes) AS ( \
        SELECT c.oid, r.deletes \
        FROM ROWS FROM (pg_catalog.unnest($1), pg_catalog.unnest($2), pg_catalog.unnest($3)) AS r(s, t, deletes) \

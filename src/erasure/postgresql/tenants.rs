@@ -1,6 +1,7 @@
 //! Resolves schema patterns against the catalog.
 //!
-//! Every erasure, read-back and export does this again. Nothing is cached, so a proof covers each tenant that existed when it was read.
+//! Every erasure, probe and export resolves them again. Nothing is cached, so a proof covers each
+//! tenant that existed at the time of the probe.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,17 +21,19 @@ use domicile_ledger::model::Evidence;
 
 const ACTION: &str = "list the tenant schemas";
 
-/// Each schema that stores rows, with those of its tables that are named in `$1`. The catalog shows them without any privilege.
+/// Selects each schema that stores rows, with those of its tables that are named in `$1`. Requires
+/// no privileges.
 const SCHEMAS_SQL: &str = "SELECT s.nspname::pg_catalog.text, pg_catalog.array_agg(c.relname::pg_catalog.text) \
        FILTER (WHERE c.relname OPERATOR(pg_catalog.=) ANY ($1::pg_catalog.name[])) \
      FROM pg_catalog.pg_class AS c JOIN pg_catalog.pg_namespace AS s ON s.oid OPERATOR(pg_catalog.=) c.relnamespace \
      WHERE c.relkind OPERATOR(pg_catalog.=) ANY ('{r,p,m,f}') GROUP BY s.nspname";
 
-/// The columns (`$1` to `$3`: schemas, tables, columns) that a tenant numbers by itself: `serial` and identity columns, and foreign
-/// keys to one in the same schema. Returns their positions, counted from 1.
+/// Selects the 1-based positions of the given columns (`$1` to `$3`: schemas, tables, columns)
+/// whose values come from a per-tenant sequence: `serial` and identity columns, and foreign keys to
+/// such a column in the same schema.
 ///
-/// Each step is a subquery of its own, so that it uses the catalog's unique index. Right after many tenants were created, the
-/// statistics are stale and a join would be planned as repeated scans.
+/// Each step is a separate subquery, so that it uses the catalog's unique index. Right after many
+/// tenants were created, the statistics are stale and a join would be planned as repeated scans.
 const LOCALLY_NUMBERED_SQL: &str = "SELECT w.n \
      FROM ROWS FROM (pg_catalog.unnest($1), pg_catalog.unnest($2), pg_catalog.unnest($3)) WITH ORDINALITY AS w(s, t, c, n), \
      LATERAL (SELECT oid FROM pg_catalog.pg_namespace WHERE nspname OPERATOR(pg_catalog.=) w.s::pg_catalog.name OFFSET 0) AS s, \
@@ -50,7 +53,8 @@ impl PostgreSql {
         self.rules.iter().any(has_pattern)
     }
 
-    /// The rules for the tenants that exist now. Returns `None`, without a query, if no rule has a pattern.
+    /// Returns the rules for the tenants that currently exist. Returns `None`, without a query, if
+    /// no rule has a pattern.
     pub(super) async fn expand(&self, connection: &Connection) -> Result<Option<Expansion>, Fault> {
         if !self.has_patterns() {
             return Ok(None);
@@ -68,7 +72,8 @@ impl PostgreSql {
         Ok(Some(expansion))
     }
 
-    /// A connector with the expanded rules, for the checks that read the catalog. It shares this one's last coverage scan.
+    /// Returns a connector with the expanded rules, for the checks that read the catalog. It shares
+    /// this connector's coverage scan cache.
     pub(super) async fn expanded(&self, connection: &Connection) -> Result<Option<Self>, Fault> {
         let expansion = self.expand(connection).await?;
         Ok(expansion.map(|expansion| Self {
@@ -101,7 +106,8 @@ impl PostgreSql {
         schemas.map_err(|e| Fault::of(&e, ACTION))
     }
 
-    /// Customer 12 of one tenant is not customer 12 of another, so a rule that matches only such numbers would erase both.
+    /// Rejects a rule that matches only columns with per-tenant sequences. Customer 12 of one
+    /// tenant is not customer 12 of another, so the rule would erase both.
     async fn refuse_local_numbers(
         &self,
         connection: &Connection,
@@ -164,7 +170,8 @@ impl PostgreSql {
         rules
     }
 
-    /// Keeps an export's evidence short. Exports use the real table names, because `withhold` is matched against them.
+    /// Removes the tables without rows from an export's evidence, to keep it short. Exports use the
+    /// real table names rather than the declared ones, because `withhold` is matched against them.
     pub(super) fn without_empty_tenants(&self, mut evidence: Evidence) -> Evidence {
         if self.has_patterns()
             && let Some(serde_json::Value::Object(counts)) = evidence.0.get_mut("rows")

@@ -1,10 +1,12 @@
-//! Identifiers as values of columns.
+//! Defines the column types that can be matched with an identifier, and converts identifiers to
+//! those types.
 //!
-//! Owns which types of columns can be matched with an identifier, and what an identifier is in a column of a type. An
-//! identifier is text; the column is never cast (that would leave its index unused), so the identifier becomes the
-//! column's type, by whatever spelling PostgreSQL reads as the same value: ` 012` is the number 12. In a column of text
-//! it is another one. What can't be of the type matches no row.
-//! Never: shows a value; parameters of queries have a `Debug` of their own, since the driver logs them.
+//! Identifiers are strings. The column is never cast, because that would prevent the use of its
+//! index. The identifier is converted to the column's type instead, from any spelling that
+//! PostgreSQL reads as the same value: ` 012` is 12 in a numeric column, but a different value in a
+//! text column. An identifier that is not valid for the type matches no row.
+//!
+//! The driver logs query parameters, so their `Debug` output is redacted.
 
 use bytes::BytesMut;
 use std::error::Error;
@@ -15,25 +17,23 @@ use uuid::Uuid;
 use crate::written::{numeric, uuid};
 use domicile_ledger::spelling::trim;
 
-/// Types of columns.
+/// A column type that can be matched with an identifier.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// smallint, integer, bigint.
+    /// `smallint`, `integer` or `bigint`.
     Integer,
-    /// numeric.
     Numeric,
-    /// uuid.
     Uuid,
-    /// text, varchar.
+    /// `text` or `varchar`.
     Text,
-    /// character(n), which doesn't count blanks at the end.
+    /// `character(n)`, which ignores trailing spaces.
     Padded,
-    /// citext, with the schema that the extension is in.
+    /// `citext`, with the schema in which the extension is installed.
     CaseInsensitive(String),
 }
 
 impl Kind {
-    /// Of a type by its schema and name (a domain's base type).
+    /// Looks up a type by schema and name. For a domain, pass its base type.
     #[must_use]
     pub fn of(schema: &str, name: &str) -> Option<Self> {
         match (schema, name) {
@@ -47,30 +47,30 @@ impl Kind {
         }
     }
 
-    /// Whether it holds texts.
     #[must_use]
     pub fn is_text(&self) -> bool {
         matches!(self, Self::Text | Self::Padded | Self::CaseInsensitive(_))
     }
 
-    /// The identifier as the type itself writes the value; none: no column of the type can hold it.
+    /// Returns the identifier in the type's canonical form, or `None` if the type cannot represent
+    /// it.
     #[must_use]
     pub fn written(&self, identifier: &str) -> Option<String> {
         match self {
             Self::Integer => trim(identifier).parse::<i64>().ok().map(|n| n.to_string()),
             Self::Numeric => numeric(trim(identifier)),
             Self::Uuid => uuid(trim(identifier)).map(|u| u.to_string()),
-            // PostgreSQL's text has no NUL.
+            // PostgreSQL text cannot contain NUL.
             Self::Text | Self::CaseInsensitive(_) => {
                 (!identifier.contains('\0')).then(|| identifier.to_owned())
             }
-            // 'a ' would match the 'a' of somebody else.
+            // 'a ' would match another data subject's 'a'.
             Self::Padded => (!identifier.contains('\0') && !identifier.ends_with(' '))
                 .then(|| identifier.to_owned()),
         }
     }
 
-    /// Identifiers as the type writes them, as one parameter, and that parameter's type.
+    /// Converts canonical values to one array parameter, and returns it with its PostgreSQL type.
     #[must_use]
     pub fn parameter(&self, written: Vec<String>) -> (Hidden, Type) {
         match self {
@@ -88,7 +88,7 @@ impl Kind {
         }
     }
 
-    /// What turns the parameter into the column's type.
+    /// Returns the SQL cast from the parameter to an array of this type.
     #[must_use]
     pub fn cast(&self) -> String {
         match self {
@@ -106,7 +106,8 @@ impl Kind {
         }
     }
 
-    /// The type's own `=`, whatever the search path says.
+    /// Returns the type's equality operator, qualified so that it does not depend on the search
+    /// path.
     #[must_use]
     pub fn equals(&self) -> String {
         match self {
@@ -118,15 +119,13 @@ impl Kind {
     }
 }
 
-/// A parameter whose values no log shows.
+/// An array parameter whose `Debug` output omits the values, so that they are never logged.
 pub enum Hidden {
-    /// Places of people in their batch.
+    /// The data subjects' positions in their batch.
     Numbers(Vec<i32>),
-    /// For integers.
     Integers(Vec<i64>),
-    /// For UUIDs.
     Uuids(Vec<Uuid>),
-    /// For everything else.
+    /// Values of all other types, which the statement casts from text.
     Texts(Vec<String>),
 }
 
@@ -269,7 +268,7 @@ mod tests {
         fn every_identifier_held_becomes_a_value(text in "[-+0-9a-f. ]{0,40}|\\PC{0,20}") {
             for kind in [Kind::Integer, Kind::Uuid, Kind::Text, Kind::Numeric, Kind::Padded] {
                 if let Some(written) = kind.written(&text) {
-                    // What is written so is itself.
+                    // Canonicalization is idempotent.
                     prop_assert_eq!(kind.written(&written), Some(written.clone()));
                     let (hidden, _) = kind.parameter(vec![written]);
                     let count = match &hidden {

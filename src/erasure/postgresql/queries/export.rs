@@ -1,50 +1,51 @@
-//! The statements that hand on what the rules find of a person.
+//! Generates the SQL statements that export a data subject's rows.
 //!
-//! Owns which rows are whole ones, and how a row comes in pieces that fit into memory. Pure.
-//! Never: shows of somebody else's row more than what refers to the person.
+//! Large values are returned in chunks, so that memory use is bounded. For a row of another data
+//! subject, only the columns that refer to the requesting subject are exported.
 
 use super::{IS, Layout, Writer, table};
 use crate::plain::PIECE;
 use crate::postgresql::rules::Rule;
 use crate::postgresql::statements::quote;
 
-/// So much of a row comes as one record, shared out among its columns. What is longer comes in pieces.
+/// The maximum size in bytes of a row's inline values, divided evenly among its columns. Larger
+/// values are returned in chunks.
 const ROW: usize = 4 << 20;
 
-/// Rows of a table that are handed on alike.
+/// The rules of one table whose rows are exported with the same columns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// Places of the rules that find them.
+    /// Indexes of the rules that find the rows.
     pub rules: Vec<usize>,
-    /// Of the rules whose rows are handed on with another part.
+    /// Indexes of the rules whose rows are excluded, because another group exports them in full.
     without: Vec<usize>,
-    /// Only these columns; none: all of them.
+    /// The columns to export, or all columns if unset.
     pub only: Option<Vec<String>>,
 }
 
-/// A column of a row that is handed on.
+/// A column to export.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Handed {
-    /// Its name.
     pub name: String,
-    /// What it may hold.
     pub size: Size,
 }
 
-/// What a column may hold.
+/// How a column's values are encoded in an export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Size {
-    /// A few bytes.
+    /// A fixed-length type, which is always inline.
     Small,
-    /// Something that has a text of any length.
+    /// A variable-length type, which is chunked in its text form if it is large.
     Text,
-    /// The same, with digits after a point that count although they are zeros.
+    /// Like `Text`, but a value with a fractional part becomes a string, to preserve trailing
+    /// zeros.
     Number,
-    /// Bytes.
+    /// `bytea`, which is Base64-encoded inline or chunked as raw bytes.
     Bytes,
 }
 
-/// What to hand on, table by table: each row once, whichever rules find it.
+/// Groups the rules by table and exported columns, so that a row is exported once even if several
+/// rules find it.
 #[must_use]
 pub fn parts(rules: &[Rule]) -> Vec<Part> {
     let mut parts: Vec<Part> = Vec::new();
@@ -73,8 +74,11 @@ pub fn parts(rules: &[Rule]) -> Vec<Part> {
     parts
 }
 
-/// Reads the rows of a part. Of each first come the pieces of its long values, with the number of their column, counted from 1,
-/// and then under 0 the row itself as JSON, where those are null.
+/// Returns the statement that reads the rows of a group.
+///
+/// For each row, the statement first returns the chunks of its large values, tagged with their
+/// 1-based column number. It then returns the row itself as JSON, tagged with 0, in which those
+/// values are null.
 #[must_use]
 pub fn export(rules: &[Rule], layout: &Layout<'_>, part: &Part, columns: &[Handed]) -> String {
     let mut writer = Writer::new(rules, layout);
@@ -95,7 +99,7 @@ pub fn export(rules: &[Rule], layout: &Layout<'_>, part: &Part, columns: &[Hande
             }
             Size::Text | Size::Number => (
                 match column.size {
-                    // As a text, since who reads JSON would make 19.9 of 19.90.
+                    // Export as a string, because JSON parsers would turn 19.90 into 19.9.
                     Size::Number => format!(
                         "CASE WHEN pg_catalog.scale(t.{name}) OPERATOR(pg_catalog.>) 0 \
                          THEN pg_catalog.to_json(t.{name}::pg_catalog.text) ELSE pg_catalog.to_json(t.{name}) END"
@@ -111,7 +115,7 @@ pub fn export(rules: &[Rule], layout: &Layout<'_>, part: &Part, columns: &[Hande
                      pg_catalog.translate(pg_catalog.encode(t.{name}, 'base64'), E'\\n', ''))"
                 ),
                 format!("pg_catalog.octet_length(t.{name})"),
-                // Unpacked once, not for each piece.
+                // The concatenation detoasts the value once, rather than for each chunk.
                 format!("t.{name} OPERATOR(pg_catalog.||) ''::pg_catalog.bytea"),
             ),
         };
@@ -201,7 +205,8 @@ mod tests {
         let sql = export(&rules, &layout, &parts[0], &columns);
         assert_eq!(parts.len(), 1);
         assert_eq!(sql.matches(" UNION ").count(), 1, "{sql}");
-        // Also what is cleared already: the row is still the person's.
+        // Rows that are already cleared are exported too, because they still belong to the data
+        // subject.
         assert!(!sql.contains("IS NOT NULL"), "{sql}");
         assert!(sql.contains("(SELECT t.\"o\"\"k\") AS r"), "{sql}");
     }

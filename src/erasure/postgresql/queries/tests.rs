@@ -1,4 +1,5 @@
-//! The text of the statements. That PostgreSQL does what they mean is shown in tests/rights/connectors.
+//! Tests the text of the generated statements. The tests in `tests/rights/connectors` run them
+//! against PostgreSQL.
 
 use super::super::comparing::Comparing;
 use super::super::following::Link;
@@ -99,7 +100,7 @@ fn rows_that_belong_to_others_are_found_by_them() {
     }];
     let rules = [parent, child];
     let sql = erase(&rules, &Layout::new(&rules), false);
-    // Whether the parent was cleared before has no part in whose it is.
+    // The parent row is selected even if it has already been cleared.
     assert!(
         sql.contains(
             "f0 AS (SELECT s.n AS n, t.\"id\" AS k0 FROM \"shop\".\"t1\" AS t, \

@@ -1,4 +1,4 @@
-//! What is refused, and with which words.
+//! Tests which rules are rejected, and the error messages.
 
 use super::super::catalogue::Key;
 use super::*;
@@ -13,7 +13,7 @@ fn rule(table: &str, column: &str, clear: &[&str]) -> TableErasure {
     }
 }
 
-/// Rows that belong to those of another table.
+/// Returns a rule that follows `columns` to another table.
 fn following(table: &str, columns: &[&str], followed: &str) -> TableErasure {
     let follow = columns
         .iter()
@@ -61,7 +61,7 @@ fn plan(change: impl FnOnce(&mut Table), rule: TableErasure) -> Result<Vec<Rule>
     understand(&[rule], &seen)
 }
 
-/// What must be refused, with these words among others.
+/// Asserts that the rule is rejected with this reason, and with a message that contains `message`.
 fn refuses(change: impl FnOnce(&mut Table), rule: TableErasure, reason: Reason, words: &str) {
     let failure = plan(change, rule).unwrap_err();
     assert_eq!(failure.reason, reason, "{failure}");
@@ -178,7 +178,7 @@ fn a_number_is_compared_by_its_value() {
     );
 }
 
-/// Tables 1, 2, … at their places, with these keys.
+/// Resolves the rules against tables with the OIDs 1, 2, … in rule order, and these keys.
 fn plan_all(rules: &[TableErasure], keys: &[Key]) -> Result<Vec<Rule>, Failure> {
     let tables = (0..rules.len()).map(|n| (n, table(u32::try_from(n).unwrap() + 1)));
     let seen = Catalogue {
@@ -241,7 +241,7 @@ fn a_column_that_refers_elsewhere_leads_to_nobody_else() {
             .contains("ticket.parent refers to booking, not to client"),
         "{failure}"
     );
-    // A key of two columns, to a table whose primary key is one of them.
+    // A composite foreign key to a table whose primary key is one of its two columns.
     let both = key(
         3,
         &["tenant", "parent"],
@@ -273,12 +273,12 @@ fn rows_that_only_let_go_of_a_person_lead_nowhere() {
     let understood = understand(&rules, &seen).unwrap();
     assert_eq!(understood[1].follows[0].rules, [0]);
     assert_eq!(understood[2].follows[0].rules, [0]);
-    // What an identifier finds is the person's, whatever is cleared there.
+    // Rows that an identifier finds belong to the data subject, whichever columns the rule clears.
     let rules = [rule("letter", "tenant", &["tenant"]), answers.clone(), page];
     let understood = understand(&rules, &seen).unwrap();
     assert_eq!(understood[1].follows[0].rules, [0]);
     assert_eq!(understood[2].follows[0].rules, [0]);
-    // Whichever identifier finds it.
+    // That holds for every identifier.
     let mut rules = rules.to_vec();
     rules.push(TableErasure {
         columns: [("name".to_owned(), "email".to_owned())].into(),
@@ -292,7 +292,7 @@ fn rows_that_only_let_go_of_a_person_lead_nowhere() {
     assert!(failure.detail.contains("in a cycle"), "{failure}");
 }
 
-/// Answers to answers would stay, and nothing would lead to them.
+/// Replies to replies would remain, and could no longer be found.
 #[test]
 fn a_tree_isnt_followed_for_one_step_only() {
     let seen = Catalogue {

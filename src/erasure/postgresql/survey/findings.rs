@@ -1,15 +1,16 @@
-//! What is wrong with a target's rules, from what a survey saw.
+//! Derives the findings of a coverage scan from a catalog snapshot, without I/O.
 //!
-//! Owns the order of what is said: what comes first says most about a table. What is said of keys
-//! and columns is in [`super::tables`], of triggers in [`super::triggers`], of what lies beside the tables in
-//! [`super::other_places`], of what isn't the person's in [`super::others`]. Pure.
+//! The order of the checks matters, because only the first omission for an object is kept, so the
+//! most informative check runs first. [`super::tables`] checks keys and columns,
+//! [`super::triggers`] checks triggers, [`super::data_copies`] checks for data outside the listed
+//! tables, and [`super::rule_scope`] checks for rules that match the wrong rows.
 
 use super::report::{Reach, Said, SurveyFindings};
 use super::seen::TablesSeen;
 use super::{other_places, others, tables, triggers};
 use domicile_api::rights_targets::TableErasure;
 
-/// Decides what is wrong.
+/// Runs all checks.
 #[must_use]
 pub fn findings(seen: &TablesSeen, rules: &[TableErasure]) -> SurveyFindings {
     let reach = Reach::new(&seen.listed, rules);
@@ -18,7 +19,8 @@ pub fn findings(seen: &TablesSeen, rules: &[TableErasure]) -> SurveyFindings {
     triggers::check(seen, &reach, &mut said);
     other_places::check(seen, rules, &reach, &mut said);
     others::check(seen, rules, &mut said);
-    // Last: where an earlier check names the same table, its finding stands, and is not deferred after an upgrade.
+    // These come last. If an earlier check reports the same table, its finding is kept, and is not
+    // deferred after an upgrade.
     for finding in &seen.coverage {
         said.add("findings about foreign keys", finding.clone());
     }

@@ -1,7 +1,7 @@
-//! What erasures and probes need of the last survey.
+//! Caches the last coverage scan, and uses it to add detail to the results of erasures and probes.
 //!
-//! Owns how old it may be, and that nobody surveys beside somebody else. Whoever erases hardly ever waits: the worker has the
-//! rules looked at every minute. Never: makes an erasure or a probe fail, since it only adds to what they say.
+//! Only one scan runs at a time. An erasure rarely waits for one, because the worker scans every
+//! minute. A failed scan never fails an erasure or a probe.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -17,22 +17,23 @@ use crate::postgresql::{PostgreSql, Source};
 use domicile_ledger::failure::Failure;
 use domicile_ledger::model::Finding;
 
-/// How evidence names tables that are too large to be rewritten after an erasure.
+/// The evidence key for tables that are too large to be rewritten after an erasure.
 const FREE_SPACE: &str = "mayStayInFreeSpaceOf";
-/// How evidence names views that may show a person who is gone from the tables.
+/// The evidence key for materialized views that may still contain the erased data.
 const SHOWN_BY: &str = "mayStillBeShownBy";
-/// How old a survey may be that explains an error.
+/// The maximum age of a scan that is used to explain an error.
 const EXPLAINS: Duration = Duration::from_secs(90);
-/// How old one may be that says which views show more than their tables.
+/// The maximum age of a scan that is used for a probe's evidence.
 const SHOWS: Duration = Duration::from_secs(300);
-/// After one that failed, the next isn't tried sooner for the sake of an erasure.
+/// The minimum time after a failed scan before an erasure or a probe starts another.
 const AGAIN: Duration = Duration::from_secs(60);
 
-/// What erasures need of the last survey.
+/// The last successful scan, and the lock that serializes scans.
 #[derive(Debug, Default)]
 pub struct LastSurvey {
     last: Mutex<Option<Arc<Surveyed>>>,
-    /// Held by whoever surveys, so that others wait for it instead of doing the same; and when it failed last.
+    /// Held during a scan, so that concurrent callers wait for its result. Contains the start time
+    /// of the last scan if it failed.
     surveying: tokio::sync::Mutex<Option<Instant>>,
 }
 
@@ -42,13 +43,14 @@ impl LastSurvey {
         last.filter(|last| last.at.elapsed() < age)
     }
 
-    /// The last search for copies, as long as another one would take more than a hundredth of the time.
+    /// Returns the last search for similar tables, as long as repeating it would spend more than 1%
+    /// of the time on searches.
     pub fn search(&self) -> Option<Search> {
         let search = self.last.lock().ok()?.as_ref()?.search.clone();
         (search.at.elapsed() < search.took * 100).then_some(search)
     }
 
-    /// Keeps a survey in place of the one before.
+    /// Replaces the cached scan.
     pub fn keep(&self, surveyed: Surveyed) {
         if let Ok(mut last) = self.last.lock() {
             *last = Some(Arc::new(surveyed));
@@ -56,34 +58,31 @@ impl LastSurvey {
     }
 }
 
-/// A survey that succeeded.
+/// The results of a successful scan that erasures and probes need.
 #[derive(Debug)]
 pub struct Surveyed {
-    /// When.
     pub at: Instant,
-    /// What makes erasures fail, by its kind.
+    /// The messages of the findings that make erasures fail, by kind.
     pub fails: BTreeMap<&'static str, Vec<String>>,
     /// Materialized views that no rule lists.
     pub views: Vec<String>,
-    /// Listed tables of which a store's instances don't clean the free space within pages.
+    /// Listed tables that are too large for a store to rewrite, so that erased bytes may remain in
+    /// the free space of their pages.
     pub large: Vec<String>,
-    /// What a search for copies came to.
     pub search: Search,
 }
 
-/// A search for copies among all tables.
+/// The result and timing of a search for possible copies of the listed tables.
 #[derive(Clone, Debug)]
 pub struct Search {
-    /// When it began.
     pub at: Instant,
-    /// How long it took.
     pub took: Duration,
-    /// What it found.
     pub alike: Alike,
 }
 
 impl PostgreSql {
-    /// A survey that isn't older than this; none: there was none, and can't be one now.
+    /// Returns a scan that is at most `max_age` old, and runs one if necessary. Returns `None` if
+    /// that scan fails or the retry delay has not elapsed.
     async fn surveyed(&self, age: Duration) -> Option<Arc<Surveyed>> {
         if let Some(last) = self.surveyed.younger_than(age) {
             return Some(last);
@@ -98,7 +97,8 @@ impl PostgreSql {
         self.surveyed.younger_than(age)
     }
 
-    /// Names what is in the way, where a failure doesn't: PostgreSQL has the name only in a message that may quote anything.
+    /// Replaces the message of each failure that names no object with the matching finding, which
+    /// does. PostgreSQL names the object only in its message text, which may quote personal data.
     pub async fn explain<T>(
         &self,
         mut answer: Result<Answer<T>, Failure>,
@@ -121,8 +121,8 @@ impl PostgreSql {
         answer
     }
 
-    /// Names with each proof where something of the person may be longer than it says: materialized views that no rule lists, and
-    /// the free space of a store's large tables.
+    /// Adds to each proof the places where data may outlast the residue period: materialized views
+    /// that no rule lists, and the free space of a store's large tables.
     pub async fn tell_exceptions(
         &self,
         answer: Result<Answer<Presence>, Failure>,
@@ -154,17 +154,17 @@ impl PostgreSql {
         Ok(answer)
     }
 
-    /// What is wrong with the target's rules, the worst first.
+    /// Runs a coverage scan and returns its findings, most severe first.
     pub async fn survey(&self) -> Result<Vec<Finding>, Failure> {
         let mut failed = self.surveyed.surveying.lock().await;
         self.survey_alone(&mut failed).await
     }
 
     async fn survey_alone(&self, failed: &mut Option<Instant>) -> Result<Vec<Finding>, Failure> {
-        // Also if it is dropped half-way.
+        // Set in advance, so that a canceled scan also counts as failed.
         *failed = Some(Instant::now());
         let connection = self.connect("domicile-rights-surveyor").await?;
-        // Boxed: that many answers are large.
+        // Boxed because the future is large.
         let looking = Box::pin(async {
             let expanded = self.expanded(&connection).await?;
             expanded

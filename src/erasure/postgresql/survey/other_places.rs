@@ -1,6 +1,6 @@
-//! Where else the rows of listed tables are, or were: views that keep them, copies, other servers, the server's log.
-//!
-//! Owns which extensions are known to keep what others wrote. Pure.
+//! Reports copies of the listed tables' data that an erasure does not reach: materialized views,
+//! related and look-alike tables, other databases and servers, large objects, statement statistics
+//! and retained WAL.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,12 +12,12 @@ use crate::legacy_text;
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::model::Weight;
 
-/// A table of fewer columns may have those of another by chance.
+/// A table with fewer columns may have the same columns as another by coincidence.
 const COLUMNS_OF_A_TWIN: i64 = 3;
-/// Extensions that keep statements with the values in them.
+/// Extensions that store statements together with their values.
 const HISTORIES: [&str; 3] = ["pg_qualstats", "pg_stat_monitor", "powa"];
 
-/// Looks there.
+/// Adds the findings about data copies to `report`.
 pub fn check(seen: &TablesSeen, rules: &[TableErasure], reach: &Reach<'_>, said: &mut Said) {
     for view in seen.views.iter().filter(|v| !reach.has(v.oid)) {
         let name = &view.name;
@@ -49,7 +49,7 @@ pub fn check(seen: &TablesSeen, rules: &[TableErasure], reach: &Reach<'_>, said:
     server(seen, said);
 }
 
-/// Parents, partitions on other servers, rules.
+/// Reports unlisted parent tables, foreign partitions, and tables that rewrite rules refer to.
 fn parts(seen: &TablesSeen, said: &mut Said) {
     for part in &seen.parents {
         let (child, parent) = (&part.child, &part.parent);
@@ -96,7 +96,8 @@ fn parts(seen: &TablesSeen, said: &mut Said) {
     }
 }
 
-/// Tables that look like listed ones.
+/// Reports unlisted tables that have the same columns as a listed one, or a column that is named
+/// like an identifier.
 fn copies(seen: &TablesSeen, rules: &[TableErasure], reach: &Reach<'_>, said: &mut Said) {
     for twin in seen.alike.twins.iter().filter(|t| !reach.has(t.oid)) {
         let (name, of) = (&twin.name, &twin.of);
@@ -142,8 +143,8 @@ fn copies(seen: &TablesSeen, rules: &[TableErasure], reach: &Reach<'_>, said: &m
     }
 }
 
-/// The column that may identify people, and the one that says whether it does, if there are things of other kinds in the table. `mixed`:
-/// names of columns that alone identify nobody.
+/// Returns the column that may identify data subjects, with its discriminator if it has one.
+/// Columns in `polymorphic` count only if the table has a discriminator for them.
 fn telling_column<'n>(
     namesake: &'n Namesake,
     mixed: &BTreeSet<String>,
@@ -155,7 +156,7 @@ fn telling_column<'n>(
     Some((column, kind(column)))
 }
 
-/// Other databases, and large objects.
+/// Reports other databases, publications, subscriptions and large objects.
 fn elsewhere(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
     for database in &seen.databases {
         let name = &database.name;
@@ -224,7 +225,8 @@ fn elsewhere(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
     }
 }
 
-/// What the server keeps of its own.
+/// Reports server state that retains erased data: statement statistics, inactive replication slots
+/// and old prepared transactions.
 fn server(seen: &TablesSeen, said: &mut Said) {
     let has = |name: &str| seen.extensions.iter().any(|e| e.name == name);
     for name in HISTORIES.into_iter().filter(|name| has(name)) {

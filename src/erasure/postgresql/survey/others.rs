@@ -1,6 +1,5 @@
-//! What rules take along that isn't the person's.
-//!
-//! Pure.
+//! Reports rules that match the wrong rows: polymorphic columns without a filter, `only` filters
+//! that match nothing, and rows that also identify another data subject.
 
 use super::report::Said;
 use super::seen::{Column, TablesSeen, Unseen};
@@ -9,7 +8,7 @@ use crate::kinds::{kind_column, unsaid};
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::model::Weight;
 
-/// Looks for it.
+/// Adds the findings about the rules' scope to `report`.
 pub fn check(seen: &TablesSeen, rules: &[TableErasure], said: &mut Said) {
     for Mixed {
         table,
@@ -18,7 +17,7 @@ pub fn check(seen: &TablesSeen, rules: &[TableErasure], said: &mut Said) {
         ..
     } in mixed(seen, rules).iter().filter(|m| !m.told_apart)
     {
-        // The kind is frozen: see `Said::leave_out`.
+        // The kind is frozen: see `ReportBuilder::add_omission`.
         said.add(
             "rules that don't tell kinds of things apart",
             unsaid(table, column, kind),
@@ -43,19 +42,17 @@ pub fn check(seen: &TablesSeen, rules: &[TableErasure], said: &mut Said) {
     }
 }
 
-/// A column by which a rule finds rows, and that has numbers of several kinds of things.
+/// A column that a rule matches, and that holds the IDs of several entity types.
 pub struct Mixed<'s> {
-    /// Its table.
     pub table: &'s str,
-    /// Its name.
     pub column: &'s str,
-    /// The column that says which kind it is.
+    /// The column that holds the entity type.
     kind: &'s str,
-    /// Whether the rule says which kind it means.
+    /// Whether the rule filters on the discriminator.
     told_apart: bool,
 }
 
-/// All such columns.
+/// Returns the polymorphic columns that the rules match.
 pub fn mixed<'s>(seen: &'s TablesSeen, rules: &'s [TableErasure]) -> Vec<Mixed<'s>> {
     let mut found = Vec::new();
     for listed in seen.listed.iter().filter(|listed| listed.root) {
@@ -64,7 +61,7 @@ pub fn mixed<'s>(seen: &'s TablesSeen, rules: &'s [TableErasure]) -> Vec<Mixed<'
         };
         let columns = seen.columns.iter().filter(|c| c.table == listed.oid);
         let columns: Vec<&Column> = columns.collect();
-        // A foreign key has numbers of one table only.
+        // A foreign key refers to only one table, so it is not polymorphic.
         let refers = |name: &&String| columns.iter().any(|c| c.name == **name && c.refers);
         let by = rule.columns.keys().chain(rule.follow.keys());
         for column in by.filter(|name| !refers(name)) {

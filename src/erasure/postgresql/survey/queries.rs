@@ -1,10 +1,12 @@
-//! What a survey asks the catalogue.
+//! The catalog queries of the coverage scan.
 //!
-//! Owns the text of its queries. Each returns one column, a row as JSON in the form of a type of [`super::seen`]. They rely
-//! on the search path that a survey sets, `pg_catalog` alone. `$1` is a list of tables by number, if nothing else is said.
-//! What some releases of PostgreSQL lack is read through `to_jsonb`, so that one text serves all. Pure.
+//! The scan converts each result row to JSON and deserializes it, mostly into a type of
+//! [`super::snapshot`]. The queries rely on the scan setting the search path to `pg_catalog`. `$1`
+//! is an array of table OIDs unless stated otherwise. Columns that some PostgreSQL versions lack
+//! are read through `to_jsonb`, so that one query works on all versions.
 
-/// A name as a workflow has it: in quotes if there is a dot or a quote in it.
+/// Expands to SQL that formats a name as a workflow writes it: quoted if it contains a dot or a
+/// double quote.
 macro_rules! literal {
     ($name:literal) => {
         concat!(
@@ -19,7 +21,8 @@ macro_rules! literal {
     };
 }
 
-/// A table as a workflow names it: without its schema, if that is the default.
+/// Expands to SQL that formats a table's name as a workflow writes it: without the schema if that
+/// is `public`.
 macro_rules! named {
     ($table:literal) => {
         concat!(
@@ -34,7 +37,8 @@ macro_rules! named {
     };
 }
 
-/// Tables that people may have made, by the name `c`: no system's, no extension's, none of a session.
+/// Expands to the condition that the `pg_class` row `c` is a user table: not a system, extension or
+/// temporary table.
 macro_rules! made_by_people {
     () => {
         "c.oid >= 16384 AND c.relkind IN ('r', 'p') AND c.relpersistence <> 't' AND c.relnamespace <> 'pg_toast'::regnamespace \
@@ -44,8 +48,8 @@ macro_rules! made_by_people {
     };
 }
 
-/// The tables of rules, and those that their rows may lie in: partitions, and tables that inherit. `$1`, `$2`: schemas
-/// and names.
+/// Selects the rules' tables, with their partitions and inheritance children. `$1`, `$2`: schemas
+/// and table names.
 pub const LISTED: &str = concat!(
     "WITH RECURSIVE own(rule, oid, root) AS ( \
        SELECT w.n, c.oid, true FROM ROWS FROM (unnest($1::text[], $2::text[])) WITH ORDINALITY AS w(s, t, n) \
@@ -58,7 +62,7 @@ pub const LISTED: &str = concat!(
      FROM own AS o JOIN pg_class AS c ON c.oid = o.oid"
 );
 
-/// Parents, of partitions and otherwise, that aren't listed themselves.
+/// Selects the unlisted partition and inheritance parents of the tables.
 pub const PARENTS: &str = concat!(
     "SELECT ",
     named!("i.inhrelid"),
@@ -69,7 +73,7 @@ pub const PARENTS: &str = concat!(
      WHERE i.inhrelid = ANY ($1) AND i.inhparent <> ALL ($1)"
 );
 
-/// Foreign keys that refer to the tables, and to those whose rows go along with theirs.
+/// Selects the foreign keys that refer to the tables, or to tables that a deletion cascades to.
 pub const KEYS: &str = concat!(
     "WITH RECURSIVE gone(oid) AS ( \
        SELECT unnest($1) \
@@ -91,8 +95,8 @@ pub const KEYS: &str = concat!(
      WHERE k.contype = 'f' AND k.conparentid = 0 ORDER BY k.conrelid, k.conname"
 );
 
-/// Materialized views that read the tables: through views, other materialized views, and functions whose body PostgreSQL
-/// knows.
+/// Selects the materialized views that depend on the tables, directly or through views, other
+/// materialized views, and functions whose dependencies PostgreSQL tracks.
 pub const VIEWS: &str = concat!(
     "WITH RECURSIVE above(class, oid, base) AS ( \
        SELECT 'pg_class'::regclass::oid, o, o FROM unnest($1) AS o \
@@ -110,7 +114,7 @@ pub const VIEWS: &str = concat!(
      WHERE a.class = 'pg_class'::regclass AND v.relkind = 'm' GROUP BY v.oid ORDER BY 2"
 );
 
-/// Triggers that fire for ordinary sessions.
+/// Selects the triggers that fire in ordinary sessions.
 pub const TRIGGERS: &str = concat!(
     "SELECT t.tgname AS name, t.tgrelid::int8 AS table, ",
     named!("t.tgrelid"),
@@ -119,7 +123,7 @@ pub const TRIGGERS: &str = concat!(
      WHERE t.tgrelid = ANY ($1) AND NOT t.tgisinternal AND t.tgenabled IN ('O', 'A') ORDER BY t.tgrelid, t.tgname"
 );
 
-/// Functions by number (`$1`), and by name (`$2`).
+/// Selects functions by OID (`$1`) or by name (`$2`).
 pub const FUNCTIONS: &str = "SELECT p.oid::int8 AS oid, n.nspname AS schema, p.proname AS name, p.prosecdef AS definer, \
        CASE WHEN l.lanname IN ('c', 'internal') THEN '' WHEN p.prosrc = '' THEN pg_get_functiondef(p.oid) \
          ELSE p.prosrc END AS source, \
@@ -128,7 +132,7 @@ pub const FUNCTIONS: &str = "SELECT p.oid::int8 AS oid, n.nspname AS schema, p.p
      WHERE (p.oid = ANY ($1) OR p.proname = ANY ($2::text[]::name[])) AND p.prokind IN ('f', 'p') \
        AND n.nspname NOT IN ('pg_catalog', 'information_schema') ORDER BY p.oid LIMIT 500";
 
-/// Tables by name (`$1`), and what we may do with them.
+/// Selects tables by name (`$1`), with the worker's privileges on them.
 pub const TABLES_NAMED: &str = concat!(
     "SELECT c.oid::int8 AS oid, s.nspname AS schema, c.relname AS name, ",
     named!("c.oid"),
@@ -140,7 +144,7 @@ pub const TABLES_NAMED: &str = concat!(
        AND s.nspname NOT IN ('pg_catalog', 'information_schema') ORDER BY c.oid LIMIT 500"
 );
 
-/// Rules that change what a statement does.
+/// Selects the rewrite rules on `INSERT`, `UPDATE` and `DELETE`.
 pub const RULES: &str = concat!(
     "SELECT r.rulename AS name, r.ev_class::int8 AS table, ",
     named!("r.ev_class"),
@@ -152,7 +156,7 @@ pub const RULES: &str = concat!(
      FROM pg_rewrite AS r WHERE r.ev_class = ANY ($1) AND r.ev_type <> '1' ORDER BY r.ev_class, r.rulename"
 );
 
-/// What is published of the tables, and whether a row that goes can be named to subscribers.
+/// Selects the publications of the tables, and whether each table has a replica identity.
 pub const PUBLISHED: &str = concat!(
     "SELECT p.pubname AS publication, l.oid::int8 AS table, ",
     named!("l.oid"),
@@ -168,7 +172,7 @@ pub const PUBLISHED: &str = concat!(
      WHERE l.oid = ANY ($1) AND l.relkind = 'r' ORDER BY l.oid, p.pubname"
 );
 
-/// What keeps the tables filled from another database.
+/// Selects the subscriptions that replicate into the tables.
 pub const SUBSCRIBED: &str = concat!(
     "SELECT s.subname AS subscription, ",
     named!("r.srrelid"),
@@ -176,7 +180,7 @@ pub const SUBSCRIBED: &str = concat!(
      WHERE r.srrelid = ANY ($1) ORDER BY 1, 2"
 );
 
-/// Which columns may not be the same in two rows.
+/// Selects the unique indexes and their columns.
 pub const UNIQUE: &str = "SELECT i.indrelid::int8 AS table, x.relname AS index, \
        ARRAY(SELECT a.attname FROM pg_attribute AS a WHERE a.attrelid = i.indrelid AND a.attnum > 0 \
          AND (a.attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1]) OR (i.indexprs IS NOT NULL \
@@ -187,7 +191,8 @@ pub const UNIQUE: &str = "SELECT i.indrelid::int8 AS table, x.relname AS index, 
      FROM pg_index AS i JOIN pg_class AS x ON x.oid = i.indexrelid \
      WHERE i.indisunique AND i.indrelid = ANY ($1) ORDER BY i.indrelid, x.relname";
 
-/// Columns that can't be NULL although nothing at the column says so, and columns that may name large objects.
+/// Selects all columns, each with whether a domain or a check constraint forbids NULL, whether it
+/// may refer to a large object, and whether it is part of a foreign key.
 pub const COLUMNS: &str = concat!(
     "WITH RECURSIVE own AS (SELECT a.attrelid, a.attnum, a.attname, a.atttypid FROM pg_attribute AS a \
        WHERE a.attrelid = ANY ($1) AND a.attnum > 0 AND NOT a.attisdropped), \
@@ -207,19 +212,20 @@ pub const COLUMNS: &str = concat!(
      ORDER BY own.attrelid, own.attnum"
 );
 
-/// The column names of tables.
+/// Selects the column names of each table.
 pub const COLUMN_NAMES: &str = "SELECT a.attrelid::int8 AS table, array_agg(a.attname ORDER BY a.attnum) AS names \
      FROM pg_attribute AS a WHERE a.attrelid = ANY ($1) AND a.attnum > 0 AND NOT a.attisdropped GROUP BY a.attrelid";
 
-/// Values that rules name (`only`) and that no row seems to have, as far as the statistics know all that there are. `$1` to `$4`: schemas,
-/// tables, columns and values.
+/// Selects the `only` filters whose value is missing from the planner statistics, if those list all
+/// distinct values of the column. `$1` to `$4`: schemas, tables, columns and values.
 pub const UNSEEN: &str = "SELECT DISTINCT w.t AS table, w.c AS column \
      FROM unnest($1::text[], $2::text[], $3::text[], $4::text[]) AS w(s, t, c, v) \
      JOIN pg_stats AS p ON p.schemaname = w.s::name AND p.tablename = w.t::name AND p.attname = w.c::name \
      CROSS JOIN LATERAL (SELECT p.most_common_vals::text::text[]) AS k(known) \
      WHERE p.n_distinct = cardinality(k.known) AND w.v <> ALL (k.known) ORDER BY 1, 2";
 
-/// Tables with just the columns of one of those: `$1` are the tables, `$2` all that are covered.
+/// Selects the tables that have exactly the same columns as a table in `$1`, excluding the covered
+/// tables in `$2`.
 pub const TWINS: &str = concat!(
     "WITH shape AS (SELECT c.oid, count(*) AS n, sum(hashtextextended(a.attname::text, a.atttypid::int8)) AS hash \
        FROM pg_class AS c JOIN pg_attribute AS a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
@@ -234,7 +240,7 @@ pub const TWINS: &str = concat!(
      WHERE l.oid = ANY ($1) AND o.oid <> ALL ($2) GROUP BY o.oid ORDER BY 2"
 );
 
-/// Tables with columns that are named (`$2`, in small letters and without what separates words) like what identifies people.
+/// Selects the tables outside `$1` that have a column whose normalized name is in `$2`.
 pub const NAMESAKES: &str = concat!(
     "SELECT c.oid::int8 AS oid, ",
     named!("c.oid"),
@@ -248,20 +254,22 @@ pub const NAMESAKES: &str = concat!(
     " GROUP BY c.oid ORDER BY 2"
 );
 
-/// Extensions, and what holds on to what was erased.
+/// Selects the installed extensions.
 pub const EXTENSIONS: &str = "SELECT extname AS name FROM pg_extension ORDER BY 1";
 
-/// Databases beside a store's own that its spec declares, or has declared (`$1`: their mark). Asked in the store's own alone: not in one of
-/// them, nor in that of a failover drill.
+/// Selects the additional databases that a store's spec declares or used to declare. `$1` is the
+/// setting that marks them. Selects nothing when it runs in one of those databases, or in that of a
+/// failover drill.
 pub const DATABASES: &str = "WITH marked AS (SELECT d.datname FROM pg_database AS d JOIN pg_db_role_setting AS s \
        ON s.setdatabase = d.oid AND s.setrole = 0 AND $1 = ANY (s.setconfig)) \
      SELECT datname AS name FROM marked WHERE current_database() !~ '^drill-' \
        AND current_database() NOT IN (SELECT datname FROM marked) ORDER BY 1";
 
-/// Replication slots that nobody reads: the server keeps its log for them.
+/// Selects the inactive logical replication slots, for which the server retains WAL.
 pub const SLOTS: &str = "SELECT slot_name AS name FROM pg_replication_slots \
      WHERE NOT active AND NOT temporary AND slot_type = 'logical' AND restart_lsn IS NOT NULL ORDER BY 1";
 
-/// How many transactions were prepared over an hour ago and neither committed nor rolled back. Their names are anybody's text.
+/// Counts the prepared transactions that have been open for over an hour. Their names are not read,
+/// because they can contain arbitrary text.
 pub const PREPARED: &str = "SELECT count(*) AS count FROM pg_prepared_xacts \
      WHERE database = current_database() AND prepared < now() - interval '1 hour'";

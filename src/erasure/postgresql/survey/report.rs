@@ -1,6 +1,7 @@
-//! What a survey has to say, as it comes together.
+//! Collects the findings of a coverage scan, and indexes the rules by the tables that they cover.
 //!
-//! Owns which rules reach a table, that a table is named once, and how many findings of a kind are shown. Pure.
+//! Each object is reported as an omission only once, and the number of findings of each kind is
+//! capped.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -10,21 +11,22 @@ use crate::tenants::TenantSchemas;
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::model::{Finding, Weight};
 
-/// The most findings of one kind that are listed; the rest are counted. Workers store them in the ledger every minute.
+/// The maximum number of listed findings of one kind; the rest are only counted. Workers store the
+/// findings in the ledger every minute.
 const MAX_FINDINGS_PER_KIND: usize = 2_000;
-/// So many names stand in one sentence.
+/// The maximum number of names that one message lists.
 const NAMES: usize = 5;
 
-/// The rules, by the tables that they reach.
+/// The tables that the rules cover, including partitions and inheritance children, with their
+/// rules.
 pub struct Reach<'a> {
     by_table: HashMap<u32, Vec<&'a TableErasure>>,
     names: HashSet<&'a str>,
-    /// Partitions that are reached by the table that they are parts of.
+    /// Partitions that are covered only through their parent's rule.
     parts: HashSet<u32>,
 }
 
 impl<'a> Reach<'a> {
-    /// Of what was seen.
     #[must_use]
     pub fn new(listed: &'a [Listed], rules: &'a [TableErasure]) -> Self {
         let mut by_table: HashMap<u32, Vec<&TableErasure>> = HashMap::new();
@@ -44,48 +46,49 @@ impl<'a> Reach<'a> {
         }
     }
 
-    /// Whether a table is a partition of a listed one, whose columns and triggers it has: what is said of that holds for it.
+    /// Returns whether a table is a partition of a listed table. It has the parent's columns and
+    /// triggers, so the parent's findings apply to it.
     #[must_use]
     pub fn is_part(&self, table: u32) -> bool {
         self.parts.contains(&table)
     }
 
-    /// Whether a rule reaches a table.
+    /// Returns whether a rule covers the table.
     #[must_use]
     pub fn has(&self, table: u32) -> bool {
         self.by_table.contains_key(&table)
     }
 
-    /// Whether a rule reaches a table of this name.
+    /// Returns whether a rule covers a table with this name.
     #[must_use]
     pub fn has_name(&self, table: &str) -> bool {
         self.names.contains(table)
     }
 
-    /// Whether rows of the table are deleted.
+    /// Returns whether a rule deletes rows from the table.
     #[must_use]
     pub fn deletes(&self, table: u32) -> bool {
         let mut rules = self.by_table.get(&table).into_iter().flatten();
         rules.any(|r| r.clear_columns.is_empty())
     }
 
-    /// The rules that reach the table.
+    /// Returns the rules that cover the table.
     pub fn rules(&self, table: u32) -> impl Iterator<Item = &'a TableErasure> {
         self.by_table.get(&table).into_iter().flatten().copied()
     }
 
-    /// The rules by which columns of the table are cleared.
+    /// Returns the rules that clear columns of the table.
     pub fn clearing(&self, table: u32) -> impl Iterator<Item = &'a TableErasure> {
         self.rules(table).filter(|r| !r.clear_columns.is_empty())
     }
 }
 
-/// What there is to say.
+/// Collects and deduplicates findings.
 #[derive(Default)]
 pub struct Said {
-    /// By weight and kind.
+    /// The findings by severity and kind.
     all: BTreeMap<(Weight, &'static str), Vec<Finding>>,
-    /// What was named as left out.
+    /// The objects that have already been reported as omissions.
     left_out: HashSet<String>,
     /// The objects for which any finding blocks erasures, including a finding that was dropped as a duplicate.
     blocking: HashSet<String>,
@@ -93,7 +96,8 @@ pub struct Said {
 }
 
 impl Said {
-    /// Reports an omission once for all of these tenants, so that accepting it also covers those that are created later.
+    /// Creates a builder that reports an omission once for all of these tenants, so that accepting
+    /// it also covers tenants that are created later.
     #[must_use]
     pub fn for_tenants(tenants: TenantSchemas) -> Self {
         Self {
@@ -102,7 +106,7 @@ impl Said {
         }
     }
 
-    /// Says something of a kind; what is more than can be read is counted at the end.
+    /// Adds a finding that is not about a named object.
     pub fn say(&mut self, weight: Weight, kind: &'static str, detail: String) {
         self.add(kind, Finding::new(weight, detail));
     }
@@ -130,17 +134,17 @@ impl Said {
         }
     }
 
-    /// Says that something is left out, unless that was said. `object`: its name, which stays the same whatever is said of it; a
-    /// table's is the one that a workflow has.
+    /// Adds an omission, unless one about `object` exists. `object` is a stable name that does not
+    /// depend on the message. For a table, it is the name as written in a workflow.
     ///
-    /// `object`, `legacy` (see [`legacy_text`]) and `kind`, which names the summary of too many omissions, are frozen:
-    /// `spec.acceptedOmissions` can refer to each of them.
+    /// `object`, `legacy` (see [`legacy_text`]) and `kind`, which names the summary of too many
+    /// omissions, are frozen: `spec.acceptedOmissions` can refer to each of them.
     pub fn leave_out(&mut self, kind: &'static str, object: &str, detail: String, legacy: String) {
         let finding = Finding::new(Weight::LeavesOut, detail).about(object);
         self.add(kind, finding.legacy_detail(legacy));
     }
 
-    /// All of it, with the `views` that no rule lists.
+    /// Builds the report, summarizing the findings of each kind that exceed the limit.
     #[must_use]
     pub fn into_findings(self, views: Vec<String>) -> SurveyFindings {
         let mut findings = Vec::new();
@@ -191,17 +195,17 @@ impl Said {
     }
 }
 
-/// What a survey comes to.
+/// The result of a coverage scan.
 pub struct SurveyFindings {
-    /// Everything, the worst first.
+    /// All findings, most severe first.
     pub findings: Vec<Finding>,
-    /// What makes erasures fail, by its kind.
+    /// The messages of the findings that make erasures fail, by kind.
     pub fails: BTreeMap<&'static str, Vec<String>>,
     /// Materialized views that no rule lists.
     pub views: Vec<String>,
 }
 
-/// Names in a sentence, as many as one can read.
+/// Formats a list of names for a message, abbreviating a long list.
 #[must_use]
 pub fn listing(names: &[&str]) -> String {
     let named = names.iter().take(NAMES).copied().collect::<Vec<_>>();

@@ -1,6 +1,7 @@
-//! What a survey saw in the catalogue.
+//! The catalog data that a coverage scan reads: the result types of the queries in
+//! [`super::queries`].
 //!
-//! Owns the forms in which the answers to [`super::queries`] come. Names of objects and numbers, never a row's content. Pure.
+//! These types hold object names and counts, never the contents of the application's rows.
 
 use serde::Deserialize;
 
@@ -8,48 +9,39 @@ use super::source::{Function, Named};
 use crate::tenants::TenantSchemas;
 use domicile_ledger::model::Finding;
 
-/// All of it.
+/// All inputs from which the scan derives its findings.
 #[derive(Clone, Debug, Default)]
 pub struct TablesSeen {
-    /// Tables of rules, and what their rows may lie in.
+    /// The rules' tables, with their partitions and inheritance children.
     pub listed: Vec<Listed>,
-    /// Parents of listed tables that aren't listed.
+    /// Unlisted parents of listed tables.
     pub parents: Vec<Parent>,
-    /// Foreign keys to tables from which rows go.
+    /// Foreign keys to tables from which an erasure deletes rows.
     pub keys: Vec<Key>,
-    /// Materialized views over the tables.
+    /// Materialized views that depend on the listed tables.
     pub views: Vec<View>,
-    /// Their triggers.
     pub triggers: Vec<Trigger>,
-    /// What the triggers call.
+    /// The functions that the triggers call, directly or indirectly.
     pub functions: Vec<Function>,
-    /// Tables by whose names the functions may mean something.
+    /// Tables whose names appear in those functions.
     pub tables: Vec<Named>,
-    /// Schemas in which the worker's role looks for names.
+    /// The search path of the worker's role.
     pub path: Vec<String>,
-    /// Rules of PostgreSQL's rule system.
     pub rules: Vec<Rewrite>,
-    /// Publications of the tables.
     pub published: Vec<Published>,
-    /// Subscriptions that fill them.
     pub subscribed: Vec<Subscribed>,
-    /// Their unique indexes.
     pub unique: Vec<Unique>,
-    /// Columns that are special.
+    /// All columns of the listed tables.
     pub columns: Vec<Column>,
-    /// Columns that seem never to have what a rule says.
     pub unseen: Vec<Unseen>,
-    /// Tables that look like them.
     pub alike: Alike,
-    /// Extensions.
     pub extensions: Vec<Name>,
     /// The schemas that the rules' patterns matched.
     pub tenants: TenantSchemas,
     /// Other databases of the same store.
     pub databases: Vec<Name>,
-    /// Slots that nobody reads.
     pub slots: Vec<Name>,
-    /// How many prepared transactions are old.
+    /// The number of prepared transactions that are older than one hour.
     pub prepared: i64,
     /// The findings of [`crate::coverage`].
     pub coverage: Vec<Finding>,
@@ -60,247 +52,215 @@ pub struct TablesSeen {
 pub struct ColumnNames {
     /// The table's OID.
     pub table: u32,
-    /// The names.
     pub names: Vec<String>,
 }
 
-/// Tables that look as if they had the same people.
+/// Unlisted tables that may hold data of the same data subjects.
 #[derive(Clone, Debug, Default)]
 pub struct Alike {
-    /// Tables of the same form.
     pub twins: Vec<Twin>,
-    /// Tables with a column that is named like an identifier.
     pub namesakes: Vec<Namesake>,
-    /// Whether they weren't looked for, since it took too long.
+    /// Whether the search timed out, in which case both lists are empty.
     pub hasty: bool,
 }
 
-/// A table that a rule reaches.
+/// A table that a rule covers.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Listed {
-    /// The rule's place.
+    /// The index of the rule.
     pub rule: usize,
-    /// Its number.
     pub oid: u32,
-    /// Its name.
     pub name: String,
-    /// `relkind`.
+    /// `pg_class.relkind`.
     pub kind: String,
-    /// Whether the rule names it; otherwise it is a part of such a table.
+    /// Whether the rule names this table, rather than one of its ancestors.
     pub root: bool,
-    /// Whether it is a partition.
+    /// Whether the table is a partition.
     pub partition: bool,
-    /// How large it is, with its indexes.
+    /// The table's total size, including its indexes.
     pub bytes: u64,
 }
 
-/// A listed table's parent.
+/// An unlisted parent of a listed table.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Parent {
-    /// The listed one.
+    /// The name of the listed table.
     pub child: String,
-    /// The other.
     pub parent: String,
-    /// Whether it is a partition of it.
+    /// Whether the child is a partition, rather than an inheritance child.
     pub partition: bool,
 }
 
-/// A foreign key.
+/// A foreign key to a table from which an erasure deletes rows.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Key {
-    /// Its name.
     pub name: String,
-    /// The table that has it.
+    /// The OID of the referencing table.
     pub child: u32,
-    /// That table's name.
     pub child_name: String,
-    /// The table to which it refers.
+    /// The OID of the referenced table.
     pub parent: u32,
-    /// That table's name.
     pub parent_name: String,
-    /// `confdeltype`.
+    /// The `ON DELETE` action, as in `pg_constraint.confdeltype`.
     pub action: String,
-    /// The columns that refer.
+    /// The referencing columns.
     pub columns: Vec<String>,
-    /// To which columns, in the same order.
+    /// The referenced columns, in the same order.
     pub referenced: Vec<String>,
-    /// About how many rows the table has that has it.
+    /// The estimated row count of the referencing table.
     pub rows: f64,
-    /// Whether an index leads from what is referred to to the rows.
+    /// Whether an index on the referencing table starts with one of the key's columns.
     pub indexed: bool,
 }
 
-/// A materialized view.
+/// A materialized view that depends on a listed table.
 #[derive(Clone, Debug, Deserialize)]
 pub struct View {
-    /// Its number.
     pub oid: u32,
-    /// Its name.
     pub name: String,
-    /// A listed table that it reads.
+    /// The name of one listed table that the view depends on.
     pub base: String,
 }
 
-/// A trigger.
+/// A trigger on a listed table.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Trigger {
-    /// Its name.
     pub name: String,
-    /// Its table.
+    /// The table's OID.
     pub table: u32,
-    /// That table's name.
     pub table_name: String,
-    /// `tgtype`.
+    /// The bit mask `pg_trigger.tgtype`.
     #[serde(rename = "type")]
     pub kind: i32,
-    /// What it calls.
+    /// The OID of the trigger function.
     pub function: u32,
-    /// With what, each ended by `\000`.
+    /// The trigger's arguments, each terminated by `\000`.
     pub arguments: String,
 }
 
 impl Trigger {
-    /// Whether it fires for each row.
     #[must_use]
     pub fn of_rows(&self) -> bool {
         self.kind & 1 != 0
     }
 
-    /// Whether it fires before the change, and so can prevent it.
+    /// Returns whether this is a `BEFORE` trigger, which can prevent the change.
     #[must_use]
     pub fn before(&self) -> bool {
         self.kind & 2 != 0
     }
 
-    /// Whether it fires when rows are deleted.
     #[must_use]
     pub fn on_delete(&self) -> bool {
         self.kind & 8 != 0
     }
 
-    /// Whether it fires when rows are changed.
     #[must_use]
     pub fn on_update(&self) -> bool {
         self.kind & 16 != 0
     }
 }
 
-/// A rule of the rule system.
+/// A rewrite rule (`CREATE RULE`) on a listed table.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Rewrite {
-    /// Its name.
     pub name: String,
-    /// Its table.
+    /// The table's OID.
     pub table: u32,
-    /// That table's name.
     pub table_name: String,
-    /// `ev_type`.
+    /// The event, as in `pg_rewrite.ev_type`: 2 is `UPDATE`, 3 is `INSERT` and 4 is `DELETE`.
     pub event: String,
-    /// Other tables that it names.
+    /// The unlisted tables that the rule refers to.
     pub others: Vec<String>,
 }
 
-/// A table that is published.
+/// A listed table in a publication.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Published {
-    /// By what.
     pub publication: String,
-    /// The table.
+    /// The table's OID.
     pub table: u32,
-    /// Its name.
     pub table_name: String,
-    /// Whether subscribers hear of deleted rows.
+    /// Whether the publication includes deletes.
     pub deletes: bool,
-    /// Whether they hear of changed ones.
+    /// Whether the publication includes updates.
     pub updates: bool,
-    /// Whether it can be said to them which row it was.
+    /// Whether the table has a replica identity.
     pub identity: bool,
 }
 
-/// A table that is filled from elsewhere.
+/// A listed table that a subscription replicates into.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Subscribed {
-    /// By what.
     pub subscription: String,
-    /// The table's name.
     pub table_name: String,
 }
 
-/// A unique index.
+/// A unique index on a listed table.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Unique {
-    /// Its table.
+    /// The table's OID.
     pub table: u32,
-    /// Its name.
+    /// The index name.
     pub index: String,
-    /// The columns that together may not be the same twice.
+    /// The key columns, including those used in expressions.
     pub columns: Vec<String>,
-    /// Whether that holds for NULL, too.
+    /// Whether the index is `NULLS NOT DISTINCT`.
     pub nulls_too: bool,
 }
 
-/// A column that is special.
+/// A column of a listed table.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Column {
-    /// Its table.
+    /// The table's OID.
     pub table: u32,
-    /// That table's name.
     pub table_name: String,
-    /// Its name.
     pub name: String,
-    /// Whether its type, or a constraint of the table, refuses NULL.
+    /// Whether the column's domain or a check constraint forbids NULL.
     pub never_null: bool,
-    /// Whether it may name a large object.
+    /// Whether the column may refer to a large object.
     pub large_object: bool,
-    /// Whether it is a part of a foreign key.
     pub refers: bool,
 }
 
-/// A column that seems never to have the value that a rule names.
+/// An `only` filter whose value no row has, according to the planner statistics.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Unseen {
-    /// Its table, without the schema.
+    /// The table's name without its schema.
     pub table: String,
-    /// Its name.
     pub column: String,
 }
 
-/// A table with the same columns as a listed one.
+/// An unlisted table with the same columns as a listed one.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Twin {
-    /// Its number.
     pub oid: u32,
-    /// Its name.
     pub name: String,
-    /// The listed one.
+    /// The name of the listed table.
     pub of: String,
-    /// How many columns.
+    /// The number of columns.
     pub columns: i64,
 }
 
-/// A table with columns that are named like an identifier.
+/// An unlisted table with columns that are named like an identifier.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Namesake {
-    /// Its number.
     pub oid: u32,
-    /// Its name.
     pub name: String,
-    /// These columns.
+    /// The columns that are named like an identifier.
     pub alike: Vec<String>,
-    /// All of its columns.
+    /// All columns of the table.
     pub columns: Vec<String>,
 }
 
-/// Something of which the name is enough.
+/// The result row of a query that selects only a name.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Name {
-    /// The name.
     pub name: String,
 }
 
-/// A number.
+/// The result row of a query that selects only a count.
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub struct Count {
-    /// The number.
     pub count: i64,
 }

@@ -1,72 +1,60 @@
-//! Which tables a function reads and writes, as far as the words of its text tell.
+//! Determines heuristically which tables a SQL or PL/pgSQL function reads and writes.
 //!
-//! Owns how that text is read: as words, not as a program. Comments are left out; what stands in quotes is read like the
-//! rest, since functions put statements together from texts. A name counts only if the catalogue has a table by it, so that
-//! a wrong guess is rare and harmless. Pure. Never: keeps a text, which may quote anything.
+//! The source is tokenized, not parsed. Comments are skipped, and string literals are scanned like
+//! code, because functions build statements from strings. A name counts only if the catalog has
+//! such a table, so wrong guesses are rare and harmless. The source text, which may contain
+//! personal data, is not retained after the scan.
 
 use std::collections::{BTreeSet, HashSet};
 
 use serde::Deserialize;
 
-/// A function, as the catalogue has it.
+/// A function's definition from `pg_proc`.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Function {
-    /// Its number.
     pub oid: u32,
-    /// Its schema.
     pub schema: String,
-    /// Its name.
     pub name: String,
-    /// Whether it runs with its owner's rights.
+    /// Whether the function is `SECURITY DEFINER`.
     pub definer: bool,
-    /// Its text; empty if it has none that can be read.
+    /// The function body. Empty for C and internal functions.
     pub source: String,
-    /// Settings that hold while it runs.
+    /// The function's `SET` clauses, each as `name=value`.
     pub settings: Vec<String>,
 }
 
-/// A table by whose name a function may mean it, and what the worker's role may do with it.
+/// A table whose name appears in a function, and the worker's privileges on it.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[expect(
     clippy::struct_excessive_bools,
     reason = "each is an answer of the catalogue"
 )]
 pub struct Named {
-    /// Its number.
     pub oid: u32,
-    /// Its schema.
     pub schema: String,
-    /// Its name.
     pub name: String,
-    /// As a workflow names it.
+    /// The table's name, as written in a workflow.
     pub full_name: String,
-    /// Whether its schema may be used.
+    /// Whether the worker's role has `USAGE` on the table's schema.
     pub usable: bool,
-    /// Whether it may be read.
     pub may_select: bool,
-    /// Whether rows may be added.
     pub may_insert: bool,
-    /// Whether rows may be changed.
     pub may_update: bool,
-    /// Whether rows may be deleted.
     pub may_delete: bool,
 }
 
-/// What is done with a table.
+/// An operation that a function performs on a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Doing {
-    /// Rows are added.
+    /// `INSERT` or `MERGE`.
     Insert,
-    /// Rows are changed.
     Update,
-    /// Rows are deleted.
     Delete,
-    /// Rows are read.
     Select,
 }
 
 impl Doing {
-    /// In a sentence: "it … the table".
+    /// Returns the verb for a message of the form "the trigger … the table".
     #[must_use]
     pub fn verb(self) -> &'static str {
         match self {
@@ -77,7 +65,7 @@ impl Doing {
         }
     }
 
-    /// Whether the worker's role may do it.
+    /// Returns whether the worker's role has the privileges for this operation.
     #[must_use]
     pub fn is_allowed(self, table: &Named) -> bool {
         table.usable
@@ -90,32 +78,32 @@ impl Doing {
     }
 }
 
-/// A name as a text has it.
+/// The name of a table or function, as written in a function body.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name {
-    /// None: it is looked for along the search path.
+    /// If unset, the name is resolved through the search path.
     pub schema: Option<String>,
-    /// The name itself.
     pub name: String,
 }
 
-/// What a text mentions.
+/// The references that a function body contains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mentions {
-    /// Tables, if there are any by these names.
+    /// Possible table names, each with its operation. The tables may not exist.
     pub tables: BTreeSet<(Doing, Name)>,
-    /// Functions, likewise.
+    /// Possible function calls. The functions may not exist.
     pub calls: BTreeSet<Name>,
-    /// Whether a table's name is put together, so that it can't be known.
+    /// Whether an `INSERT` or `DELETE` builds its table name dynamically, so that the table is
+    /// unknown.
     pub hidden: bool,
-    /// Whether it may return NULL, by which a trigger prevents a change.
+    /// Whether the body contains `RETURN NULL`, with which a trigger skips a change.
     pub returns_null: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Token {
     Word(String),
-    /// In double quotes: taken literally, and never a keyword.
+    /// A double-quoted name, which is case-sensitive and never a keyword.
     Quoted(String),
     Sign(char),
 }
@@ -166,7 +154,7 @@ fn tokens(text: &str) -> Vec<Token> {
                 }
                 out.push(Token::Word(word.to_lowercase()));
             }
-            // A text's ends are no more than blanks.
+            // Treat single quotes as whitespace, so that string contents are scanned as code.
             (c, _) if c.is_whitespace() || c == '\'' => {}
             (c, _) => out.push(Token::Sign(c)),
         }
@@ -174,7 +162,8 @@ fn tokens(text: &str) -> Vec<Token> {
     out
 }
 
-/// The name that begins at a place, and how many tokens it has.
+/// Parses the optionally qualified name that starts at `position`, and returns it with its length
+/// in tokens.
 fn name_at(tokens: &[Token], at: usize) -> Option<(Name, usize)> {
     let first = tokens.get(at)?.name()?.to_owned();
     let dot = |at: usize| tokens.get(at) == Some(&Token::Sign('.'));
@@ -193,12 +182,13 @@ fn name_at(tokens: &[Token], at: usize) -> Option<(Name, usize)> {
     (!dot(at + 3)).then_some((name, 3))
 }
 
-/// What a text mentions.
+/// Scans a function body for references to tables and functions.
 #[must_use]
 pub fn mentions(text: &str) -> Mentions {
     let tokens = tokens(text);
     let mut seen = Mentions::default();
-    // Whether each open parenthesis has a query in it: `extract(year FROM born)` reads no table.
+    // For each open parenthesis, whether it contains a query. `extract(year FROM born)` reads no
+    // table.
     let mut queries = vec![false];
     let word = |at: usize, keyword: &str| tokens.get(at).is_some_and(|t| t.is(keyword));
     let mut at = 0;
@@ -240,7 +230,8 @@ pub fn mentions(text: &str) -> Mentions {
                     seen.tables.insert((doing, name));
                     at += only + length;
                 }
-                // `tg_op IN ('INSERT', 'UPDATE')` changes nothing.
+                // `UPDATE` is excluded, because it also appears without a table, as in
+                // `tg_op IN ('INSERT', 'UPDATE')`.
                 None => seen.hidden |= matches!(doing, Doing::Insert | Doing::Delete),
             }
         } else if let Some((name, length)) = name_at(&tokens, at - 1)
@@ -253,22 +244,20 @@ pub fn mentions(text: &str) -> Mentions {
     seen
 }
 
-/// What a trigger's function, or one that it calls, does with a table.
+/// An access to a table by a trigger function, or by a function that it calls.
 #[derive(Clone, Debug)]
 pub struct Use<'a> {
-    /// What.
     pub doing: Doing,
-    /// With which.
     pub table: &'a Named,
-    /// By which function.
+    /// The function that contains the statement.
     pub function: &'a Function,
-    /// Whether with the worker's own rights.
+    /// Whether the access runs with the worker's privileges, rather than under `SECURITY DEFINER`.
     pub as_worker: bool,
-    /// Whether the function finds the table where it looks for names.
+    /// Whether the table's name is qualified or is found on the function's search path.
     pub in_path: bool,
 }
 
-/// All that a function does with tables, itself and by what it calls.
+/// Returns all table accesses of a function, including those of the functions that it calls.
 #[must_use]
 pub fn uses<'a>(
     function: u32,
@@ -313,7 +302,7 @@ pub fn uses<'a>(
     uses
 }
 
-/// The search path that a function brings along.
+/// Returns the search path that a function sets for itself.
 fn own_path(function: &Function) -> Option<Vec<String>> {
     let set = function.settings.iter();
     let path = set.filter_map(|s| s.strip_prefix("search_path=")).next()?;
@@ -321,8 +310,8 @@ fn own_path(function: &Function) -> Option<Vec<String>> {
     Some(schemas.map(str::to_owned).collect())
 }
 
-/// The table that a name means, and whether it is found along the path. One that isn't is taken for the only one of that
-/// name, if it is the only one.
+/// Resolves a table name, and returns the table with whether the search path finds it. A name that
+/// is not on the search path resolves only if exactly one table has it.
 fn table_of<'a>(name: &Name, path: &[String], tables: &'a [Named]) -> Option<(&'a Named, bool)> {
     let mut all = tables.iter().filter(|t| t.name == name.name);
     if let Some(schema) = &name.schema {

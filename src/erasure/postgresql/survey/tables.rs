@@ -1,6 +1,5 @@
-//! What keys, columns and publications of the tables stand in the way of erasing, or let rows stay.
-//!
-//! Pure.
+//! Reports foreign keys, column constraints, publications and rewrite rules that make an erasure
+//! fail or leave rows behind.
 
 use super::report::{Reach, Said};
 use super::seen::{Key, TablesSeen};
@@ -13,12 +12,12 @@ use crate::rule_graph::{
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::model::Weight;
 
-/// Tables with fewer rows are read whole in no time.
+/// Tables with fewer rows are cheap to scan and need no index.
 pub const MANY_ROWS: f64 = 10_000.0;
-/// What `clearWith` has another text for in every row.
+/// The placeholder in `clearWith` that expands to a different random string in each row.
 const RANDOM: &str = "{random}";
 
-/// Looks at them.
+/// Adds the findings about the listed tables to `report`.
 pub fn check(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
     for key in &seen.keys {
         if can_refer_to_deleted_row(key, reach) {
@@ -62,10 +61,12 @@ pub fn check(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
     }
 }
 
-/// Whether a row can still refer by this key to a row that is deleted. `referencedBy` deletes a row only when no row refers to
-/// it but the data subject's own, so only those matter, and only if they are kept.
+/// Returns whether a row can still refer by this key to a row that is deleted. `referencedBy`
+/// deletes a row only when no rows other than the data subject's own refer to it, so only those
+/// matter, and only if they are kept.
 ///
-/// Unlike [`crate::rule_graph::RuleGraph::is_shared_parent`], this considers only the rules that delete, and applies to partitions.
+/// Unlike [`crate::rule_graph::RuleGraph::is_shared_parent`], this considers only the rules that
+/// delete, and applies to partitions.
 fn can_refer_to_deleted_row(key: &Key, reach: &Reach<'_>) -> bool {
     let mut deleting = reach
         .rules(key.parent)
@@ -77,7 +78,8 @@ fn can_refer_to_deleted_row(key: &Key, reach: &Reach<'_>) -> bool {
     !only_unshared || (finds_own_rows && !reach.deletes(key.child))
 }
 
-/// How to list a table of which no column may hold an identifier.
+/// Returns advice on adding a rule for the referencing table, which may have no column that holds
+/// an identifier.
 fn advice(key: &Key, reach: &Reach<'_>) -> String {
     let child = &key.child_name;
     let [column] = key.columns.as_slice() else {
@@ -103,7 +105,7 @@ fn unlisted_child(key: &Key, reach: &Reach<'_>, said: &mut Said) {
         ..
     } = key;
     match key.action.as_str() {
-        // Its rows go, too.
+        // `ON DELETE CASCADE` deletes the child rows too.
         "c" => {}
         "n" | "d" => said.leave_out(
             "tables that lose what leads to a person",
@@ -132,7 +134,8 @@ fn unlisted_child(key: &Key, reach: &Reach<'_>, said: &mut Said) {
     }
 }
 
-/// Rows that are kept go on referring to what is to be deleted, unless the column that refers is cleared.
+/// Checks a foreign key from a listed table. Rows that are kept still refer to the deleted row,
+/// unless a referencing column is cleared.
 fn listed_child(key: &Key, reach: &Reach<'_>, said: &mut Said) {
     if reach.deletes(key.child) {
         if !matches!(key.action.as_str(), "c" | "n" | "d") && may_be_others(key, reach) {
@@ -175,8 +178,12 @@ fn listed_child(key: &Key, reach: &Reach<'_>, said: &mut Said) {
     }
 }
 
-/// Whether rows that refer to a person's may be other people's, whose rows stay: no rule finds them by what refers, and it
-/// refers to a person, to others of its own table, or to rows that are found by other identifiers than its own.
+/// Returns whether the referencing rows may belong to other data subjects, and so remain after an
+/// erasure.
+///
+/// That is the case if no rule finds rows by this key, and the key refers to an identifier column,
+/// to its own table, or to a table that is searched by different identifiers than the referencing
+/// one.
 fn may_be_others(key: &Key, reach: &Reach<'_>) -> bool {
     if reach
         .rules(key.child)
@@ -199,7 +206,8 @@ fn may_be_others(key: &Key, reach: &Reach<'_>) -> bool {
     !parent.is_empty() && (to_person || key.child == key.parent || !child.is_empty() && !shared)
 }
 
-/// Whether a rule of the referencing table matches this column of a key. In a key that no rule finds rows by, that is a tenant column.
+/// Returns whether a rule of the referencing table matches this column of a key. In a key that no
+/// rule finds rows by, such a column is a tenant column.
 fn is_matched(column: &str, key: &Key, reach: &Reach<'_>) -> bool {
     reach
         .rules(key.child)
@@ -256,7 +264,7 @@ fn columns(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
         }
     }
     for unique in &seen.unique {
-        // Whether the column has the same value in every row that was cleared.
+        // Whether the column has the same value in every cleared row.
         let is_same = |rule: &TableErasure, column: &String| {
             rule.clear_columns.contains(column)
                 && match rule.clear_with.get(column) {

@@ -1,6 +1,5 @@
-//! What triggers of the tables need, and where they write a person to.
-//!
-//! Pure.
+//! Reports triggers that would fail under the worker's role, skip deletions, or copy personal data
+//! to tables that no rule covers.
 
 use std::collections::HashSet;
 
@@ -12,15 +11,16 @@ use crate::postgresql::finding_kinds as kinds;
 use crate::postgresql::statements::quote;
 use domicile_ledger::model::Weight;
 
-/// Of the extension lo: removes the large object that a column names.
+/// The trigger function of the `lo` extension, which removes the large object that a column refers
+/// to.
 const LARGE_OBJECTS: &str = "lo_manage";
 
-/// Looks at them.
+/// Adds the findings about triggers to `report`.
 pub fn check(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
     let named = |t: &Trigger| (t.name.clone(), t.function);
     let own = seen.triggers.iter().filter(|t| !reach.is_part(t.table));
     let own: HashSet<(String, u32)> = own.map(named).collect();
-    // Partitions have those of their table.
+    // Partitions inherit their parent's triggers, which are reported only once.
     let again = |t: &&Trigger| reach.is_part(t.table) && own.contains(&named(t));
     for trigger in seen.triggers.iter().filter(|t| !again(t)) {
         let fires = (trigger.on_delete() && reach.deletes(trigger.table))
@@ -80,12 +80,13 @@ fn full_name(function: &Function) -> String {
     format!("{}.{}", quote(&function.schema), quote(&function.name))
 }
 
-/// The statement by which a function gets the rights of its owner.
+/// Returns the statement that makes a function run with its owner's privileges.
 fn definer(function: &Function) -> String {
     format!("ALTER FUNCTION {} SECURITY DEFINER", full_name(function))
 }
 
-/// What would make every erasure fail on which the trigger fires.
+/// Reports a missing privilege or search path entry, which would fail every erasure that fires the
+/// trigger.
 fn needs(trigger: &Trigger, used: &Use<'_>, said: &mut Said) {
     let (name, table) = (&trigger.name, &trigger.table_name);
     let (verb, other) = (used.doing.verb(), &used.table.full_name);
@@ -113,6 +114,7 @@ fn needs(trigger: &Trigger, used: &Use<'_>, said: &mut Said) {
     }
 }
 
+/// Reports a table that the trigger writes to and that no rule covers.
 fn fills(trigger: &Trigger, used: &Use<'_>, reach: &Reach<'_>, said: &mut Said) {
     let writes = matches!(used.doing, Doing::Insert | Doing::Update);
     let other = &used.table.full_name;

@@ -10,7 +10,7 @@ use super::super::source::{Function, Named};
 use super::*;
 use domicile_ledger::model::{Finding, Weight};
 
-/// A catalog with only the table `people`, whose OID is 1.
+/// Returns a catalog with only the table `people`, whose OID is 1.
 fn catalog() -> TablesSeen {
     TablesSeen {
         listed: vec![Listed {

@@ -1,3 +1,6 @@
+//! Tests the coverage scan's findings about unique indexes and foreign keys, and how findings are
+//! ordered and summarized.
+
 use super::super::report::listing;
 use super::super::seen::{Key, Listed, Unique};
 use super::*;
@@ -41,7 +44,7 @@ fn key(child: u32, child_name: &str, action: &str) -> Key {
     }
 }
 
-/// What is said of one table with this rule and this unique index.
+/// Returns the findings for one table with this rule and a unique index on `mail`.
 fn of_unique(rule: TableErasure, nulls_too: bool) -> Vec<Finding> {
     let seen = TablesSeen {
         listed: vec![listed(0, 1, "people")],
@@ -113,14 +116,16 @@ fn rows_of_others_that_refer_to_a_person_are_told_of() {
     let orders = || rule("orders", &[], &[]);
     let mut by_other = orders();
     by_other.columns = [("id".to_owned(), "orderNumber".to_owned())].into();
-    // Whose the row is says the same identifier: what it refers to is theirs, too, such as an address.
+    // Both tables are searched by the same identifier, so the referenced row, such as an address,
+    // belongs to the same subject.
     assert_eq!(said(key(2, "orders", "a"), orders()), [""; 0]);
     let findings = said(key(2, "orders", "a"), by_other);
     assert!(
         findings[0].contains("follow: {person: people} and clearColumns: [person]"),
         "{findings:?}"
     );
-    // Unless it refers to what people are known by: the seller of an order.
+    // The exception is a key to the column that identifies data subjects, such as the seller of an
+    // order.
     let mut seller = key(2, "orders", "r");
     seller.referenced = vec!["id".into()];
     assert_eq!(said(seller.clone(), orders()).len(), 1);
@@ -129,7 +134,7 @@ fn rows_of_others_that_refer_to_a_person_are_told_of() {
     seller.action = "a".into();
     seller.columns = vec!["id".into()];
     assert_eq!(said(seller, orders()), [""; 0]);
-    // An answer to somebody's message.
+    // A self-reference, such as a reply to another subject's message.
     assert_eq!(said(key(1, "people", "a"), orders()).len(), 1);
 }
 
@@ -177,7 +182,7 @@ fn the_worst_comes_first_and_many_of_a_kind_are_counted() {
         found[2_000].detail,
         "5 more findings are not listed (category: foreign keys)"
     );
-    // Each of what is left out has a name by which it can be accepted.
+    // Each omission has a name under which it can be accepted.
     let found = said(many("n").chain([key(9, "loans", "r")]).collect());
     assert!(found[0].detail.contains("loans") && found[0].weight == Weight::Fails);
     let named = found.iter().filter_map(|f| f.about.as_deref());

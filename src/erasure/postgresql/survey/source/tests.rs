@@ -1,3 +1,5 @@
+//! Tests the detection of table accesses in function bodies.
+
 use proptest::prelude::*;
 
 use super::*;
@@ -108,7 +110,7 @@ fn calls_are_followed_with_whose_rights_they_run() {
     assert!(found[0].table.oid == 7 && found[0].as_worker && found[0].in_path);
     functions[0].definer = true;
     assert!(!uses(1, &functions, &tables, &path)[0].as_worker);
-    // The role doesn't look in the schema, but the name can mean nothing else.
+    // The schema is not on the role's search path, but only one table has this name.
     functions[0].source = "insert into log values (1)".into();
     assert!(!uses(1, &functions, &tables, &[])[0].in_path);
     functions[0].settings = vec!["search_path=\"app\", pg_temp".into()];
