@@ -1,11 +1,15 @@
-//! What workers erase from: a folder for each system but PostgreSQL, whose connector is in the room `erasure` with all that
-//! connectors have in common.
+//! Connectors that workers use to erase and export a data subject's data, with one module per
+//! target type.
 //!
-//! - `templates`: what those with keys, subjects or names need
-//! - `several`: what those with documents need
+//! [`build_connector`] selects the connector for a target. The PostgreSQL connector and the code
+//! that all connectors share are in the `domicile-erasure` crate. The other modules here are:
+//!
+//! - `templates`: name templates for targets that address data by key, NATS subject or object name
+//! - `shared_documents`: checks for rules that would erase other data subjects' data from document
+//!   databases
 //! - `withholding`: the export filter that wraps every connector
 //!
-//! Owns which connector a target has. How to write another one: docs/dev/worker.md; it must pass the suite in
+//! See docs/dev/worker.md for how to add a connector. Every connector must pass the suite in
 //! tests/rights/connectors.
 
 mod alternatives;
@@ -32,12 +36,11 @@ use std::path::Path;
 use domicile_erasure::PostgreSql;
 use domicile_ledger::workflow_file::{System, Target};
 
-/// The connector of a target. Does no I/O: it connects when it is first used, and reads credentials again whenever it
-/// connects. `tls` is where the workflow's certificate is, `credentials` the directory of all targets' credentials,
-/// `role` whom the certificate stands for.
+/// Builds the connector for a target, or fails if the target's rules are invalid.
 ///
-/// # Errors
-/// If the target is none that this version knows how to erase from.
+/// Performs no I/O. The connector connects on first use, and rereads its credentials whenever it
+/// connects. `tls_dir` holds the workflow's client certificate, `role` is the role that the
+/// certificate authenticates, and `credentials_dir` holds the credentials of all targets.
 pub fn connect_within(
     target: &Target,
     tls: &Path,

@@ -1,7 +1,8 @@
-//! Documents by which others would go along: several people are in one, such as a household with its members, or things of several
-//! kinds have the same numbers.
+//! Detects document rules that would also erase other data subjects' data.
 //!
-//! Owns how that is seen, and what is said of such a rule. Pure. Never: says a value.
+//! This happens when a document holds several data subjects, such as the members of a household, or
+//! when a field holds the IDs of several entity types. Findings contain only field names, never
+//! values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,23 +12,24 @@ use crate::legacy_text;
 use domicile_erasure::kinds::kind_column;
 use domicile_ledger::model::{Finding, Weight};
 
-/// A list as documents have it.
+/// An array on the path to a field.
 #[derive(Default)]
 struct List {
     elements: usize,
-    /// They have fields of their own.
+    /// Whether any element is an object.
     objects: bool,
 }
 
+/// The values of one field in a document, and the arrays that contain them.
 #[derive(Default)]
 struct Seen {
     values: BTreeSet<String>,
-    /// Those on the way to the values, by name. What is within another has a longer name, and follows it.
+    /// The arrays on the path to the values, keyed by path. A nested array sorts after its parent.
     lists: BTreeMap<String, List>,
 }
 
 impl Seen {
-    /// Looks for `rest` of a field's name. Names may have dots of their own.
+    /// Collects the values at the path `rest` below `value`. Field names may contain dots.
     fn look(&mut self, value: &Value, at: &str, rest: &str) {
         match value {
             Value::Null => {}
@@ -65,8 +67,9 @@ impl Seen {
     }
 }
 
-/// The list whose elements are several people's, if a document has several values in this field. Each element is a person, rather
-/// than each of somebody's addresses.
+/// Returns the path of the array whose elements belong to different data subjects, if the document
+/// has several values in `field`. Several values in one element, such as one data subject's
+/// addresses, do not count.
 #[must_use]
 pub fn shared_list(document: &Value, field: &str) -> Option<String> {
     let mut seen = Seen::default();
@@ -82,7 +85,8 @@ pub fn shared_list(document: &Value, field: &str) -> Option<String> {
     (list.elements > 1).then(|| name.clone())
 }
 
-/// The name of a field within a list, as its elements have it; an empty one: the element itself. None: it is elsewhere.
+/// Returns the path of `field` relative to an element of `array`. The path is empty for the element
+/// itself, and `None` if the field is outside the array.
 #[must_use]
 pub fn within<'f>(field: &'f str, list: &str) -> Option<&'f str> {
     let rest = field.strip_prefix(list)?;
@@ -92,16 +96,16 @@ pub fn within<'f>(field: &'f str, list: &str) -> Option<&'f str> {
     rest.strip_prefix('.')
 }
 
-/// What a rule does that leaves the others nothing.
+/// What other data subjects lose when the rule is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
     /// The documents are deleted.
     Documents,
-    /// The whole list is cleared.
+    /// The whole array is cleared.
     List,
 }
 
-/// What is said of a rule that takes others along. `of`: a collection or an index.
+/// Reports that a rule erases other data subjects' data. `container` is a collection or an index.
 #[must_use]
 pub fn takes_others(of: &str, list: &str, loss: Loss) -> Finding {
     let lost = match loss {
@@ -117,8 +121,9 @@ pub fn takes_others(of: &str, list: &str, loss: Loss) -> Finding {
         .legacy_detail(legacy_text::shared_array(of, list, loss))
 }
 
-/// What is said of a rule that finds documents by numbers of several kinds of things, and doesn't tell which kind it means. `told`:
-/// fields of which it says what they must be; `beside`: names of fields where that number is.
+/// Reports a rule that matches on a polymorphic ID without restricting the entity type.
+/// `matched_fields` are the fields that the rule matches on, and `siblings` are the names of the
+/// fields next to the ID.
 #[must_use]
 pub fn any_kind<'n>(
     of: &str,

@@ -1,9 +1,10 @@
-//! Which keys, subjects or objects are a person's.
+//! Parses key templates, such as `session:{customerId}:*`, and expands them to the patterns of one
+//! data subject.
 //!
-//! Owns templates (`session:{customerId}:*`), what becomes of them with a person's identifiers in each of their spellings,
-//! and which identifiers could reach another person's keys. An identifier stands for itself: no character of it is a
-//! wildcard. A brace that isn't a placeholder's is written twice: `{{cart:{customerId}}}`. Pure.
-//! Never: shows a key.
+//! A template is expanded with every spelling of every identifier. Identifiers are literal, so none
+//! of their characters is a wildcard, and an identifier that could match another data subject's
+//! keys is rejected. A literal brace is doubled: `{{cart:{customerId}}}`. Errors and `Debug` output
+//! never contain an expanded key.
 
 mod others;
 
@@ -20,37 +21,31 @@ use domicile_ledger::spelling;
 
 pub use self::others::goes_on;
 
-/// A part of a template.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Piece {
     Text(String),
-    /// The identifier of this name.
+    /// A placeholder for the identifier with this name.
     Of(String),
-    /// Anything.
+    /// `*`, which matches any sequence of bytes.
     Any,
 }
 
-/// A key with placeholders, as the workflow has it.
+/// A key with placeholders for identifiers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Template {
-    /// As it is written.
+    /// The template as written in the workflow.
     pub text: String,
     pieces: Vec<Piece>,
 }
 
 impl Template {
-    /// Understands a template.
-    ///
-    /// # Errors
-    /// If it has no placeholder, or something that the API's rules refuse.
+    /// Parses a template in which `*` is a wildcard. Fails if it has no placeholder or violates the
+    /// CRD's validation rules.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         Self::understand(text, true)
     }
 
-    /// The same of a whole key, where nothing but a placeholder is special: `*` stands for itself.
-    ///
-    /// # Errors
-    /// As [`Template::parse`].
+    /// Like [`Template::parse`], but `*` and the other glob characters are literal.
     pub fn exact(text: &str) -> anyhow::Result<Self> {
         Self::understand(text, false)
     }
@@ -76,7 +71,7 @@ impl Template {
                      brace, double it"
                 );
                 match first {
-                    // Two are the same as one.
+                    // Collapse consecutive wildcards.
                     '*' if patterns && pieces.last() == Some(&Piece::Any) => {}
                     '*' if patterns => pieces.push(Piece::Any),
                     _ => write(&mut pieces, first),
@@ -103,20 +98,19 @@ impl Template {
         })
     }
 
-    /// How many placeholders it has.
     #[must_use]
     pub fn placeholders(&self) -> usize {
         let of = |piece: &&Piece| matches!(piece, Piece::Of(_));
         self.pieces.iter().filter(of).count()
     }
 
-    /// Whether its keys are looked for among all there are.
+    /// Returns whether the template has a wildcard, so that finding its keys requires a scan.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.pieces.contains(&Piece::Any)
     }
 
-    /// A key of this template, of somebody with this identifier.
+    /// Returns a matching key in which every placeholder is `identifier`.
     #[must_use]
     pub fn example(&self, identifier: &str) -> String {
         let pieces = self.pieces.iter().map(|piece| match piece {
@@ -127,7 +121,7 @@ impl Template {
         pieces.collect()
     }
 
-    /// A glob for everybody's keys of this template.
+    /// Returns a glob that matches this template's keys for all data subjects.
     #[must_use]
     pub fn everybody(&self) -> Vec<u8> {
         let parts: Vec<Vec<u8>> = self
@@ -147,10 +141,8 @@ impl Template {
         Pattern { parts }.glob()
     }
 
-    /// The person's keys: a pattern for each value of an identifier, in each of its spellings.
-    ///
-    /// # Errors
-    /// If the person lacks an identifier, or one could reach another person's keys.
+    /// Returns one pattern per combination of the data subject's identifier values and spellings.
+    /// Fails if an identifier is missing or could match another data subject's keys.
     fn fill(&self, identifiers: &Identifiers, guard: &Guard) -> Result<Vec<Pattern>, Failure> {
         let mut names: Vec<String> = Vec::new();
         for piece in &self.pieces {
@@ -167,7 +159,7 @@ impl Template {
             .collect()
     }
 
-    /// With one value of each identifier.
+    /// Substitutes one value for each identifier.
     fn with(&self, values: &BTreeMap<&str, String>, guard: &Guard) -> Result<Pattern, Failure> {
         let mut parts = vec![Vec::new()];
         let mut before = String::new();
@@ -199,7 +191,7 @@ impl Template {
     }
 }
 
-/// Adds a character that stands for itself.
+/// Appends a literal character.
 fn write(pieces: &mut Vec<Piece>, character: char) {
     if let Some(Piece::Text(text)) = pieces.last_mut() {
         text.push(character);
@@ -208,10 +200,8 @@ fn write(pieces: &mut Vec<Piece>, character: char) {
     }
 }
 
-/// Every combination of a person's values of these identifiers, each value in all of its spellings.
-///
-/// # Errors
-/// If the person lacks one of them, or has too many values.
+/// Returns every combination of the values of these identifiers, in all spellings. Fails if an
+/// identifier is missing or there are too many values.
 pub fn combinations<'n>(
     identifiers: &Identifiers,
     names: &'n [String],
@@ -237,7 +227,8 @@ pub fn combinations<'n>(
     Ok(persons)
 }
 
-/// The ways in which a key may have an identifier: as a text, and a UUID with its hyphens and without.
+/// Returns the spellings that an identifier can have in a key: its text forms and, for a UUID, the
+/// forms with and without hyphens.
 pub fn spellings(value: &str) -> Vec<String> {
     let mut all = spelling::texts(value);
     if let Ok(uuid) = Uuid::try_parse(spelling::trim(value)) {
@@ -246,21 +237,21 @@ pub fn spellings(value: &str) -> Vec<String> {
     all
 }
 
-/// What an identifier must not have, so that it can't reach another person's keys.
+/// Rejects identifiers that could match another data subject's keys.
 ///
-/// In `session:{customerId}:*` the second `:` ends an identifier: with the identifier `12:34` it would be read as the
-/// person 12, whose key `session:12:34:cart` it would match. And where there are `a:{id}` and `a:b:{id}`, the identifier
-/// `b:12` of the first is the person 12 of the second.
+/// In `session:{customerId}:*`, the second `:` ends the identifier, so the identifier `12:34` would
+/// match `session:12:34:cart`, a key of customer 12. With the templates `a:{id}` and `a:b:{id}`,
+/// the identifier `b:12` in the first yields the key of `12` in the second.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Guard {
-    /// Characters that end or begin an identifier.
+    /// Characters that delimit an identifier in any template.
     borders: BTreeSet<char>,
-    /// What keys begin with, up to their first placeholder.
+    /// The literal text before each template's first placeholder.
     beginnings: BTreeSet<String>,
 }
 
 impl Guard {
-    /// Of all templates of a target.
+    /// Builds the guard for all templates of a target.
     #[must_use]
     pub fn of(templates: &[Template]) -> Self {
         let mut guard = Self::default();
@@ -290,9 +281,10 @@ impl Guard {
         guard
     }
 
-    /// Lets a value through that can stand for nobody else between the texts around it.
+    /// Fails if `value`, placed between the two `surrounding` literals, could match another data
+    /// subject's keys.
     fn pass(&self, name: &str, value: &str, around: (&str, &str)) -> Result<(), Failure> {
-        // A UUID has hyphens, and nobody is the beginning of a UUID.
+        // Hyphens in a UUID are safe, because no other identifier is a prefix of a UUID.
         let uuid = value.len() == 36 && Uuid::try_parse(value).is_ok();
         let border = value
             .chars()
@@ -306,7 +298,8 @@ impl Guard {
                 ),
             ));
         }
-        // With `a:{id}:*` and `a:b:{id}`, also the identifier `b` would reach everybody's keys of the second.
+        // With `a:{id}:*` and `a:b:{id}`, the identifier `b` would match all keys of the second
+        // template.
         let (before, filled) = (around.0, format!("{value}{}", around.1));
         let other = self.beginnings.iter().any(|b| {
             b.strip_prefix(before)
@@ -325,7 +318,7 @@ impl Guard {
     }
 }
 
-/// A person's keys of one template: what stands between the `*`.
+/// A template expanded for one data subject, stored as the literal parts between its wildcards.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Pattern {
     parts: Vec<Vec<u8>>,
@@ -338,7 +331,7 @@ impl fmt::Debug for Pattern {
 }
 
 impl Pattern {
-    /// The key, if it is only one.
+    /// Returns the key if the pattern has no wildcard.
     #[must_use]
     pub fn exact(&self) -> Option<&[u8]> {
         match self.parts.as_slice() {
@@ -347,17 +340,16 @@ impl Pattern {
         }
     }
 
-    /// What stands between its `*`.
+    /// Returns the literal parts between the wildcards.
     pub fn parts(&self) -> impl Iterator<Item = &[u8]> {
         self.parts.iter().map(Vec::as_slice)
     }
 
-    /// What its keys begin with.
+    /// Returns the literal part before the first wildcard.
     fn head(&self) -> &[u8] {
         self.parts.first().map_or(&[], Vec::as_slice)
     }
 
-    /// Whether a key is one of them.
     #[must_use]
     pub fn matches(&self, key: &[u8]) -> bool {
         let [first, middle @ .., last] = self.parts.as_slice() else {
@@ -378,7 +370,7 @@ impl Pattern {
         true
     }
 
-    /// As Redis' `MATCH` takes it.
+    /// Returns the pattern as an escaped glob for Redis's `SCAN ... MATCH`.
     #[must_use]
     pub fn glob(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -397,10 +389,8 @@ impl Pattern {
     }
 }
 
-/// A person's keys, each with the number of its template.
-///
-/// # Errors
-/// If the person lacks an identifier, or one could reach another person's keys.
+/// Returns a data subject's patterns, each with the index of its template. Fails if an identifier
+/// is missing or could match another data subject's keys.
 pub fn fill(
     templates: &[Template],
     guard: &Guard,
@@ -414,15 +404,15 @@ pub fn fill(
     Ok(all)
 }
 
-/// Finds whose a key is, among many.
+/// Finds the data subjects that own a key among many patterns.
 pub struct Index<'p> {
     patterns: &'p [(usize, &'p Pattern)],
-    /// Length of a beginning → the beginning → which patterns have it.
+    /// Pattern indices, keyed by prefix length and then by prefix.
     heads: BTreeMap<usize, HashMap<&'p [u8], Vec<usize>>>,
 }
 
 impl<'p> Index<'p> {
-    /// Of patterns, each with whose it is.
+    /// Indexes patterns, each paired with its owner's position in the batch.
     #[must_use]
     pub fn new(patterns: &'p [(usize, &'p Pattern)]) -> Self {
         let mut heads: BTreeMap<usize, HashMap<&[u8], Vec<usize>>> = BTreeMap::new();
@@ -434,7 +424,7 @@ impl<'p> Index<'p> {
         Self { patterns, heads }
     }
 
-    /// Whose it is.
+    /// Returns the owner of each pattern that matches the key.
     #[must_use]
     pub fn whose(&self, key: &[u8]) -> Vec<usize> {
         let mut out = Vec::new();

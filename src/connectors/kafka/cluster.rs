@@ -1,7 +1,8 @@
-//! A cluster: its topics as they are, and who leads their partitions.
+//! A minimal Kafka client that reads topic metadata, routes requests to partition leaders and
+//! produces tombstones.
 //!
-//! Owns to which broker something is sent. Brokers are reached where the cluster says that they are. Never: makes a topic by asking
-//! for it; takes a write for done that not all replicas in sync have.
+//! Brokers are reached at their advertised addresses. Metadata requests never auto-create a topic,
+//! and a write succeeds only after all in-sync replicas have acknowledged it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -29,50 +30,52 @@ use super::settings::{NAMES, Settings};
 use domicile_erasure::connector::Limits;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// Brokers end a connection that wasn't used for minutes.
+/// A connection that has been idle for this long is replaced, because brokers close idle
+/// connections after a few minutes.
 const IDLE: Duration = Duration::from_secs(60);
-/// Tombstones that are written at a time.
+/// Maximum number of tombstones per partition in one produce request.
 const MOST_TOMBSTONES: usize = 1000;
-/// A topic, among the things that have settings.
+/// The resource type of a topic in a DescribeConfigs request.
 const TOPIC: i8 = 2;
-/// All replicas in sync must have what is written.
+/// `acks=all`: every in-sync replica must acknowledge a write.
 const ALL: i16 = -1;
-/// In what a user may do: reading and writing.
+/// The READ and WRITE bits in a topic's authorized operations.
 const READ_AND_WRITE: i32 = 1 << 3 | 1 << 4;
 
-/// A cluster.
+/// The connections to the brokers of one Kafka cluster.
 pub struct Cluster {
     access: Access,
     limits: Limits,
-    /// Who is asked about topics.
+    /// The connection for metadata and configuration requests.
     first: Connection,
+    /// Advertised `HOST:PORT` addresses, by broker ID.
     addresses: BTreeMap<i32, String>,
-    /// With when each was used last.
+    /// Connections to partition leaders by broker ID, each with the time of its last use.
     leaders: BTreeMap<i32, (Connection, Instant)>,
 }
 
-/// A topic as it is.
+/// The current metadata and configuration of a topic.
 #[derive(Debug)]
 pub struct Topic {
-    /// Its name.
     pub name: String,
-    /// Its settings.
     pub settings: Settings,
-    /// By partition, the broker that leads it.
+    /// The ID of the leading broker, indexed by partition.
     pub leaders: Vec<i32>,
-    /// How many replicas a partition has that aren't in sync, at most.
+    /// The largest number of out-of-sync replicas in any partition.
     pub behind: usize,
-    /// Whether the user may read and write it, as far as the brokers say.
+    /// Whether the user may read and write the topic. True if the brokers do not report authorized
+    /// operations.
     pub allowed: bool,
 }
 
-/// A name as messages have it.
+/// Converts a topic name to its protocol type.
 pub fn named(topic: &str) -> TopicName {
     StrBytes::from_string(topic.to_owned()).into()
 }
 
 impl Cluster {
-    /// By the first of these brokers that answers.
+    /// Connects to the first reachable bootstrap broker. The brokers share the connect timeout
+    /// equally.
     pub async fn open(brokers: &[String], access: Access, limits: Limits) -> Result<Self, Failure> {
         let count = u32::try_from(brokers.len()).unwrap_or(u32::MAX).max(1);
         let mut failure = Failure::new(Reason::Unreachable, "the Kafka target lists no brokers");
@@ -88,24 +91,24 @@ impl Cluster {
                     });
                 }
                 Err(e) if e.reason == Reason::Unreachable => failure = e,
-                // The others would say the same, and count it.
+                // The other brokers would return the same error, and each would count another
+                // failed attempt.
                 Err(e) => return Err(e),
             }
         }
         Err(failure)
     }
 
-    /// Whether it can still be used.
     pub fn is_whole(&self) -> bool {
         self.first.is_whole()
     }
 
-    /// Finds out whether anybody still answers.
+    /// Checks that the bootstrap broker still responds.
     pub async fn greet(&mut self) -> Result<(), Failure> {
         self.first.learn_versions().await
     }
 
-    /// The connection to a broker.
+    /// Returns a connection to the broker with this ID, reusing the cached one if possible.
     pub async fn broker(&mut self, id: i32) -> Result<&mut Connection, Failure> {
         let kept = self.leaders.remove(&id);
         let kept = kept.filter(|(c, used)| c.is_whole() && used.elapsed() < IDLE);
@@ -135,13 +138,14 @@ impl Cluster {
         Ok(&mut entry.or_insert((connection, Instant::now())).0)
     }
 
-    /// These topics.
+    /// Fetches the metadata and configuration of the named topics, in the order given, and
+    /// refreshes the broker addresses.
     pub async fn topics(&mut self, names: &[&str]) -> Result<Vec<Topic>, Failure> {
         let topics = names.iter();
         let topics =
             topics.map(|name| MetadataRequestTopic::default().with_name(Some(named(name))));
         let versions = (4, 12);
-        // Later than the rest.
+        // Authorized operations were added in version 8 of the Metadata API.
         let says_allowed = self.first.version(ApiKey::Metadata, versions)? >= 8;
         let question = MetadataRequest::default()
             .with_topics(Some(topics.collect()))
@@ -198,7 +202,8 @@ impl Cluster {
         results.collect()
     }
 
-    /// Writes tombstones for these keys, by partition. Says in which partitions that failed.
+    /// Produces tombstones for `keys`, which are grouped by partition. Returns the errors of the
+    /// partitions that failed.
     pub async fn bury(
         &mut self,
         topic: &Topic,
@@ -304,7 +309,7 @@ fn unmentioned(topic: &str) -> Failure {
     Failure::new(Reason::Protocol, words)
 }
 
-/// A batch of records without value.
+/// Encodes a record batch with one tombstone per key.
 fn tombstones(keys: &[&Bytes]) -> Result<Bytes, Failure> {
     let now = Timestamp::now().as_millisecond();
     let records = keys.iter().zip(0_i32..).map(|(key, number)| Record {
@@ -316,7 +321,8 @@ fn tombstones(keys: &[&Bytes]) -> Result<Bytes, Failure> {
         producer_epoch: NO_PRODUCER_EPOCH,
         timestamp_type: TimestampType::Creation,
         offset: i64::from(number),
-        // Records whose sequence grows otherwise than their offset would come into batches of their own.
+        // The encoder starts a new batch unless the sequence number increases in step with the
+        // offset.
         sequence: number - 1,
         timestamp: now,
         key: Some((*key).clone()),

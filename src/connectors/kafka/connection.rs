@@ -1,7 +1,7 @@
-//! A connection to one broker.
+//! A connection to one Kafka broker: TLS, API version negotiation and request-response correlation.
 //!
-//! Owns TLS, which versions of a question the broker understands, and that an answer is the one to its question.
-//! Never: sends a password before the certificate was checked, where there is one; goes on after an answer that wasn't awaited.
+//! With TLS, the broker's certificate is verified before any password is sent. A connection is not
+//! reused after a request whose response was not read completely.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,34 +23,35 @@ use domicile_buckets::tls::{CA_FROM, tls_failure};
 use domicile_erasure::connector::Limits;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// The largest answer. One with records has at least a batch of them, however large that is.
+/// Maximum size of a response. A fetch response contains at least one whole record batch, even if
+/// that exceeds the requested size.
 const MOST_BYTES: usize = 64 << 20;
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// How brokers are reached.
+/// The TLS and SASL settings for connections to brokers.
 #[derive(Clone)]
 pub struct Access {
-    /// None: without TLS.
+    /// `None` for plaintext connections.
     pub tls: Option<Arc<ClientConfig>>,
-    /// None: without a name.
+    /// `None` for unauthenticated connections.
     pub login: Option<Login>,
 }
 
-/// A connection.
 pub struct Connection {
     stream: Box<dyn Stream>,
-    /// By question, the versions that the broker understands.
+    /// The minimum and maximum version that the broker supports, by API key.
     versions: BTreeMap<i16, (i16, i16)>,
     asked: i32,
-    /// An answer is outstanding: whoever asked has gone, or got a part of it.
+    /// Set while a response is outstanding. Stays set if the request was canceled or its response
+    /// was not read and decoded.
     broken: bool,
     answer: Duration,
 }
 
 impl Connection {
-    /// A new connection to HOST:PORT.
+    /// Connects and authenticates to the broker at `address` (`HOST:PORT`) within `timeout`.
     pub async fn open(
         address: &str,
         access: &Access,
@@ -106,7 +107,8 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Asks what the broker understands: the one question that every broker answers.
+    /// Fetches the broker's supported API versions. Every broker accepts this request, even before
+    /// authentication.
     pub async fn learn_versions(&mut self) -> Result<(), Failure> {
         let question = ApiVersionsRequest::default();
         let answer: ApiVersionsResponse = self.exchange(ApiKey::ApiVersions, &question, 0).await?;
@@ -117,12 +119,11 @@ impl Connection {
         Ok(())
     }
 
-    /// Whether it can still be used.
     pub fn is_whole(&self) -> bool {
         !self.broken
     }
 
-    /// The version that a question is asked in: the newest that the broker understands, between these two.
+    /// Returns the newest version of an API in `oldest..=newest` that the broker supports.
     pub fn version(&self, question: ApiKey, (oldest, newest): (i16, i16)) -> Result<i16, Failure> {
         let understood = self.versions.get(&(question as i16));
         understood
@@ -136,7 +137,8 @@ impl Connection {
             })
     }
 
-    /// Asks, in one of these versions.
+    /// Sends a request in the newest version within `versions` that the broker supports, and
+    /// returns the response.
     pub async fn ask<A: Decodable + HeaderVersion>(
         &mut self,
         question: ApiKey,
@@ -160,7 +162,7 @@ impl Connection {
             .with_correlation_id(self.asked)
             .with_client_id(Some(StrBytes::from_static_str("domicile")));
         let mut frame = BytesMut::new();
-        // Its length, which isn't known yet.
+        // Placeholder for the frame length.
         frame.put_i32(0);
         let written = header
             .encode(&mut frame, Q::header_version(version))
@@ -173,7 +175,7 @@ impl Connection {
         if let Some(place) = frame.first_chunk_mut() {
             *place = length.to_be_bytes();
         }
-        // Whoever drops this leaves an answer behind.
+        // If this future is dropped, the response remains unread in the stream.
         self.broken = true;
         let exchanging = tokio::time::timeout(self.answer, self.send(&frame));
         let mut answer = exchanging.await.unwrap_or_else(|_| {
@@ -205,7 +207,7 @@ impl Connection {
         self.stream.flush().await.map_err(broken)?;
         let mut length = [0; 4];
         self.stream.read_exact(&mut length).await.map_err(broken)?;
-        // What TLS says first to whoever speaks something else.
+        // The start of a TLS alert record, with which a TLS listener responds to plaintext.
         if let [21, 3, ..] = length {
             let words = "the Kafka broker requires TLS on this port; set caFrom to the CA certificate of the brokers";
             return Err(Failure::new(Reason::Credentials, words));

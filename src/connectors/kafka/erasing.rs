@@ -1,8 +1,12 @@
-//! Tombstones, and whether they did it.
+//! Erases data subjects by producing tombstones, and verifies the result.
 //!
-//! Owns where tombstones go, and what an erasure's evidence says to the probe. A topic is read through first: a tombstone has the
-//! person's key, and shall not be where they never were. If that takes too long, there is one in every partition. Never: says that
-//! somebody is gone whose last record has a value.
+//! A tombstone contains the data subject's key, so it should not be written to a partition that
+//! never had that key. The topic is therefore scanned first. If the scan takes too long, tombstones
+//! are written to every partition.
+//!
+//! The evidence records the end offsets from before the erasure, so that the probe can start
+//! reading there. A data subject is never reported as absent while the latest record for one of
+//! their keys has a value.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::{Duration, Instant};
@@ -18,19 +22,20 @@ use domicile_erasure::connector::{Answer, Presence, Subject, residue_or_assumed}
 use domicile_ledger::failure::Failure;
 use domicile_ledger::model::Evidence;
 
-/// In evidence, by topic: how many tombstones were written, and where each partition ended before.
+/// Evidence keys, each mapping topic names to a value: the number of tombstones written, and the
+/// partitions' end offsets before that.
 const TOMBSTONES: &str = "tombstones";
 const AFTER: &str = "after";
 
-/// What was done to a batch in one topic.
+/// The result of erasing a batch of data subjects from one topic.
 struct Done {
-    /// Where there are tombstones now, by partition.
+    /// The keys for which tombstones were sent, by partition.
     buried: BTreeMap<usize, BTreeSet<Bytes>>,
-    /// Where that failed.
+    /// The errors of the partitions whose write failed.
     failed: BTreeMap<usize, Failure>,
-    /// Where the partitions ended before.
+    /// The end offset of each partition before the tombstones were written.
     ends: Vec<i64>,
-    /// The topic was read through, so that whoever has no tombstone had no record.
+    /// Whether the scan completed. If so, a key without a tombstone had no live record.
     looked: bool,
 }
 
@@ -61,7 +66,8 @@ impl Kafka {
         Ok(answers.collect())
     }
 
-    /// What is said of one person.
+    /// Builds the erasure evidence for one data subject, or fails if one of their tombstones could
+    /// not be written.
     fn evidence(
         &self,
         person: &[BTreeSet<Bytes>],
@@ -72,7 +78,7 @@ impl Kafka {
         let (mut any, mut looked) = (false, true);
         for ((topic, done), keys) in topics.iter().zip(done).zip(person) {
             let Some(done) = done else {
-                // Nobody looks for people there.
+                // The topic was not searched.
                 looked = false;
                 continue;
             };
@@ -114,7 +120,8 @@ impl Kafka {
             let from = places(&topic.name, &people, erased);
             let (lasts, _) = look(&mut cluster, topic, &keys, &from, None).await?;
             let mut lasts = lasts.unwrap_or_default();
-            // A topic that was made anew has other records at the same places.
+            // Fewer tombstones than were written suggest a recreated topic, which has different
+            // records at the same offsets.
             let lacks = people.iter().zip(erased).any(|(person, erased)| {
                 let written = erased.0.get(TOMBSTONES).and_then(|t| t.get(&topic.name));
                 let written = written.and_then(Value::as_u64).unwrap_or(0);
@@ -143,7 +150,8 @@ impl Kafka {
         Ok(answers.collect())
     }
 
-    /// What is said of somebody who has no record that readers would see.
+    /// Builds the probe result for a data subject without live records, including the time by which
+    /// the residue is gone.
     fn absent(&self, topics: &[Topic]) -> Presence {
         let now = Timestamp::now();
         let until = |time: Duration| {
@@ -152,7 +160,7 @@ impl Kafka {
         };
         let mut said = Map::new();
         said.insert("readAt".into(), json!(now));
-        // What the target says of its copies counts, too.
+        // The residue that the target declares for its own copies also applies.
         let mut last = self.residue.map_or(now, |residue| residue.until(now));
         let (mut expiring, mut behind) = (Vec::new(), 0);
         for (rule, topic) in self.rules.iter().zip(topics) {
@@ -180,7 +188,7 @@ impl Kafka {
             said.insert("leftToRetention".into(), json!(expiring));
         }
         if behind > 0 {
-            // They clean their files once they are back.
+            // Out-of-sync replicas clean their logs only after they have caught up.
             said.insert("replicasAwayOrBehind".into(), json!(behind));
             last = last.max(residue_or_assumed(self.residue, &mut said).until(now));
         }
@@ -191,7 +199,8 @@ impl Kafka {
     }
 }
 
-/// Writes tombstones for the keys that have a value; for all, if it takes longer than `within` to find out which those are.
+/// Produces tombstones for the keys that have a live record. If the scan exceeds `scan_timeout`,
+/// produces them for all keys in all partitions.
 async fn erase_from(
     cluster: &mut Cluster,
     topic: &Topic,
@@ -224,7 +233,9 @@ async fn erase_from(
     })
 }
 
-/// From where on the partitions of a topic need to be read, since all of these people were erased before. Empty: from the beginning.
+/// Returns the offset at which the probe must start reading each partition: the lowest end offset
+/// in the erasure evidence of the batch. Returns an empty vector, meaning the beginning, if any
+/// data subject's evidence has no offsets.
 fn places(topic: &str, people: &[Person], erased: &[Evidence]) -> Vec<i64> {
     let mut places: Option<Vec<i64>> = None;
     for (number, person) in people.iter().enumerate() {
@@ -246,12 +257,12 @@ fn places(topic: &str, people: &[Person], erased: &[Evidence]) -> Vec<i64> {
     places.unwrap_or_default()
 }
 
-/// Somebody's keys by one rule.
+/// Returns a data subject's keys for one rule.
 fn own(person: &Person, rule: usize) -> Option<&BTreeSet<Bytes>> {
     person.as_ref().ok()?.get(rule)
 }
 
-/// Of somebody's keys, in each partition where one was seen: whether its last record has a value.
+/// Yields, for each of `keys` in each partition that has it, whether its latest record has a value.
 fn of<'l>(lasts: &'l Lasts, keys: &'l BTreeSet<Bytes>) -> impl Iterator<Item = bool> + 'l {
     let own = lasts.iter().filter(|((_, key), _)| keys.contains(key));
     own.map(|(_, last)| last.live())

@@ -1,6 +1,7 @@
-//! Handing on a person's records.
+//! Exports a data subject's Kafka records.
 //!
-//! Owns how they look in an export. What a tombstone has taken away isn't handed on, though it may be in the files still.
+//! Records that a tombstone has superseded are not exported, even if compaction has not removed
+//! them yet.
 
 use std::collections::HashSet;
 
@@ -19,7 +20,7 @@ use domicile_ledger::failure::Failure;
 use domicile_ledger::model::Evidence;
 
 impl Kafka {
-    /// Hands on the records of each topic that people are looked for in.
+    /// Exports the data subject's records from every topic that has a key rule.
     pub(super) async fn export_all(
         &self,
         subject: Subject<'_>,
@@ -56,7 +57,7 @@ impl Kafka {
     }
 }
 
-/// Hands on the records of these keys, and says how many there are.
+/// Exports the live records with these keys, and returns their number.
 async fn hand_on(
     cluster: &mut Cluster,
     topic: &Topic,
@@ -102,7 +103,7 @@ async fn hand_on(
     Ok(count)
 }
 
-/// Everything but the value.
+/// Returns the export fields of a record, except for its value.
 fn shown(partition: usize, record: &Record, key: &[u8]) -> Map<String, Value> {
     let mut shown = Map::new();
     shown.insert("partition".into(), json!(partition));

@@ -1,12 +1,12 @@
-//! What an error of a broker means.
+//! Maps Kafka error codes to target errors.
 //!
-//! Owns the words. Never: passes on a broker's own, which may quote a key.
+//! The broker's own error message is never included, because it may quote a record key.
 
 use kafka_protocol::ResponseError;
 
 use domicile_ledger::failure::{Failure, Reason};
 
-/// Success, or what a code about a topic means.
+/// Converts the error code in a response about `topic` to a result.
 pub fn checked(code: i16, topic: &str) -> Result<(), Failure> {
     match ResponseError::try_from_code(code) {
         None => Ok(()),

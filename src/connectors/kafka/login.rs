@@ -1,7 +1,7 @@
-//! How one logs in: SASL PLAIN, and SCRAM with SHA-256 or SHA-512 (RFC 5802, RFC 7677).
+//! SASL authentication with PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512 (RFC 5802, RFC 7677).
 //!
-//! Owns what is sent and what is checked: by SCRAM the broker proves, too, that it knows the password. Never: shows a name or a
-//! password; passes on what a broker says of them.
+//! With SCRAM, the broker must also prove that it knows the password. Errors and `Debug` output
+//! never contain the username, the password or the broker's error message.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -20,17 +20,14 @@ use super::connection::Connection;
 use domicile_api::rights_targets::SaslMechanism;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// More rounds than anybody configures would only keep a worker busy.
+/// Upper limit on the iteration count that a broker may request. It is above any real
+/// configuration, and bounds the worker's CPU time.
 const MOST_ROUNDS: u32 = 1_000_000;
 
-/// Who logs in.
 #[derive(Clone)]
 pub struct Login {
-    /// How.
     pub mechanism: SaslMechanism,
-    /// The user's name.
     pub username: String,
-    /// The user's password.
     pub password: String,
 }
 
@@ -40,7 +37,7 @@ impl fmt::Debug for Login {
     }
 }
 
-/// The functions of one mechanism.
+/// The hash algorithms of one SCRAM mechanism.
 #[derive(Clone, Copy)]
 struct Scram {
     hmac: hmac::Algorithm,
@@ -64,7 +61,7 @@ fn sha512() -> Scram {
     }
 }
 
-/// Logs in.
+/// Performs the SASL handshake and authentication on a new connection.
 pub async fn log_in(connection: &mut Connection, login: &Login) -> Result<(), Failure> {
     let (name, scram) = match login.mechanism {
         SaslMechanism::Plain => ("PLAIN", None),
@@ -120,13 +117,14 @@ async fn say(connection: &mut Connection, words: String) -> Result<String, Failu
     String::from_utf8(answer.auth_bytes.into()).map_err(|_| strange())
 }
 
-/// A name in a message whose parts end with a comma.
+/// Escapes `=` and `,` in a SCRAM username.
 fn escaped(name: &str) -> String {
     name.replace('=', "=3D").replace(',', "=2C")
 }
 
 impl Scram {
-    /// The answer to the broker's challenge, and the broker's own signature that must follow. None: the challenge is none.
+    /// Computes the client-final message, and the server signature that the broker must return.
+    /// Returns `None` if the challenge is invalid.
     fn answer(
         self,
         password: &str,
@@ -169,7 +167,7 @@ impl Scram {
 mod tests {
     use super::*;
 
-    /// The example of RFC 7677.
+    /// Uses the example from RFC 7677.
     #[test]
     fn a_challenge_is_answered_as_the_standard_has_it() {
         let nonce = "rOprNGfwEbeRWgbNEkqO";

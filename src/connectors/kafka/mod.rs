@@ -1,8 +1,11 @@
-//! Kafka: the records of topics that have a person's identifiers in their keys.
+//! The Kafka connector, which erases and exports records whose keys contain a data subject's
+//! identifiers.
 //!
-//! Owns what an erasure and a probe answer. On a compacted topic a tombstone takes the place of a person's records, in every partition
-//! that has them, and the topic's cleaner removes them later; so nobody is gone without a time, which the topic's own settings say.
-//! From a topic that only expires nothing is taken. Never: writes before all of a target's topics were looked at.
+//! On a compacted topic, the connector writes a tombstone to every partition that has the data
+//! subject's records, and the log cleaner removes the records later. A probe therefore always
+//! reports a residue deadline, which follows from the topic's configuration. Nothing is written to
+//! a topic that is erased by retention. All of a target's topics are validated before the first
+//! write.
 
 mod cluster;
 mod connection;
@@ -38,9 +41,9 @@ use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::{KafkaCluster, Target};
 use domicile_shared::postgres::client_config;
 
-/// Some topics of a cluster.
+/// The connector for the topics of one Kafka cluster.
 pub struct Kafka {
-    /// A directory with `ca.crt`, `username` and `password`, as far as the cluster asks for them.
+    /// The directory with `ca.crt`, `username` and `password`, as far as the cluster requires them.
     credentials: PathBuf,
     brokers: Vec<String>,
     tls: bool,
@@ -52,14 +55,11 @@ pub struct Kafka {
     prober: Mutex<Option<Cluster>>,
 }
 
-/// The keys that somebody's records may have, by rule; or why nobody knows.
+/// A data subject's possible record keys for each rule, or the error that prevented building them.
 type Person = Result<Vec<BTreeSet<Bytes>>, Failure>;
 
 impl Kafka {
-    /// A connector that hasn't connected yet.
-    ///
-    /// # Errors
-    /// If a key isn't understood.
+    /// Creates the connector without connecting. Fails if a key template is invalid.
     pub fn new(
         target: &Target,
         cluster: &KafkaCluster,
@@ -80,7 +80,7 @@ impl Kafka {
         })
     }
 
-    /// How the brokers are reached, by the credentials that are there now.
+    /// Builds the TLS and SASL settings from the current credential files.
     fn access(&self) -> Result<Access, Failure> {
         let read = |file| secret(&self.credentials, file);
         let tls = if self.tls {
@@ -102,13 +102,14 @@ impl Kafka {
         Ok(Access { tls, login })
     }
 
-    /// The connections of this slot if they still work, or new ones. They are out of it until the work is done.
+    /// Takes the cached client out of `slot` if it still works, or else connects. The caller
+    /// returns it with `release_client`.
     async fn cluster(&self, slot: &Mutex<Option<Cluster>>) -> Result<Cluster, Failure> {
         let kept = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(mut cluster) = kept.filter(Cluster::is_whole) {
             match cluster.greet().await {
                 Ok(()) => return Ok(cluster),
-                // It went and came back since the last time.
+                // The broker may have restarted since the last use.
                 Err(e) if e.reason == Reason::Unreachable => {}
                 Err(e) => return Err(e),
             }
@@ -116,7 +117,8 @@ impl Kafka {
         Cluster::open(&self.brokers, self.access()?, self.limits).await
     }
 
-    /// A cluster, and the topics of all rules, each of which can be erased from.
+    /// Acquires a client, fetches the metadata of every rule's topic, and checks that each topic
+    /// supports its rule.
     async fn open(&self, slot: &Mutex<Option<Cluster>>) -> Result<(Cluster, Vec<Topic>), Failure> {
         let mut cluster = self.cluster(slot).await?;
         let names: Vec<&str> = self.rules.iter().map(|rule| rule.topic.as_str()).collect();
@@ -135,7 +137,7 @@ impl Kafka {
         subjects.iter().map(of).collect()
     }
 
-    /// Bounds a whole erasure or probe.
+    /// Applies the timeout for a whole operation.
     async fn in_time<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>> + Send,
@@ -152,18 +154,18 @@ impl Kafka {
     }
 }
 
-/// Keeps connections for the next time.
+/// Caches a client for the next operation.
 fn keep(slot: &Mutex<Option<Cluster>>, cluster: Cluster) {
     *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(cluster);
 }
 
-/// All keys that people may have by one rule.
+/// Returns the keys of all data subjects in a batch for one rule.
 fn keys_of(people: &[Person], rule: usize) -> HashSet<Bytes> {
     let keys = people.iter().flatten().filter_map(|keys| keys.get(rule));
     keys.flatten().cloned().collect()
 }
 
-/// Whether what the rule asks for is what the topic does.
+/// Checks that the topic's cleanup policy supports the rule's erasure method.
 fn fits(rule: &Rule, topic: &Topic) -> Result<(), Failure> {
     let (name, settings) = (&topic.name, &topic.settings);
     let words = if rule.only_expires() {

@@ -1,7 +1,8 @@
-//! Reading through a topic.
+//! Scans a topic up to the end offsets that it had when the scan began.
 //!
-//! Owns from where to where it is read, and what of it is in memory: a few megabytes at a time. Also what belongs to a transaction that
-//! was never finished is read, since it is in the files all the same. Never: takes a partition for read whose end wasn't reached.
+//! Only a few megabytes are in memory at a time. Records of open and aborted transactions are read
+//! too, because they are also on disk. A partition counts as scanned only when its end offset has
+//! been reached.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -20,53 +21,54 @@ use super::cluster::{Cluster, Topic, named};
 use super::fault::checked;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// How much is asked for at a time, of all partitions and of one.
+/// Fetch size limits, per request and per partition.
 const MOST_BYTES: i32 = 4 << 20;
 const MOST_BYTES_EACH: i32 = 1 << 20;
-/// How often in a row nothing may come, each time after a wait.
+/// The scan fails after this many consecutive fetches without progress. Each waits for up to
+/// `FETCH_MAX_WAIT_MS`.
 const VAIN: u32 = 20;
 const WAIT_MS: i32 = 500;
 
-/// Where a partition begins and ends, as it is asked for.
+/// The special ListOffsets timestamps that select a partition's start offset and end offset.
 const BEGIN: i64 = -2;
 const END: i64 = -1;
 
-/// Partitions of a topic, on the way from where they are read to where they ended when that began.
+/// Reads all partitions of a topic, up to their end offsets at the time the reader was opened.
 pub struct Reading<'t> {
     topic: &'t Topic,
-    /// The next record of each.
+    /// The next offset to fetch, indexed by partition.
     at: Vec<i64>,
-    /// After the last record of each.
+    /// The offset after the last record, indexed by partition.
     pub ends: Vec<i64>,
     vain: u32,
 }
 
-/// The last records of a key in a partition.
+/// The positions of the latest value and the latest tombstone of one key in one partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Last {
-    /// After the last one that has a value.
+    /// The offset after the latest record that has a value, or 0.
     valued: i64,
-    /// After the last tombstone of the key.
+    /// The offset after the latest committed tombstone, or 0.
     pub since: i64,
 }
 
 impl Last {
-    /// The last one has a value.
+    /// Returns whether the key has a value that no committed tombstone supersedes.
     #[must_use]
     pub fn live(self) -> bool {
         self.valued > self.since
     }
 }
 
-/// By partition and key.
+/// Key states by partition and key.
 pub type Lasts = HashMap<(usize, Bytes), Last>;
 
-/// What has been read of some keys.
+/// Tracks the state of a set of keys during a scan.
 #[derive(Default)]
 struct Seen {
     lasts: Lasts,
-    /// Tombstones of transactions, by partition and producer: whether they count is said at the transaction's end. One that was given
-    /// up leaves the value where it is, for all readers.
+    /// Tombstones of open transactions, by partition and producer ID. They take effect only on
+    /// commit, because an aborted tombstone leaves the value visible to all consumers.
     undecided: HashMap<(usize, i64), Vec<(Bytes, i64)>>,
 }
 
@@ -81,7 +83,7 @@ impl Seen {
             }
             return;
         }
-        // Not the record's own key, which would keep all that came with it in memory.
+        // Use the key from `keys`. The record's own key would keep the whole fetch buffer alive.
         let Some(key) = record.key.as_ref().and_then(|key| keys.get(key)) else {
             return;
         };
@@ -98,14 +100,16 @@ impl Seen {
     }
 }
 
-/// Whether a control record says that a transaction counts: its key is a version and a kind, of two bytes each.
+/// Returns whether a control record is a commit marker. Its key consists of a version and a type,
+/// two bytes each.
 fn commits(record: &Record) -> bool {
     let key = record.key.as_deref();
     key.and_then(|key| key.get(2..4)) == Some(&[0, 1])
 }
 
 impl<'t> Reading<'t> {
-    /// From these places on, or from the beginning where a partition doesn't have the place.
+    /// Opens a reader at `start_offsets`. A partition whose start offset is missing or out of range
+    /// is read from its beginning.
     pub async fn begin(
         cluster: &mut Cluster,
         topic: &'t Topic,
@@ -130,7 +134,8 @@ impl<'t> Reading<'t> {
         self.at.get(partition) < self.ends.get(partition)
     }
 
-    /// More records, each with its partition, also those that end transactions. None: there are no more.
+    /// Fetches more records, including control records, each with its partition. Returns `None`
+    /// when all partitions have been read.
     pub async fn next(
         &mut self,
         cluster: &mut Cluster,
@@ -194,7 +199,7 @@ impl<'t> Reading<'t> {
                 );
                 Failure::new(Reason::Refused, words)
             })?;
-            // A batch has also what was before the place that was asked for.
+            // A batch can also contain records from before the requested offset.
             let own = decoded.records.into_iter();
             let own = own.filter(|record| record.offset >= *at);
             records.extend(own.map(|record| (number, record)));
@@ -204,7 +209,9 @@ impl<'t> Reading<'t> {
     }
 }
 
-/// The next batch, if it is there as a whole, and the offset after it. Its last records may have been cleaned away.
+/// Splits the next record batch off `bytes` if it is complete, and returns it with the offset that
+/// follows it. That offset comes from the batch header, because compaction may have removed the
+/// batch's last records.
 fn batch(bytes: &mut Bytes) -> Option<(i64, Bytes)> {
     let base = i64::from_be_bytes(*bytes.first_chunk()?);
     let length = i32::from_be_bytes(*bytes.get(8..)?.first_chunk()?);
@@ -214,7 +221,7 @@ fn batch(bytes: &mut Bytes) -> Option<(i64, Bytes)> {
     (bytes.len() >= length).then(|| (next, bytes.split_to(length)))
 }
 
-/// Where each partition begins or ends.
+/// Returns each partition's offset for a ListOffsets `timestamp`.
 async fn offsets(cluster: &mut Cluster, topic: &Topic, which: i64) -> Result<Vec<i64>, Failure> {
     let mut by_leader: BTreeMap<i32, Vec<ListOffsetsPartition>> = BTreeMap::new();
     for (leader, partition) in topic.leaders.iter().zip(0..) {
@@ -251,7 +258,7 @@ async fn offsets(cluster: &mut Cluster, topic: &Topic, which: i64) -> Result<Vec
     })
 }
 
-/// Partitions with records, none of which is younger than this.
+/// Returns the non-empty partitions that have no record newer than `min_idle`.
 pub async fn quiet(
     cluster: &mut Cluster,
     topic: &Topic,
@@ -264,14 +271,15 @@ pub async fn quiet(
         offsets(cluster, topic, BEGIN).await?,
         offsets(cluster, topic, END).await?,
     );
-    // The first record from then on; below 0: there is none.
+    // The offset of the first record at or after the cutoff. It is negative if there is none.
     let later = offsets(cluster, topic, since).await?;
     let all = begins.iter().zip(&ends).zip(&later).enumerate();
     let quiet = all.filter(|(_, ((begin, end), later))| begin < end && **later < 0);
     Ok(quiet.map(|(number, _)| number).collect())
 }
 
-/// What the last records of these keys are, and where the partitions ended. None: it takes longer than `within`.
+/// Scans a topic for `keys`, and returns their states and the partitions' end offsets. The states
+/// are `None` if the scan exceeds `timeout`.
 pub async fn look(
     cluster: &mut Cluster,
     topic: &Topic,
@@ -334,7 +342,7 @@ mod tests {
         };
         let (value, tombstone) = (record(0, Some("v"), false), record(1, None, true));
         assert!(!live(&[value.clone(), record(1, None, false)]));
-        assert!(live(&[value.clone(), tombstone.clone()]), "not decided");
+        assert!(live(&[value.clone(), tombstone.clone()]), "transaction still open");
         assert!(live(&[value.clone(), tombstone.clone(), end(2, abort)]));
         assert!(!live(&[value.clone(), tombstone.clone(), end(2, commit)]));
         let later = record(2, Some("w"), false);
@@ -346,7 +354,7 @@ mod tests {
         let mut one = vec![0; 61];
         one[7] = 40;
         one[11] = 49;
-        // The last record that it had was the fifth.
+        // The last offset delta: the batch originally had five records.
         one[26] = 4;
         let mut two = Bytes::from([one.clone(), one.clone(), one[..60].to_vec()].concat());
         assert_eq!(batch(&mut two), Some((45, one.clone().into())));

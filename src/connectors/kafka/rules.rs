@@ -1,6 +1,5 @@
-//! What is wrong with a target before anybody is erased from it.
-//!
-//! Owns what is looked at: topics, their settings, and what the user may do. Never: writes anything.
+//! Checks a Kafka target's topics, their configuration and the user's ACLs, and reports findings.
+//! Writes nothing.
 
 use super::cluster::{Cluster, Topic};
 use super::reading::quiet;
@@ -12,7 +11,8 @@ use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Finding, Weight};
 
 impl Kafka {
-    /// Looks at every topic by itself.
+    /// Checks each topic separately, so that a missing or forbidden topic does not hide the
+    /// findings of the others.
     pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, Failure> {
         let mut cluster = self.cluster(&self.prober).await?;
         let mut findings = Vec::new();
@@ -36,7 +36,7 @@ impl Kafka {
     }
 }
 
-/// Kafka cleans nothing in a partition that nobody writes to.
+/// Reports idle partitions, which Kafka does not compact.
 async fn look_for_quiet(cluster: &mut Cluster, topic: &Topic) -> Result<Option<Finding>, Failure> {
     let quiet = quiet(cluster, topic, topic.settings.quiet_after()).await?;
     let hours = topic.settings.quiet_after().as_secs() / 3600;

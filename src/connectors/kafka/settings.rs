@@ -1,23 +1,24 @@
-//! What a topic's settings say of how long its records stay.
+//! Parses a topic's configuration, and derives how long erased records remain on disk.
 //!
-//! Owns the reading of them. Pure.
+//! In a compacted topic, the log cleaner removes the records before a tombstone once
+//! `max.compaction.lag.ms` has passed. The tombstone itself contains the key, and therefore an
+//! identifier. It is removed by the first cleaning after `delete.retention.ms`. Segments roll after
+//! `segment.ms`, and nothing is removed from the active segment.
 //!
-//! A compacted topic's cleaner takes out the records before a tombstone once `max.compaction.lag.ms` has passed. The tombstone has
-//! the key, and so an identifier: it goes by the next cleaning after `delete.retention.ms`. Segments end by `segment.ms`, and
-//! nothing leaves the one that is written to.
-//!
-//! A topic that is compacted *and* deletes by time has no time after which a record is gone: its cleaner puts what is left of old
-//! segments together with newer ones, and a segment goes when the newest record in it is too old.
+//! With `cleanup.policy=compact,delete`, retention gives no upper bound on a record's lifetime. The
+//! cleaner merges the remains of old segments with newer ones, and a segment is deleted only when
+//! its newest record has expired.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use domicile_ledger::failure::{Failure, Reason};
 
-/// Brokers look for what is to go every few minutes, and need a while.
+/// Allowance for brokers to notice and finish pending cleanup, which they check for every few
+/// minutes.
 const CLEANING: i64 = 3_600_000;
 
-/// The settings that are asked for.
+/// The configuration keys to request with DescribeConfigs.
 pub const NAMES: [&str; 6] = [
     "cleanup.policy",
     "retention.ms",
@@ -27,24 +28,25 @@ pub const NAMES: [&str; 6] = [
     "unclean.leader.election.enable",
 ];
 
-/// A topic's settings. Times in milliseconds.
+/// The parts of a topic's configuration that affect erasure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Whether its cleaner leaves only the last record of each key.
+    /// Whether `cleanup.policy` includes `compact`.
     pub compacted: bool,
-    /// Whether a replica may take over that lacks what was written last.
+    /// Whether an out-of-sync replica, which may lack the latest writes, can become the leader.
     pub forgetful: bool,
-    /// After what time records go; none: never by time.
+    /// `retention.ms`, or `None` if retention does not bound the lifetime of records.
     retention: Option<i64>,
     segment: i64,
-    /// How long tombstones stay; none: for ever.
+    /// How long tombstones are retained, or `None` if indefinitely.
     tombstones: Option<i64>,
-    /// After what time they are cleaned at the latest; none: whenever enough has changed.
+    /// The longest delay before compaction, or `None` if compaction depends only on the dirty
+    /// ratio.
     lag: Option<i64>,
 }
 
 impl Settings {
-    /// Understands them, by name.
+    /// Parses the configuration entries of `topic`.
     pub fn understand(settings: &BTreeMap<&str, &str>, topic: &str) -> Result<Self, Failure> {
         let time = |name: &str| -> Result<i64, Failure> {
             let value = settings.get(name).and_then(|value| value.parse().ok());
@@ -63,34 +65,39 @@ impl Settings {
             retention: finite(time("retention.ms")?).filter(|_| is("delete") && !is("compact")),
             segment: time("segment.ms")?,
             tombstones: finite(time("delete.retention.ms")?),
-            // Unknown to brokers before 2.3.
+            // Brokers before Kafka 2.3 do not have this setting.
             lag: time("max.compaction.lag.ms").ok().and_then(finite),
         })
     }
 
-    /// After what time nothing is left of a record that is there now, without a tombstone. None: it stays for ever.
+    /// Returns the longest time until retention alone removes an existing record, or `None` if
+    /// there is no bound.
     pub fn expires(&self) -> Option<Duration> {
         let retention = self.retention?;
         Some(sum(&[retention, self.segment, CLEANING]))
     }
 
-    /// After what time nothing is left of what a tombstone now takes away, the tombstone included. None: the settings don't say.
+    /// Returns the longest time until compaction removes a new tombstone and the records it
+    /// supersedes, or `None` if there is no bound.
     pub fn cleaned(&self) -> Option<Duration> {
         let (lag, tombstones) = (self.lag?, self.tombstones?);
         Some(sum(&[lag, lag, tombstones, CLEANING]))
     }
 
-    /// Whether tombstones stay for ever, and with them the keys of who was erased. Kafka has no such setting, others do.
+    /// Returns whether tombstones, and thus the keys of erased data subjects, are retained
+    /// indefinitely. Apache Kafka has no such setting, but compatible brokers do.
     pub fn keeps_tombstones(&self) -> bool {
         self.tombstones.is_none()
     }
 
-    /// A partition that nobody has written to for so long isn't cleaned.
+    /// Returns the time without writes after which a partition counts as idle. Kafka does not
+    /// compact idle partitions.
     pub fn quiet_after(&self) -> Duration {
         sum(&[self.lag.unwrap_or(self.segment), CLEANING])
     }
 
-    /// What it takes at least, where the settings don't say.
+    /// Returns a lower bound for the time that compaction takes, for use when `compaction_bound` is
+    /// `None`.
     pub fn cleaned_at_least(&self) -> Duration {
         sum(&[self.segment, self.tombstones.unwrap_or(0), CLEANING])
     }
@@ -129,7 +136,7 @@ mod tests {
         assert_eq!(unlimited.cleaned_at_least(), HOUR * (8 * 24 + 1));
         let limited = of(&[("max.compaction.lag.ms", "86400000")]);
         assert_eq!(limited.cleaned(), Some(HOUR * (3 * 24 + 1)));
-        // Records may move to newer segments for ever.
+        // Records can be merged into newer segments indefinitely.
         let both = of(&[("cleanup.policy", "compact,delete")]);
         assert_eq!((both.cleaned(), both.expires()), (None, None));
     }

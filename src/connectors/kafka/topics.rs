@@ -1,7 +1,7 @@
-//! Which records of a topic are a person's.
+//! Topic rules, which build a data subject's record keys from a template.
 //!
-//! Owns the rules, and what a record's key is for somebody. Keys are text, compared as a whole: no character of an identifier means
-//! anything. Pure.
+//! Keys are text and are compared as a whole, so no character of an identifier has a special
+//! meaning.
 
 use std::collections::BTreeSet;
 
@@ -12,24 +12,21 @@ use domicile_api::rights_targets::Topic;
 use domicile_ledger::failure::Failure;
 use domicile_ledger::model::Identifiers;
 
-/// A topic, and whose its records are.
+/// The rule that selects a data subject's records in one topic.
 #[derive(Clone, Debug)]
 pub struct Rule {
-    /// The topic's name.
     pub topic: String,
-    /// What the key of a person's records is. None: nothing is looked for there, since all records leave by the topic's retention.
+    /// The template for a data subject's record keys. `None` if the topic is erased by retention
+    /// and is not searched.
     keys: Option<(Template, Guard)>,
 }
 
 impl Rule {
-    /// Understands one.
-    ///
-    /// # Errors
-    /// If its key has no placeholder.
+    /// Parses a rule. Fails if its key template has no placeholder.
     pub fn new(topic: &Topic) -> anyhow::Result<Self> {
         let keys = topic.key.as_deref().map(|key| {
             let template = Template::exact(key)?;
-            // With one placeholder a key can be read in one way only.
+            // A key with a single placeholder is unambiguous.
             let guard = if template.placeholders() > 1 {
                 Guard::of(std::slice::from_ref(&template))
             } else {
@@ -43,15 +40,13 @@ impl Rule {
         })
     }
 
-    /// Whether records leave by the topic's retention alone.
     pub fn only_expires(&self) -> bool {
         self.keys.is_none()
     }
 
-    /// The keys that a person's records may have: one for each spelling.
+    /// Returns a data subject's possible record keys, one for each identifier variant.
     ///
-    /// # Errors
-    /// If the person lacks an identifier, or one could reach another person's records.
+    /// Fails if an identifier is missing or could match another data subject's records.
     pub fn of(&self, person: &Identifiers) -> Result<BTreeSet<Bytes>, Failure> {
         let Some((template, guard)) = &self.keys else {
             return Ok(BTreeSet::new());
@@ -64,7 +59,8 @@ impl Rule {
     }
 }
 
-/// The same person as a text in JSON has them: with escapes, and beyond ASCII in both ways in which it is written.
+/// Returns the identifiers as they appear inside a JSON string, with non-ASCII characters both
+/// literal and `\u`-escaped.
 fn in_json(person: &Identifiers) -> Identifiers {
     let mut all = Identifiers::default();
     for (name, value) in person.iter() {
@@ -112,7 +108,7 @@ mod tests {
         let spaced = keys("{id}", &[("id", " 12")]);
         assert_eq!(spaced, Ok(vec![Bytes::from(" 12"), Bytes::from("12")]));
         assert_eq!(keys("{id}", &[]), Err(Reason::Identifier));
-        // As Debezium writes them.
+        // The key format that Debezium uses.
         let json = keys("{{\"id\":{id}}}", &[("id", "12")]);
         assert_eq!(json, Ok(vec![Bytes::from("{\"id\":12}")]));
         let quoted = keys("{{\"a\":\"{id}\"}}", &[("id", "a\"\u{eb}")]).unwrap();
@@ -120,8 +116,8 @@ mod tests {
             assert!(quoted.contains(&Bytes::from(form)), "{quoted:?}");
         }
         let unquoted = Bytes::from("{\"a\":\"a\"\u{eb}\"}");
-        assert!(!quoted.contains(&unquoted), "another record's");
-        // Somebody else's, if it were read in another way.
+        assert!(!quoted.contains(&unquoted), "unescaped key belongs to another record");
+        // Ambiguous: the key would also match a = "1" and b = "2:3".
         let two = keys("{a}:{b}", &[("a", "1:2"), ("b", "3")]);
         assert_eq!(two, Err(Reason::Identifier));
     }

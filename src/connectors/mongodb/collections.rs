@@ -1,6 +1,6 @@
-//! Collections as the database has them.
+//! Lists a database's collections, and rejects those that a rule cannot be applied to.
 //!
-//! Owns which of them nobody can be erased from. Never: takes one that isn't there for one without people.
+//! A missing collection is an error. It is never treated as empty.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +12,11 @@ use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::Limits;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// What the database says of its collections, by name.
+/// The `listCollections` entries, by collection name.
 pub type Collections = BTreeMap<String, Document>;
 
 impl Server {
-    /// Asks for the collections that the rules name.
+    /// Lists the collections that the rules name.
     pub async fn collections(
         &self,
         rules: &[CollectionErasure],
@@ -36,10 +36,8 @@ impl Server {
     }
 }
 
-/// Whether people can be found and erased there.
-///
-/// # Errors
-/// If there is no such collection, or it doesn't show them.
+/// Fails if the rule's collection is missing or is a view, or if the rule matches on an encrypted
+/// field.
 pub fn usable(
     rule: &CollectionErasure,
     collections: &Collections,

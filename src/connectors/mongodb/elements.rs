@@ -1,8 +1,10 @@
-//! People in a list of a document, such as a household's members.
+//! Builds the filters and updates for `takeOut` rules, which remove one data subject's elements
+//! from a shared array.
 //!
-//! Owns taking one of them out of it, and leaving the others. The server does that on the document as it is then, so that nobody is
-//! lost whom somebody else puts there meanwhile. What is on the way to the list may be a list itself, or not, and so may the list:
-//! a single value is treated as a list of one. Each such shape has a statement of its own. Pure.
+//! The server applies each update to the current version of the document, so elements that are
+//! added concurrently are preserved. Each segment of the array's path, including the last, may or
+//! may not hold an array, and a single value is treated as an array of one. Each such shape needs
+//! its own statement.
 
 use std::collections::BTreeMap;
 
@@ -11,26 +13,28 @@ use mongodb::bson::{Bson, Document, doc};
 use super::values::has;
 use crate::several::within;
 
-/// How many names a list's own may have: the shapes that documents may have double with each.
+/// Maximum number of segments in a `takeOut` path. Each segment doubles the number of shapes.
 pub const DEEPEST: usize = 4;
 
-/// What must be in each of these fields: one of its values.
+/// The accepted values of each field. Every field must hold one of its values.
 pub type Conditions = BTreeMap<String, Vec<Bson>>;
 
-/// Each name on the way to the list, the list's own included, and whether a list is there.
+/// Each segment of the array's path, with whether the document has an array there.
 type Shape<'s> = [(&'s str, bool)];
 
-/// The elements of a list that are a person's.
+/// Selects a data subject's elements in an array.
 pub struct Elements<'q> {
     way: Vec<&'q str>,
-    /// What they have, by the fields within them. A plain value has no name.
+    /// Conditions on an element, by field path relative to the element. The empty path denotes a
+    /// scalar element.
     theirs: BTreeMap<&'q str, &'q [Bson]>,
-    /// What the document has outside of the list.
+    /// Conditions on fields outside of the array.
     beside: BTreeMap<&'q str, &'q [Bson]>,
 }
 
 impl<'q> Elements<'q> {
-    /// Those of this list, in documents that have all this.
+    /// Creates a selector for the array at `array_path`, by splitting `conditions` into those
+    /// inside and outside of the array.
     pub fn of(list: &'q str, all: impl Iterator<Item = (&'q String, &'q Vec<Bson>)>) -> Self {
         let mut elements = Self {
             way: list.split('.').collect(),
@@ -46,7 +50,8 @@ impl<'q> Elements<'q> {
         elements
     }
 
-    /// Whether several things must be true of one and the same element, which no plain condition on documents says.
+    /// Returns whether several conditions must hold for the same element, which a plain document
+    /// filter cannot express.
     #[must_use]
     pub fn needs_one(&self) -> bool {
         self.theirs.len() > 1
@@ -61,7 +66,7 @@ impl<'q> Elements<'q> {
         })
     }
 
-    /// What finds the documents that have such an element.
+    /// Returns a filter for the documents that have a matching element.
     #[must_use]
     pub fn filter(&self) -> Document {
         let shapes = self.shapes().map(|shape| self.found("", &shape));
@@ -70,7 +75,7 @@ impl<'q> Elements<'q> {
         found
     }
 
-    /// What takes them out, one statement for each shape.
+    /// Returns the update statements that remove the matching elements, one for each shape.
     #[must_use]
     pub fn statements(&self) -> Vec<Document> {
         self.shapes().map(|shape| self.statement(&shape)).collect()
@@ -83,7 +88,7 @@ impl<'q> Elements<'q> {
             .collect()
     }
 
-    /// What is true of an element of theirs.
+    /// Returns the condition on a single element.
     fn element(&self) -> Document {
         match self.theirs.get("") {
             Some(values) => doc! {"$in": values.to_vec()},
@@ -95,7 +100,8 @@ impl<'q> Elements<'q> {
         }
     }
 
-    /// What is true of an object, called so, from which this way leads to an element of theirs.
+    /// Returns a filter for the object at `prefix`, which matches if `shape` leads from there to a
+    /// matching element.
     fn found(&self, object: &str, way: &Shape<'_>) -> Document {
         let mut found = Document::new();
         let mut at = object.to_owned();
@@ -132,7 +138,8 @@ impl<'q> Elements<'q> {
             path = joined(&path, name);
             is_list = *list;
             if is_list && !more.is_empty() {
-                // Only where they are: others may lack what follows, which the server would refuse.
+                // Descend only into matching elements. Others may lack the rest of the path, which
+                // would make the update fail.
                 let object = format!("e{}", which.len());
                 path = format!("{path}.$[{object}]");
                 which.push(self.found(&object, more));
@@ -153,7 +160,8 @@ impl<'q> Elements<'q> {
         statement
     }
 
-    /// A document with nothing but its id and the person's elements. None: none is seen to be theirs.
+    /// Reduces a document to its `_id` and the data subject's elements. Returns `None` if no
+    /// element matches.
     #[must_use]
     pub fn only_theirs(&self, mut document: Document) -> Option<Document> {
         let id = document.remove("_id").unwrap_or_default();
@@ -190,7 +198,8 @@ impl<'q> Elements<'q> {
     }
 }
 
-/// Whether one of these values is there, in a field within a value.
+/// Returns whether the field at the dotted path `field` within `value` holds one of the
+/// `candidates`.
 fn has_at(value: &Bson, field: &str, wanted: &[Bson]) -> bool {
     match value {
         value if field.is_empty() => has(value, wanted),
@@ -205,7 +214,7 @@ fn has_at(value: &Bson, field: &str, wanted: &[Bson]) -> bool {
     }
 }
 
-/// A condition: one of these values.
+/// Builds an `$in` condition.
 #[must_use]
 pub fn one_of(values: &[Bson]) -> Bson {
     doc! {"$in": values.to_vec()}.into()

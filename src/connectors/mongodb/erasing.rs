@@ -1,7 +1,8 @@
-//! Deleting documents, clearing fields of them, or taking people out of their lists.
+//! Runs the write commands that delete documents, clear fields or remove array elements.
 //!
-//! Owns one statement for many people. If a document makes it fail, each has a statement of their own, so that nobody keeps the
-//! others. Never: takes for done what most members of a replica set don't have.
+//! One statement covers a whole batch of data subjects. If a document makes it fail, the batch is
+//! retried with separate statements per data subject, so that one cannot block the others. A write
+//! succeeds only after a majority of the replica set has acknowledged it.
 
 use mongodb::bson::{self, Document, doc};
 
@@ -12,21 +13,23 @@ use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::Limits;
 use domicile_ledger::failure::Failure;
 
-/// Documents that a server erases in the time of any answer.
+/// The number of documents that a server is expected to erase within one response timeout. Larger
+/// writes get more time.
 const AT_ONCE: u64 = 10_000;
 
-/// What came of a command.
+/// The result of a delete or update command.
 pub struct Cleared {
-    /// How many documents it was.
+    /// The number of documents that the command matched.
     pub documents: u64,
-    /// Where it stands in the log of the replica set.
+    /// The command's position in the oplog.
     pub written: Option<bson::Timestamp>,
-    /// Whose statement failed, by its place.
+    /// The errors of failed statements, each with the index of its data subject.
     pub failed: Vec<(usize, Failure)>,
 }
 
 impl Server {
-    /// Does what the rule says with the documents of these people, some `expected` in all.
+    /// Applies a rule to a batch of data subjects, who are expected to have about `expected`
+    /// documents in total.
     pub async fn clear_all(
         &self,
         rule: &CollectionErasure,
@@ -45,7 +48,8 @@ impl Server {
         Ok(Cleared { documents, ..each })
     }
 
-    /// Carries out these statements of a rule, each person's by themselves, on some `expected` documents in all.
+    /// Runs a rule's statements, grouped by data subject, as one unordered command. The timeout
+    /// grows with the `expected` number of documents.
     pub async fn clear(
         &self,
         rule: &CollectionErasure,
@@ -74,9 +78,10 @@ impl Server {
             .unwrap_or(u32::MAX)
             .saturating_add(1);
         let limit = limits.answer.saturating_mul(times).min(limits.whole);
-        // The server gives up before us, first on the documents, then on its secondaries.
+        // The server's two timeouts, for the write and then for its replication, both expire before
+        // the client's.
         let half = i64::try_from(limit.as_millis() * 2 / 5).unwrap_or(i64::MAX);
-        // Whose each statement is.
+        // The index of the data subject that each statement belongs to.
         let whose = people.iter().enumerate();
         let whose = whose.flat_map(|(place, theirs)| theirs.iter().map(move |_| place));
         let whose: Vec<usize> = whose.collect();

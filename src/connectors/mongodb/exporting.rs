@@ -1,6 +1,4 @@
-//! Handing on a person's documents.
-//!
-//! Never: has more of them in memory than the server sends at once.
+//! Exports a data subject's MongoDB documents, holding at most one cursor batch in memory.
 
 use mongodb::bson::{Document, doc};
 use mongodb::options::ReadConcern;
@@ -17,7 +15,8 @@ use domicile_erasure::plain::PIECE;
 use domicile_ledger::failure::{Failure, Reason};
 
 impl Server {
-    /// Hands on all documents of one person, and says how many each rule found. `queries` are theirs, by rule.
+    /// Exports a data subject's documents, and returns the number exported by each rule. `queries`
+    /// has one entry per rule.
     pub async fn export(
         &self,
         rules: &[CollectionErasure],
@@ -27,7 +26,8 @@ impl Server {
     ) -> Result<Vec<u64>, Failure> {
         let mut counts: Vec<u64> = Vec::with_capacity(rules.len());
         for (number, (rule, query)) in rules.iter().zip(queries).enumerate() {
-            // Those that an earlier rule found in the same collection are there already, unless it was for a part of them.
+            // Skip documents that an earlier rule exported from the same collection, unless that
+            // rule exported only array elements.
             let earlier = rules.iter().zip(queries).take(number);
             let earlier = earlier.filter(|(other, _)| {
                 other.collection == rule.collection && other.take_out.is_none()
@@ -68,7 +68,7 @@ impl Server {
             let document = found.deserialize_current();
             let mut document = document.map_err(|e| failure(&e, &doing))?;
             if let Some(elements) = query.elements() {
-                // What is beside them is others', or everybody's.
+                // The rest of the document belongs to other data subjects, or is shared.
                 let theirs = elements.only_theirs(document);
                 document = theirs.ok_or_else(|| unseen(rule))?;
             }
@@ -87,7 +87,8 @@ impl Server {
     }
 }
 
-/// The server found somebody in a document, and we don't see them there.
+/// Returns the error for a document that the server matched, but in which the connector finds no
+/// matching element.
 fn unseen(rule: &CollectionErasure) -> Failure {
     let list = rule.take_out.as_deref().unwrap_or_default();
     let words = format!(

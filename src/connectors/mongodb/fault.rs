@@ -1,6 +1,6 @@
-//! What an error of MongoDB means.
+//! Maps MongoDB errors to target errors.
 //!
-//! Owns the words. Never: passes on an error's text, which may quote a document or a query.
+//! The text of the original error is never included, because it may quote a document or a query.
 
 use mongodb::bson::Document;
 use mongodb::error::{Error, ErrorKind};
@@ -8,7 +8,7 @@ use mongodb::error::{Error, ErrorKind};
 use domicile_buckets::tls::{CA_FROM, tls_failure_in};
 use domicile_ledger::failure::{Failure, Reason};
 
-/// What the driver says, that failed while it was doing this.
+/// Converts a driver error. `action` completes the phrase "failed to ...".
 pub fn failure(error: &Error, doing: &str) -> Failure {
     let new = |reason, words: &str| Failure::new(reason, words);
     match &*error.kind {
@@ -46,7 +46,7 @@ fn refused_login() -> Failure {
     Failure::new(Reason::Credentials, words)
 }
 
-/// What a code means, by which the server ended what it was doing.
+/// Converts a server error code.
 pub fn of_code(code: i32, doing: &str) -> Failure {
     let new = |reason, words: String| Failure::new(reason, words);
     match code {
@@ -68,7 +68,7 @@ pub fn of_code(code: i32, doing: &str) -> Failure {
                 "failed to {doing}: MongoDB reported a write conflict or lock contention with another operation"
             ),
         ),
-        // It steps down, shuts down, or isn't the primary any more.
+        // The server is unreachable, stepping down, shutting down or no longer the primary.
         6 | 7 | 89 | 91 | 189 | 9001 | 10058 | 10107 | 11600 | 11602 | 13435 | 13436 => new(
             Reason::Unreachable,
             "the MongoDB primary is unreachable, stepping down or shutting down".into(),
@@ -101,7 +101,7 @@ pub fn of_code(code: i32, doing: &str) -> Failure {
     }
 }
 
-/// What an answer says of the secondaries, if they don't have what was done.
+/// Fails if a write response contains a `writeConcernError`.
 pub fn of_concern(answer: &Document, doing: &str) -> Result<(), Failure> {
     let Ok(error) = answer.get_document("writeConcernError") else {
         return Ok(());

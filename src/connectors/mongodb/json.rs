@@ -1,6 +1,7 @@
-//! Documents as records of an export.
+//! Converts BSON documents to JSON export records.
 //!
-//! Owns what becomes of types that JSON doesn't have, and what is too long for a record. Pure.
+//! BSON types without a JSON equivalent get a readable form. Long strings and binary values are
+//! exported as separate files.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -54,7 +55,7 @@ fn of(value: Bson, at: &str, files: &mut Files) -> Value {
         Bson::Boolean(yes) => yes.into(),
         Bson::Int32(number) => number.into(),
         Bson::Int64(number) => number.into(),
-        // JSON has no infinity.
+        // JSON cannot represent infinity or NaN.
         Bson::Double(number) if number.is_finite() => number.into(),
         Bson::Decimal128(number) => {
             let text = number.to_string();

@@ -1,8 +1,9 @@
-//! MongoDB: documents that have a person's identifiers in their fields.
+//! The MongoDB connector, which erases and exports documents whose fields hold a data subject's
+//! identifiers.
 //!
-//! Owns what an erasure and a probe answer. What was erased stays for a while in the oplog, the journal and the files of every
-//! member, so nobody is gone without a time by which bytes may remain. Never: deletes anything before all of a target's
-//! collections were looked at.
+//! Erased data remains for some time in the oplog, the journal and the data files of every member,
+//! so a probe always reports a residue deadline. All of a target's collections are validated before
+//! the first write.
 
 mod collections;
 mod elements;
@@ -41,14 +42,15 @@ use domicile_ledger::failure::Failure;
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
 
-/// What a secondary that is away may still hold, and for how long, unless the target says more (residueDays).
+/// Minimum residue period if a secondary is unavailable or lagging. A longer `residueDays` takes
+/// precedence.
 const AWAY_DAYS: u32 = 30;
-/// How evidence names the place in the log of the replica set.
+/// The evidence key for the erasure's oplog timestamp.
 const POSITION: &str = "position";
 
-/// A database of a MongoDB deployment.
+/// The connector for one MongoDB database.
 pub struct MongoDb {
-    /// A directory with `url`, and maybe `ca.crt`.
+    /// The directory with `url` and, optionally, `ca.crt`.
     credentials: PathBuf,
     rules: Vec<CollectionErasure>,
     requirements: IdentifierRequirements,
@@ -58,23 +60,21 @@ pub struct MongoDb {
     prober: Kept,
 }
 
-/// Somebody who can be looked for.
+/// The state of one data subject during an erasure or a probe.
 struct Person {
-    /// What finds their documents, by rule.
+    /// One query per rule.
     queries: Vec<Query>,
-    /// How many were there, by rule.
+    /// The number of matching documents for each rule.
     found: Vec<u64>,
     failure: Option<Failure>,
 }
 
-/// One per subject, in the same order. An error: who lacks an identifier.
+/// One entry per data subject, in input order. An entry is an error if an identifier is missing or
+/// invalid.
 type People = Vec<Result<Person, Failure>>;
 
 impl MongoDb {
-    /// A connector that hasn't connected yet.
-    ///
-    /// # Errors
-    /// If a rule would find everybody, or nobody.
+    /// Creates the connector without connecting. Fails if a rule is invalid.
     pub fn new(
         target: &Target,
         rules: &[CollectionErasure],
@@ -93,7 +93,8 @@ impl MongoDb {
         })
     }
 
-    /// The server, once it is sure that it is the primary and has all that the rules name.
+    /// Connects, and checks that the server is the primary and that every rule's collection is
+    /// usable.
     async fn server(&self, kept: &Kept) -> Result<(Server, Standing), Failure> {
         let server = Server::open(&self.credentials, kept, &self.limits).await?;
         let standing = server.standing(&self.limits).await?;
@@ -104,7 +105,7 @@ impl MongoDb {
         Ok((server, standing))
     }
 
-    /// A data subject's query for each rule.
+    /// Builds a data subject's query for each rule.
     fn queries(&self, subject: Subject<'_>) -> Result<Vec<Query>, Failure> {
         check_requirements(subject.identifiers, &self.requirements)?;
         let rules = self.rules.iter();
@@ -143,7 +144,8 @@ impl MongoDb {
             let queries = by_rule(&present, number);
             let counts = server.count(rule, &queries, &self.reading()).await?;
             let expected = counts.iter().sum();
-            // Also if there is nothing: whoever answers may not be the primary any more, and then this fails.
+            // Write even if nothing matched. If the server is no longer the primary, the count may
+            // be stale, and the write then fails.
             let clearing = server.clear_all(rule, &queries, expected, &self.limits);
             let cleared = clearing.await.map_err(Failure::perhaps_done)?;
             written = written.max(cleared.written);
@@ -167,7 +169,9 @@ impl MongoDb {
         Ok(answers.collect())
     }
 
-    /// `unseen`: documents went that were written since they were counted, and nobody knows whose.
+    /// Builds the evidence from the document counts per rule. `erased_uncounted` means that
+    /// documents written after the count were erased too, and cannot be attributed to a data
+    /// subject.
     fn evidence(&self, found: &[u64], written: Option<bson::Timestamp>, unseen: bool) -> Evidence {
         let mut evidence = Map::new();
         evidence.insert("documents".into(), self.by_collection(found));
@@ -184,7 +188,7 @@ impl MongoDb {
     fn by_collection(&self, found: &[u64]) -> Value {
         let mut documents: Map<String, Value> = Map::new();
         for (rule, count) in self.rules.iter().zip(found) {
-            // Several rules may be about the same.
+            // Several rules can name the same collection.
             let others = documents.get(&rule.collection).and_then(Value::as_u64);
             documents.insert(rule.collection.clone(), json!(count + others.unwrap_or(0)));
         }
@@ -200,7 +204,8 @@ impl MongoDb {
         let mut people = self.people(subjects);
         let mut present: Vec<&mut Person> = people.iter_mut().flatten().collect();
         let how = Reading {
-            // A primary that was replaced and doesn't know it yet never comes so far. A router has a clock of its own.
+            // A stale primary never reaches the erasure's oplog position, so it cannot answer. On a
+            // sharded cluster, mongos has its own clock.
             after: erased
                 .iter()
                 .filter_map(position)
@@ -241,7 +246,8 @@ impl MongoDb {
         Ok(answers.collect())
     }
 
-    /// What is said of somebody who was in no collection just now.
+    /// Builds the probe result for a data subject without matching documents, including the time by
+    /// which the residue is gone.
     fn absent(&self, standing: &Standing, followers: usize, oplog: Option<u32>) -> Presence {
         let now = Timestamp::now();
         let mut said = Map::new();
@@ -269,7 +275,7 @@ impl MongoDb {
                 said.insert("oplogDays".into(), json!(oplog));
                 days = days.max(oplog);
             }
-            // A single server has none.
+            // A standalone server has no oplog.
             None if standing.sharded || standing.written.is_some() => {
                 said.insert("oplog".into(), json!("not read"));
             }
@@ -298,7 +304,7 @@ impl MongoDb {
     }
 }
 
-/// What finds each of these people by the rule of this number.
+/// Returns each data subject's query for one rule.
 fn by_rule<'p>(people: &'p [&mut Person], number: usize) -> Vec<&'p Query> {
     people
         .iter()
@@ -306,7 +312,7 @@ fn by_rule<'p>(people: &'p [&mut Person], number: usize) -> Vec<&'p Query> {
         .collect()
 }
 
-/// Where an erasure stands in the log.
+/// Reads the oplog timestamp from an erasure's evidence.
 fn position(erased: &Evidence) -> Option<bson::Timestamp> {
     let [time, increment] = erased.0.get(POSITION)?.as_array()?.as_slice() else {
         return None;

@@ -1,6 +1,7 @@
-//! A person's documents, as a query.
+//! Builds the filters and write statements for a data subject's documents, and attributes results
+//! to data subjects.
 //!
-//! Owns what is asked for one person and for many, and whose an answer is. Pure. Never: gives a query that finds everybody.
+//! No filter built here matches all documents of a collection.
 
 use mongodb::bson::{Bson, Document, doc};
 
@@ -11,22 +12,22 @@ use domicile_erasure::needs::given_values;
 use domicile_ledger::failure::Failure;
 use domicile_ledger::model::Identifiers;
 
-/// What a rule looks for of one person.
+/// The conditions by which one rule selects one data subject's documents.
 #[derive(Clone)]
 pub struct Query {
-    /// What of theirs is in the documents.
+    /// The values that the rule's `where` fields may hold for the data subject.
     person: Conditions,
-    /// What tells the rule's kind of documents from others.
+    /// The rule's `only` filter, which selects a document type.
     only: Conditions,
-    /// The list from which the person is taken out.
+    /// The path of the array from which the data subject's elements are removed.
     take_out: Option<String>,
 }
 
 impl Query {
-    /// The person's documents by this rule. It matches nothing if the request lacks one of the rule's identifiers.
+    /// Builds the query for a data subject. It matches nothing if the request lacks one of the
+    /// rule's identifiers.
     ///
-    /// # Errors
-    /// If an identifier is empty.
+    /// Fails if an identifier is empty.
     pub fn of(rule: &CollectionErasure, person: &Identifiers) -> Result<Self, Failure> {
         let mut fields = Conditions::new();
         for (field, identifier) in &rule.fields {
@@ -36,7 +37,7 @@ impl Query {
         Ok(Self::with(rule, fields))
     }
 
-    /// What has this in the rule's fields.
+    /// Builds a query from explicit values for the rule's `where` fields.
     pub fn with(rule: &CollectionErasure, person: Conditions) -> Self {
         let only = rule.only.iter();
         Self {
@@ -46,14 +47,14 @@ impl Query {
         }
     }
 
-    /// The person's elements, if they are taken out of a list.
+    /// Returns the selector for the data subject's array elements, if the rule sets `takeOut`.
     #[must_use]
     pub fn elements(&self) -> Option<Elements<'_>> {
         let all = self.person.iter().chain(&self.only);
         Some(Elements::of(self.take_out.as_deref()?, all))
     }
 
-    /// What finds them.
+    /// Returns the filter for the data subject's documents.
     #[must_use]
     pub fn filter(&self) -> Document {
         if let Some(elements) = self.elements().filter(Elements::needs_one) {
@@ -65,13 +66,15 @@ impl Query {
             .collect()
     }
 
-    /// Whether what documents have in the rule's fields tells whose they are.
+    /// Returns whether the values of the `where` fields suffice to attribute a document to a data
+    /// subject.
     #[must_use]
     pub fn is_told_by_fields(&self) -> bool {
         !self.elements().is_some_and(|elements| elements.needs_one())
     }
 
-    /// Whether documents are the person's that have this in the rule's fields, in the order of [`by_fields`].
+    /// Returns whether these values of the `where` fields, in the order of [`group_by_fields`],
+    /// belong to the data subject.
     #[must_use]
     pub fn has(&self, found: &[Bson]) -> bool {
         self.person.len() == found.len()
@@ -79,7 +82,7 @@ impl Query {
     }
 }
 
-/// Everything that a field may have where a rule says what it must be.
+/// Returns the BSON values that match a value of the rule's `only` filter.
 #[must_use]
 pub fn kind(value: &str) -> Vec<Bson> {
     let mut all = values(value);
@@ -87,8 +90,8 @@ pub fn kind(value: &str) -> Vec<Bson> {
     all
 }
 
-/// Many people as if they were one, if one of several values is all that tells them apart: one list is found faster than many
-/// conditions.
+/// Merges the queries into one if the rule has a single `where` field, because one `$in` list is
+/// faster than many `$or` branches.
 fn together(queries: &[&Query]) -> Option<Query> {
     let (first, others) = queries.split_first()?;
     if first.person.len() != 1 {
@@ -104,7 +107,8 @@ fn together(queries: &[&Query]) -> Option<Query> {
     Some(all)
 }
 
-/// What finds the documents of any of these people; nothing if there are none.
+/// Returns a filter for the documents of any of the data subjects. It matches nothing if `queries`
+/// is empty.
 #[must_use]
 pub fn any_of(queries: &[&Query]) -> Document {
     if queries.is_empty() {
@@ -119,7 +123,8 @@ pub fn any_of(queries: &[&Query]) -> Document {
     )
 }
 
-/// Only those documents that a rule still has something to do with: all, or those with a field that is to be cleared.
+/// Restricts a filter to documents that are not yet erased. With `clearFields`, these still have at
+/// least one of the fields.
 #[must_use]
 pub fn undone(rule: &CollectionErasure, filter: Document) -> Document {
     if rule.clear_fields.is_empty() {
@@ -132,7 +137,7 @@ pub fn undone(rule: &CollectionErasure, filter: Document) -> Document {
     doc! {"$and": [filter, {"$or": there}]}
 }
 
-/// Counts documents by what they have in the rule's fields.
+/// Returns a `$group` stage that counts documents by the values of the rule's `where` fields.
 #[must_use]
 pub fn by_fields(rule: &CollectionErasure) -> Document {
     let fields: Vec<String> = rule
@@ -143,7 +148,7 @@ pub fn by_fields(rule: &CollectionErasure) -> Document {
     doc! {"$group": {"_id": fields, "count": {"$sum": 1}}}
 }
 
-/// What does as the rule says with all that these people have.
+/// Returns the write statements that apply a rule to a batch of data subjects.
 #[must_use]
 pub fn statements(rule: &CollectionErasure, people: &[&Query]) -> Vec<Document> {
     if rule.take_out.is_none() {
@@ -157,18 +162,19 @@ pub fn statements(rule: &CollectionErasure, people: &[&Query]) -> Vec<Document> 
     each.flat_map(|elements| elements.statements()).collect()
 }
 
-/// What is done to documents that match.
+/// Returns the statement that deletes the matching documents or clears their fields.
 fn statement(rule: &CollectionErasure, filter: Document) -> Document {
     let collation = doc! {"locale": "simple"};
     if rule.clear_fields.is_empty() {
         return doc! {"q": filter, "limit": 0, "collation": collation};
     }
-    // As a pipeline, which also reaches into lists.
+    // Unlike the `$unset` operator, the pipeline stage also reaches into arrays.
     let unset = doc! {"$unset": outermost(&rule.clear_fields)};
     doc! {"q": filter, "u": [unset], "multi": true, "collation": collation}
 }
 
-/// Without fields that lie in others of them, which the server refuses.
+/// Drops the fields that are nested in other listed fields, because the server rejects overlapping
+/// paths.
 fn outermost(fields: &[String]) -> Vec<String> {
     let within = |field: &str, other: &str| {
         let rest = field.strip_prefix(other);
@@ -238,7 +244,7 @@ mod tests {
         assert_eq!(any_of(&[&one, &other]), both);
         assert!(one.is_told_by_fields());
         assert_eq!(kind("true").last(), Some(&true.into()));
-        // An element has both, not one of them here and one there.
+        // With `takeOut`, both conditions must hold for the same element.
         rule.take_out = Some("members".into());
         let (one, other) = (query(&rule, &[("id", "a")]), query(&rule, &[("id", "b")]));
         assert!(!one.is_told_by_fields());

@@ -1,7 +1,8 @@
-//! Counting people's documents.
+//! Counts data subjects' documents on the primary and on secondaries.
 //!
-//! Owns from where they are read, and as of when: what most members of a replica set have, so that no failover takes it back.
-//! One question is for many people; whose a document is, is told by what it has in the rule's fields.
+//! Reads on the primary use the read concern `majority`, so that a failover cannot roll back what
+//! they saw. One aggregation covers a whole batch, and documents are attributed to data subjects by
+//! the values of the rule's fields.
 
 use std::time::Duration;
 
@@ -16,25 +17,25 @@ use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::Limits;
 use domicile_ledger::failure::Failure;
 
-/// A reading.
+/// Selects the member to read from, and how fresh its data must be.
 #[derive(Clone, Default)]
 pub struct Reading {
-    /// The secondary that is asked; none: the primary.
+    /// The address of the secondary to read from, or `None` for the primary.
     pub secondary: Option<String>,
-    /// It has everything up to here.
+    /// The member must have applied the oplog up to this timestamp.
     pub after: Option<bson::Timestamp>,
-    /// How long each answer may take.
+    /// The timeout for each response.
     pub limit: Duration,
 }
 
-/// Texts are the same only if they are written so, whatever the collection's own rules are: its users may be told apart by
-/// what those leave out.
+/// Returns the collation for binary string comparison. A collection's default collation may treat
+/// the identifiers of different data subjects as equal.
 pub fn exactly() -> Collation {
     Collation::builder().locale("simple").build()
 }
 
 impl Server {
-    /// How many documents each of these people has, with which the rule has something to do.
+    /// Counts each data subject's documents that the rule has yet to erase.
     pub async fn count(
         &self,
         rule: &CollectionErasure,
@@ -63,7 +64,8 @@ impl Server {
             .await?;
         }
         if unknown {
-            // Fields don't tell, or the server takes something for theirs that we can't compare.
+            // The fields do not identify the data subject, or the server matched a value that
+            // cannot be compared here.
             for (count, query) in counts.iter_mut().zip(queries) {
                 let matched = doc! {"$match": undone(rule, query.filter())};
                 let pipeline = vec![matched, doc! {"$count": "count"}];
@@ -114,7 +116,7 @@ impl Server {
         }
     }
 
-    /// How many secondaries show none of these people any more. `people` has their queries, by rule.
+    /// Counts the secondaries on which none of the data subjects has documents left.
     pub async fn followers(
         &self,
         rules: &[CollectionErasure],
@@ -155,17 +157,17 @@ impl Server {
     }
 }
 
-/// The member of a replica set that has this address.
+/// Selects the replica set member with this address.
 fn only(address: String) -> SelectionCriteria {
     SelectionCriteria::Predicate(std::sync::Arc::new(move |server| {
         server.address().to_string().eq_ignore_ascii_case(&address)
     }))
 }
 
-/// What a row has counted.
+/// Reads the `count` field of an aggregation result.
 fn number(row: &Document) -> u64 {
     let count = row.get("count");
     let count = count.and_then(|n| n.as_i64().or_else(|| n.as_i32().map(i64::from)));
-    // Something was counted, whatever its type.
+    // A row exists only if at least one document matched, so an unreadable count is taken as 1.
     count.and_then(|n| u64::try_from(n).ok()).unwrap_or(1)
 }

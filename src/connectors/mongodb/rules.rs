@@ -1,7 +1,6 @@
-//! What is wrong with a target before anybody is erased from it.
+//! Checks a MongoDB target's rules against the database, and reports findings.
 //!
-//! Owns what is looked at: the user's rights, tried on nobody, and what the database says of its collections. Never: changes
-//! anything.
+//! Privileges are tested with statements that match no document, so the check never changes data.
 
 use futures::TryStreamExt as _;
 use mongodb::bson::{Document, doc, oid::ObjectId};
@@ -16,11 +15,11 @@ use domicile_api::rights_targets::CollectionErasure;
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Finding, Weight};
 
-/// A collection with fewer documents is read as a whole in no time.
+/// Smaller collections are quick to scan, so no index is recommended for them.
 const MANY: u64 = 10_000;
 
 impl MongoDb {
-    /// Looks at every rule.
+    /// Returns the findings for all rules and for the deployment.
     pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, Failure> {
         let limits = &self.limits;
         let server = Server::open(&self.credentials, &self.prober, limits).await?;
@@ -117,7 +116,8 @@ impl MongoDb {
 }
 
 impl Server {
-    /// Whether there are documents, and none is found so. What takes long to tell isn't told.
+    /// Returns whether the collection has documents, but none that satisfies the `matching` filter.
+    /// Returns false if a query times out.
     async fn lacks(
         &self,
         rule: &CollectionErasure,
@@ -143,7 +143,7 @@ impl Server {
         Ok(true)
     }
 
-    /// The index that a large collection lacks.
+    /// Recommends an index if the collection is large and has no usable one.
     async fn wants_index(
         &self,
         rule: &CollectionErasure,
@@ -176,7 +176,7 @@ impl Server {
     }
 }
 
-/// What the rule does with people, of whom there are none.
+/// Returns the rule's write statements, restricted so that they match no document.
 fn trial(rule: &CollectionErasure) -> Vec<Document> {
     let nobody = || vec![ObjectId::new().into()];
     let fields = rule.fields.keys();
@@ -184,7 +184,7 @@ fn trial(rule: &CollectionErasure) -> Vec<Document> {
     let mut statements = statements(rule, &[&Query::with(rule, nobodys)]);
     for statement in &mut statements {
         let filter = statement.remove("q").unwrap_or_default();
-        // By which the server finds out at once.
+        // A condition on `_id` lets the server see immediately that nothing matches.
         let none = doc! {"_id": one_of(&nobody())};
         statement.insert("q", doc! {"$and": [none, filter]});
     }
@@ -212,7 +212,7 @@ fn missing_value(name: &str, field: &str, value: &str) -> Finding {
         .legacy_detail(legacy_text::missing_value(name, field, value))
 }
 
-/// What a collection's options say.
+/// Returns the findings that follow from a collection's options and name.
 fn of_collection(rule: &CollectionErasure, collection: &Document) -> Vec<Finding> {
     let name = &rule.collection;
     let mut findings = Vec::new();
@@ -249,7 +249,8 @@ fn of_collection(rule: &CollectionErasure, collection: &Document) -> Vec<Finding
     findings
 }
 
-/// The field by which nothing is found without reading everything. An index with a collation is of no use to exact questions.
+/// Returns a field to index if no usable index starts with one of the rule's fields. Partial
+/// indexes are not usable, and an index with a collation cannot serve exact matches.
 fn missing_index<'r>(rule: &'r CollectionErasure, indexes: &[Document]) -> Option<&'r str> {
     let first = |index: &Document| {
         let usable =

@@ -1,7 +1,9 @@
-//! What documents look like, by the oldest and the latest.
+//! Samples the oldest and newest documents to detect rules that would erase other data subjects'
+//! data.
 //!
-//! Owns looking for rules that would take others along: several people in one document, things of several kinds under one number.
-//! A bounded number of documents is read, of which only the fields of the rules come here. Never: says a value.
+//! This happens if an array holds several data subjects, or if a field holds the IDs of several
+//! entity types. The sample is bounded, and only the values of the rule's fields are transferred.
+//! Findings never contain a value.
 
 use futures::TryStreamExt as _;
 use mongodb::bson::{Document, doc};
@@ -14,11 +16,11 @@ use domicile_erasure::connector::Limits;
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::Finding;
 
-/// How many documents are looked at, of the oldest and of the latest.
+/// The number of documents to sample from each end of a collection.
 const SAMPLE: i64 = 1000;
 
 impl Server {
-    /// Lists with several people in them, of whom the rule takes all along.
+    /// Reports arrays that hold several data subjects, all of whom the rule would erase together.
     pub async fn shared(
         &self,
         rule: &CollectionErasure,
@@ -42,7 +44,7 @@ impl Server {
         Ok(findings)
     }
 
-    /// Numbers by which things of several kinds are found.
+    /// Reports `where` fields that hold the IDs of several entity types.
     pub async fn any_kinds(
         &self,
         rule: &CollectionErasure,
@@ -58,7 +60,8 @@ impl Server {
         Ok(findings)
     }
 
-    /// The names of the fields that the latest documents have where this one is.
+    /// Returns the names of the fields that share a parent object with `field` in the newest
+    /// documents.
     async fn beside(
         &self,
         rule: &CollectionErasure,
@@ -85,7 +88,8 @@ impl Server {
         Ok(names.map(str::to_owned).collect())
     }
 
-    /// This field of documents that have it in a list of more than one element.
+    /// Returns `field` from the sampled documents that have an array of several elements on its
+    /// path.
     async fn sample(
         &self,
         rule: &CollectionErasure,
@@ -106,7 +110,7 @@ impl Server {
         self.look(rule, pipeline, limits).await
     }
 
-    /// What a pipeline brings. What takes long isn't looked at.
+    /// Runs a sampling pipeline. Returns no documents if it times out.
     async fn look(
         &self,
         rule: &CollectionErasure,
@@ -125,10 +129,10 @@ impl Server {
     }
 }
 
-/// What the others in a list lose by a rule that finds people by this field.
+/// Returns what the other data subjects in `array` would lose to a rule that matches on `field`.
 fn loss(rule: &CollectionErasure, field: &str, list: &str) -> Option<Loss> {
     if let Some(taken) = &rule.take_out {
-        // Elements that have several people themselves.
+        // `takeOut` affects others only if a removed element itself holds several data subjects.
         let deeper = within(list, taken).is_some_and(|rest| !rest.is_empty());
         return (within(field, taken).is_some() && deeper).then_some(Loss::Documents);
     }

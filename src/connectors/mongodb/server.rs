@@ -1,6 +1,6 @@
-//! A deployment of MongoDB, and how it is asked.
+//! Connects to a MongoDB deployment, discovers its topology and applies response timeouts.
 //!
-//! Owns connections, and how long an answer may take. Never: shows the URL; takes a secondary for the primary.
+//! Errors never contain the URL. A connection that leads to a secondary is rejected.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,46 +19,47 @@ use domicile_erasure::connector::{ASSUMED_DAYS, Limits};
 use domicile_erasure::credentials::url_and_authority;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// The server of the last time, with its connections.
+/// The client of the previous operation, with its connection pool.
 pub type Kept = Mutex<Option<Server>>;
 
-/// A database, by one URL.
+/// A client for the database in the target's URL.
 #[derive(Clone)]
 pub struct Server {
     url: String,
     authority: Option<Vec<u8>>,
-    /// The database.
     pub database: Database,
-    /// It is one of MongoDB's own cloud.
+    /// Whether the deployment runs on MongoDB Atlas.
     atlas: bool,
-    /// The user may not read the oplog: to ask again would only fill the server's log.
+    /// Set once reading the oplog has been denied. Retrying would only fill the server's log.
     oplog_refused: Arc<AtomicBool>,
 }
 
-/// What a deployment is at present.
+/// The current topology of a deployment, as reported by `hello`.
 pub struct Standing {
-    /// Secondaries that answer readers. It doesn't tell of hidden ones.
+    /// The addresses of the secondaries that serve reads. Hidden members are not reported.
     pub secondaries: Vec<String>,
-    /// There are several replica sets, which are asked through a router.
+    /// Whether the server is the mongos router of a sharded cluster.
     pub sharded: bool,
-    /// Up to where it has written; none: it has no replicas.
+    /// The current oplog position, or `None` for a standalone server.
     pub written: Option<bson::Timestamp>,
-    /// It is one of Atlas, MongoDB's own cloud, which may have moved old documents into an archive that nobody can be erased from.
+    /// Whether the deployment runs on MongoDB Atlas, which may move old documents to an Online
+    /// Archive that cannot be erased from.
     pub atlas: bool,
 }
 
-/// For how many days Atlas keeps monthly snapshots, unless it is told otherwise.
+/// The default retention of Atlas's monthly snapshots.
 const ATLAS_DAYS: u32 = 366;
 
 impl Standing {
-    /// For how many days copies may hold somebody if nobody says.
+    /// Returns the residue period to assume if the target does not set `residueDays`.
     #[must_use]
     pub fn assumed_days(&self) -> u32 {
         if self.atlas { ATLAS_DAYS } else { ASSUMED_DAYS }
     }
 }
 
-/// What is answered in this time.
+/// Awaits a driver operation with a timeout, and converts its error. `action` completes the phrase
+/// "failed to ...".
 pub async fn asked<T>(
     limit: Duration,
     answer: impl Future<Output = mongodb::error::Result<T>> + Send,
@@ -77,7 +78,8 @@ pub async fn asked<T>(
 }
 
 impl Server {
-    /// By the credentials that are there now.
+    /// Returns the cached client if the credentials are unchanged, or else creates and caches a new
+    /// one.
     pub async fn open(folder: &Path, kept: &Kept, limits: &Limits) -> Result<Self, Failure> {
         let (url, authority) = url_and_authority(folder)?;
         let mut kept = kept.lock().await;
@@ -124,10 +126,10 @@ impl Server {
         options.connect_timeout = Some(limits.connect);
         options.server_selection_timeout = Some(limits.connect);
         options.selection_criteria = Some(ReadPreference::Primary.into());
-        // What the URL says of these is meant for applications.
+        // The read and write concerns in the URL are meant for applications.
         (options.read_concern, options.write_concern) = (None, None);
         let atlas = options.hosts.iter().any(|host| is_atlas(&host.to_string()));
-        // One connection fewer to each server.
+        // Polling needs one connection fewer per server than streaming.
         options.server_monitoring_mode = Some(ServerMonitoringMode::Poll);
         let client =
             Client::with_options(options).map_err(|e| failure(&e, "create the MongoDB client"))?;
@@ -145,14 +147,15 @@ impl Server {
         Ok(server)
     }
 
-    /// Asks the primary what it is.
+    /// Runs `hello` and returns the topology. Fails if the server is not a writable primary.
     pub async fn standing(&self, limits: &Limits) -> Result<Standing, Failure> {
         let ask = || {
             let hello = self.database.run_command(doc! {"hello": 1}).into_future();
             asked(limits.answer, hello, "run the hello command")
         };
         let mut answer = ask().await;
-        // The server may have gone and come back since the connection was kept.
+        // Retry once, because the server may have restarted since the pooled connection was last
+        // used.
         if answer
             .as_ref()
             .is_err_and(|f| f.reason == Reason::Unreachable && f.perhaps_done)
@@ -166,7 +169,8 @@ impl Server {
         })
     }
 
-    /// For how many days back the oplog has what was written; none: the user may not ask, or there is none.
+    /// Returns the oplog window in days, or `None` if there is no oplog or the user may not read
+    /// it.
     pub async fn oplog_days(&self, limits: &Limits) -> Result<Option<u32>, Failure> {
         if self.oplog_refused.load(Ordering::Relaxed) {
             return Ok(None);
@@ -189,13 +193,13 @@ impl Server {
     }
 }
 
-/// Whether an address, with its port, is one of Atlas.
+/// Returns whether a `HOST:PORT` address belongs to MongoDB Atlas.
 fn is_atlas(address: &str) -> bool {
     let host = address.split(':').next().unwrap_or_default();
     host.to_ascii_lowercase().ends_with(".mongodb.net")
 }
 
-/// Whole days, a begun one included.
+/// Returns the number of days since `timestamp`, counting a partial day as a whole one.
 fn days_since(then: bson::Timestamp) -> Option<u32> {
     let seconds = Timestamp::now().as_second() - i64::from(then.time);
     u32::try_from(seconds.max(0) / 86_400 + 1).ok()

@@ -1,17 +1,14 @@
-//! Whether rules can be carried out as they are written.
+//! Validates MongoDB rules beyond what the API's schema can express.
 //!
-//! Owns what the API's own checks can't tell: names that mean something else to the server, and rules that take away by what later
-//! ones find people. Pure.
+//! Rejects field paths that have a special meaning to the server, and rules that remove a field on
+//! which a later rule matches.
 
 use domicile_api::rights_targets::CollectionErasure;
 
 use super::elements::DEEPEST;
 use crate::several::within;
 
-/// Looks at all rules of a target.
-///
-/// # Errors
-/// If one would find everybody, nobody, or not all of a person.
+/// Fails if a rule would match every document, match none, or miss some of a data subject's data.
 pub fn valid(rules: &[CollectionErasure]) -> anyhow::Result<()> {
     for rule in rules {
         alone(rule)?;
@@ -97,7 +94,8 @@ fn alone(rule: &CollectionErasure) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A field that the first of two rules takes away and the second needs to find what it has yet to do.
+/// Returns a field that the earlier rule removes, but that the later rule needs to find the data it
+/// must erase.
 fn hidden<'r>(earlier: &'r CollectionErasure, later: &CollectionErasure) -> Option<&'r String> {
     if earlier.collection != later.collection {
         return None;
@@ -106,7 +104,7 @@ fn hidden<'r>(earlier: &'r CollectionErasure, later: &CollectionErasure) -> Opti
         let mut cleared = earlier.clear_fields.iter();
         cleared.any(|cleared| within(field, cleared).is_some())
     };
-    // Each element stands for itself: those that are there still are found as before.
+    // Elements are removed individually, so the remaining ones still match as before.
     let same_list = |list: &String| {
         let taken = earlier.take_out.as_ref();
         taken.is_some_and(|taken| within(list, taken).is_some())
@@ -161,7 +159,8 @@ mod tests {
         );
         assert_eq!(hidden(&more, &by_id), None);
         assert_eq!(hidden(&by_id, &rule("customers", &[])), None);
-        // A list from which somebody was taken has nothing more of theirs, and the rest of the document may.
+        // After `takeOut`, the array no longer identifies the data subject, but the rest of the
+        // document may still hold their data.
         let out = taking("members.email", "members");
         assert_eq!(hidden(&out, &taking("members.phone", "members")), None);
         assert_eq!(hidden(&out, &taking("messages.from", "messages")), None);

@@ -1,8 +1,8 @@
-//! Identifiers as values of fields.
+//! Converts identifiers to the BSON values that may represent them, and compares such values.
 //!
-//! Owns what an identifier may be in a document. A field has no type of its own, so the identifier is looked for as a text, and
-//! as a number, a UUID and an object id if it can be one. Each is a value, compared as a whole: none is an operator or a regular
-//! expression. Pure.
+//! Fields have no fixed type, so an identifier is searched for as a string and, if it parses as
+//! one, as a number, a UUID or an ObjectId. Each candidate is a literal value, never an operator or
+//! a regular expression.
 
 use std::str::FromStr as _;
 
@@ -12,9 +12,9 @@ use crate::templates::spellings;
 use domicile_erasure::plain::same_number;
 use domicile_ledger::spelling::trim;
 
-/// More digits than these aren't kept exactly.
+/// The precision of Decimal128.
 const MOST_DIGITS: usize = 34;
-/// How drivers have written UUIDs.
+/// The byte orders in which drivers have stored UUIDs.
 const REPRESENTATIONS: [UuidRepresentation; 4] = [
     UuidRepresentation::Standard,
     UuidRepresentation::JavaLegacy,
@@ -22,7 +22,7 @@ const REPRESENTATIONS: [UuidRepresentation; 4] = [
     UuidRepresentation::PythonLegacy,
 ];
 
-/// Everything that a field may have of an identifier.
+/// Returns all BSON values that may represent an identifier.
 #[must_use]
 pub fn values(identifier: &str) -> Vec<Bson> {
     let mut all: Vec<Bson> = Vec::new();
@@ -48,7 +48,8 @@ pub fn values(identifier: &str) -> Vec<Bson> {
     all
 }
 
-/// Whole numbers of any type are compared by their value.
+/// Adds the identifier as an integer. One type suffices, because the server compares numbers by
+/// value.
 fn add_number(text: &str, add: &mut impl FnMut(Bson)) {
     if let Ok(number) = text.parse::<i64>() {
         add(number.into());
@@ -60,7 +61,9 @@ fn add_number(text: &str, add: &mut impl FnMut(Bson)) {
     }
 }
 
-/// Whether a field that has this has one of these values. Where it isn't known, it is said not to; the server is asked then.
+/// Returns whether a field value, or an element of it, equals one of the candidates.
+///
+/// Returns false for values that cannot be compared here. The caller then lets the server decide.
 #[must_use]
 pub fn has(found: &Bson, wanted: &[Bson]) -> bool {
     match found {
@@ -80,9 +83,9 @@ pub fn has(found: &Bson, wanted: &[Bson]) -> bool {
     }
 }
 
-/// Whether a whole number is this one.
+/// Returns whether an integer candidate equals a double.
 fn is_number(wanted: &Bson, found: f64) -> bool {
-    // Up to here each whole number is one of its own.
+    // A double represents every integer up to this magnitude exactly.
     const EXACT: i64 = 1 << 53;
     let whole = wanted.as_i64().filter(|n| (-EXACT..=EXACT).contains(n));
     whole.is_some_and(|n| {
@@ -158,7 +161,7 @@ mod tests {
         for other in others {
             assert!(!has(&other, &wanted), "{other}");
         }
-        // The next one is written in the same way.
+        // Beyond 2^53, a double cannot distinguish neighboring integers.
         assert!(!has(
             &9_007_199_254_740_994.0.into(),
             &values("9007199254740995")

@@ -1,6 +1,7 @@
-//! Where the server is, by the URL of the target's credentials.
+//! Parses a MySQL target's URL into connection options.
 //!
-//! Owns how the URL is understood. TLS is verified in full unless the URL says otherwise. Pure. Never: shows a part of it.
+//! TLS with full verification is the default, unless the URL sets `ssl-mode`. Errors never contain
+//! any part of the URL.
 
 use std::borrow::Cow;
 
@@ -12,10 +13,7 @@ use domicile_ledger::failure::{Failure, Reason};
 
 const PORT: u16 = 3306;
 
-/// What is needed to connect, and the database of tables that are named without one.
-///
-/// # Errors
-/// If the URL isn't understood.
+/// Returns the connection options, and the default database for unqualified table names.
 pub fn options(
     url: &str,
     authority: Option<Vec<u8>>,
@@ -69,9 +67,10 @@ pub fn options(
         .pass(Some(password))
         .db_name(Some(database.clone()).filter(|name| !name.is_empty()))
         .ssl_opts(tls)
-        // It would take the way through a file where the server is on this machine, and ask for that first.
+        // Otherwise the driver queries the server's socket path, and switches to the Unix socket if
+        // the server is local.
         .prefer_socket(false)
-        // A row that has the value already was found, too.
+        // Count matched rows as affected, even if they already have the new value.
         .client_found_rows(true)
         .connect_attribute("program_name", name);
     Ok((options.into(), database))

@@ -1,7 +1,7 @@
-//! What the server says of the tables that a target lists.
+//! The `information_schema` queries for a target's tables, and the parsing of their results.
 //!
-//! Owns what is asked of `information_schema`. It is read again with every erasure and every probe: a table may be dropped, or
-//! exchanged for a view, at any time. Never: takes what can't be seen for what isn't there.
+//! The catalog is reread for every erasure and probe, because a table can be dropped or replaced by
+//! a view at any time. An object that is invisible to the user must not be assumed not to exist.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -11,40 +11,33 @@ use super::columns::Kind;
 use domicile_api::table_name;
 use domicile_erasure::rule_graph::{Key, OnDelete};
 
-/// A table as the catalogue has it.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
-    /// What stands for it in [`Key`].
+    /// The ID by which a [`Key`] refers to this table. It is valid only within one [`Catalog`].
     pub number: u32,
-    /// `BASE TABLE`, `VIEW`, `SYSTEM VERSIONED`.
+    /// `BASE TABLE`, `VIEW` or `SYSTEM VERSIONED`.
     pub kind: String,
-    /// What keeps its rows.
+    /// The storage engine.
     pub engine: String,
-    /// By name.
     pub columns: HashMap<String, Column>,
 }
 
-/// A column as the catalogue has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Column {
-    /// What it holds.
     pub kind: Kind,
-    /// Its type, as one writes it.
+    /// The full SQL type, such as `varchar(10)`.
     pub type_name: String,
-    /// How many characters it takes, if it holds texts.
+    /// The maximum length in characters, for string types.
     pub longest: Option<usize>,
-    /// Whether it can be NULL.
     pub nullable: bool,
-    /// Whether the server computes it.
     pub generated: bool,
-    /// Whether it is a part of the key by which rows are told apart.
     pub in_key: bool,
-    /// Whether an index begins with it.
+    /// Whether the column is the first column of an index other than a full-text index.
     pub indexed: bool,
 }
 
 impl Column {
-    /// The labels of an `ENUM` column, parsed from a type such as `enum('a','it''s')`.
+    /// Returns the labels of an `ENUM` column, parsed from a type such as `enum('a','it''s')`.
     #[must_use]
     pub fn enum_labels(&self) -> Option<Vec<String>> {
         let mut characters = self.type_name.strip_prefix("enum('")?.chars().peekable();
@@ -65,15 +58,14 @@ impl Column {
     }
 }
 
-/// A table's name, with its database.
+/// A database name and a table name.
 pub type Name = (String, String);
 
-/// What was read.
+/// A snapshot of the definitions of a set of tables.
 #[derive(Clone, Debug, Default)]
 pub struct Catalogue {
-    /// By name.
     pub tables: BTreeMap<Name, Table>,
-    /// Their primary keys, and the foreign keys of all tables of their databases.
+    /// The primary keys of `tables`, and the foreign keys of all tables in their databases.
     pub keys: Vec<Key>,
 }
 
@@ -84,18 +76,19 @@ const COLUMNS: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME, DATA_TYPE, 
      FROM information_schema.COLUMNS";
 const KEYS: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, ORDINAL_POSITION, COLUMN_NAME, REFERENCED_TABLE_SCHEMA, \
      REFERENCED_TABLE_NAME, REFERENCED_COLUMN_NAME FROM information_schema.KEY_COLUMN_USAGE";
-/// `COLUMN_KEY` doesn't say it of a column of the primary key, which may be its last one.
+/// `COLUMN_KEY` does not show whether a primary key column leads an index, because it may be a
+/// later column of the key.
 const INDEXES: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME, SEQ_IN_INDEX, INDEX_TYPE FROM information_schema.STATISTICS";
 
-/// The columns of all foreign keys of a database, in the form of [`KEYS`].
+/// Lists the columns of all foreign keys in a database, in the format of [`KEYS_SQL`].
 pub const FOREIGN_KEYS: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, ORDINAL_POSITION, COLUMN_NAME, \
      REFERENCED_TABLE_SCHEMA, REFERENCED_TABLE_NAME, REFERENCED_COLUMN_NAME FROM information_schema.KEY_COLUMN_USAGE \
      WHERE TABLE_SCHEMA = ? AND REFERENCED_TABLE_NAME IS NOT NULL";
-/// Their referential actions.
+/// Lists the `ON DELETE` actions of all foreign keys in a database.
 pub const DELETE_RULES: &str = "SELECT CONSTRAINT_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, DELETE_RULE \
      FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE CONSTRAINT_SCHEMA = ?";
 
-/// The results of [`FOREIGN_KEYS`] and [`DELETE_RULES`].
+/// The results of [`FOREIGN_KEYS_SQL`] and [`DELETE_RULES_SQL`].
 #[derive(Debug, Default)]
 pub struct ForeignKeyRows {
     /// One row for each column of a key.
@@ -104,7 +97,10 @@ pub struct ForeignKeyRows {
     pub delete_rules: Vec<Vec<Value>>,
 }
 
-/// The questions about these tables. Each table by itself: the server then looks at it alone.
+/// Returns the four catalog queries for the named tables, and the parameters that each of them
+/// takes.
+///
+/// Each table has its own `UNION ALL` branch, so that the server opens only that table.
 #[must_use]
 pub fn questions(names: &[Name]) -> ([String; 4], Vec<Value>) {
     let questions = [TABLES, COLUMNS, KEYS, INDEXES].map(|question| {
@@ -116,7 +112,8 @@ pub fn questions(names: &[Name]) -> ([String; 4], Vec<Value>) {
 }
 
 impl Catalogue {
-    /// From the answers. What was asked for is compared again: the server may have ignored the case.
+    /// Builds the catalog from the query results. Table names are compared again, because the
+    /// server may have ignored their case.
     #[must_use]
     pub fn new(
         names: &[Name],
@@ -158,7 +155,8 @@ impl Catalogue {
                 column.indexed |= count(row, 3) == Some(1) && text(row, 4) != "FULLTEXT";
             }
         }
-        // By table and name: columns with their place, and what they refer to.
+        // Key columns by table and constraint name. Each part is an ordinal position, a column and
+        // the referenced column.
         type Part = (u64, String, String);
         let mut by_name: BTreeMap<(Name, String), (Name, Vec<Part>)> = BTreeMap::new();
         let is_read = |row: &&Vec<Value>| seen.tables.contains_key(&(text(row, 0), text(row, 1)));
@@ -207,7 +205,7 @@ fn column(row: &[Value]) -> Column {
     let (data_type, type_name) = (text(row, 3).to_lowercase(), text(row, 4));
     let (charset, collation) = (text(row, 5), text(row, 6));
     let digits = |at| count(row, at).and_then(|n| usize::try_from(n).ok());
-    // They become part of a statement.
+    // Character set and collation names are interpolated into SQL.
     let is_name = |name: &str| {
         !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
     };
@@ -241,7 +239,7 @@ fn column(row: &[Value]) -> Column {
     }
 }
 
-/// A text; NULL is an empty one.
+/// Returns a field of a row as a string, which is empty for NULL.
 pub fn text(row: &[Value], at: usize) -> String {
     match row.get(at) {
         Some(Value::Bytes(bytes)) => String::from_utf8_lossy(bytes).into_owned(),

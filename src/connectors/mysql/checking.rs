@@ -1,6 +1,5 @@
-//! What is wrong with a target before anybody is erased from it.
-//!
-//! Owns what is looked at: tables, columns and indexes by the catalogue, and how long logs are kept. Never: changes anything.
+//! Checks a MySQL target's rules against the catalog and the binary log settings, and reports
+//! findings. Changes nothing.
 
 use std::collections::BTreeSet;
 
@@ -18,13 +17,13 @@ use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Finding, Weight};
 
 impl MySql {
-    /// Looks at every rule.
+    /// Returns the findings for all rules and for the server.
     pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, Failure> {
         let name = "domicile-rights-checker";
         let mut connection = Connection::open(&self.credentials, &self.limits, name).await?;
         let server = connection.server().await.map_err(|f| f.failure)?;
         let mut findings = Vec::new();
-        // Erasures reuse what is read here.
+        // Refresh the foreign key cache. Later erasures reuse what this check reads.
         *self.foreign_keys.lock().await = None;
         match self.look(&mut connection).await.map_err(|f| f.failure) {
             Ok((rules, seen)) => {
@@ -59,14 +58,14 @@ impl MySql {
         Ok(findings)
     }
 
-    /// What the rules take along that isn't the person's.
+    /// Reports rules that could erase rows that do not belong to the data subject.
     fn take_others(&self, seen: &Catalogue, database: &str) -> Vec<Finding> {
         let mut findings = Vec::new();
         for rule in &self.rules {
             let Some(table) = seen.tables.get(&name(&rule.table, database)) else {
                 continue;
             };
-            // A foreign key has numbers of one table only.
+            // A foreign key column holds the IDs of one table only, so it cannot be polymorphic.
             let own = seen.keys.iter().filter(|key| key.table == table.number);
             let refers = own.filter(|key| key.refers_to.is_some());
             let refers: BTreeSet<&String> = refers.flat_map(|key| &key.columns).collect();
@@ -87,7 +86,8 @@ impl MySql {
         findings
     }
 
-    /// Rows that are to be kept, and go with those that they refer to.
+    /// Reports tables whose rows the rules keep, but that `ON DELETE CASCADE` deletes together with
+    /// their parents.
     async fn go_all_the_same(&self, connection: &mut Connection) -> Result<Vec<Finding>, Failure> {
         let database = connection.database.clone();
         let named = |rule: &TableErasure| name(&rule.table, &database);
@@ -126,7 +126,7 @@ impl MySql {
 const CASCADES: &str = "SELECT CONSTRAINT_NAME, UNIQUE_CONSTRAINT_SCHEMA, REFERENCED_TABLE_NAME \
      FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE CONSTRAINT_SCHEMA = ? AND TABLE_NAME = ? AND DELETE_RULE = 'CASCADE'";
 
-/// A comparison that the server hasn't.
+/// Reports a comparison mode that needs `REGEXP_REPLACE`, if the server lacks that function.
 async fn cannot_compare(
     connection: &mut Connection,
     rules: &[Rule],
@@ -150,7 +150,7 @@ async fn cannot_compare(
     }
 }
 
-/// A rule by which every batch reads the whole table.
+/// Reports a rule for which every batch scans the whole table.
 fn without_index(rule: &Rule) -> Option<Finding> {
     let serves = |column: &super::rules::Column| column.indexed && column.comparing.is_plain();
     if rule.columns.is_empty() || !rule.follows.is_empty() || rule.columns.iter().any(serves) {

@@ -1,32 +1,30 @@
-//! What stands in a column of a row that is kept, once the person is gone from it.
-//!
-//! Owns what is written in place of what was there, and how one tells that it is nobody's. Pure.
+//! Builds the SQL that clears a column of a retained row (`clearColumns`, `clearWith`), and the SQL
+//! that verifies the result.
 
 use mysql_async::Value;
 
 use super::columns::Kind;
 use super::quote;
 
-/// Stands for another text in every row.
+/// The placeholder in a `clearWith` value that expands to a different string in every row.
 const RANDOM: &str = "{random}";
-/// Its length.
+/// The number of hex digits that the placeholder expands to.
 const RANDOM_LENGTH: usize = 16;
 
-/// A piece of a statement, and its parameters.
+/// A fragment of SQL with its parameters.
 pub type Piece = (String, Vec<Value>);
 
-/// A column that is cleared.
+/// A column that a rule clears, with its replacement value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Clear {
-    /// Its name.
     pub column: String,
     kind: Kind,
-    /// What is written; none: NULL.
+    /// The value to write, or `None` for NULL.
     with: Option<String>,
 }
 
 impl Clear {
-    /// A column that becomes NULL.
+    /// Clears a column by setting it to NULL.
     #[must_use]
     pub fn null(column: &str, kind: Kind) -> Self {
         Self {
@@ -36,7 +34,8 @@ impl Clear {
         }
     }
 
-    /// A column in which this is written. None: it can't be, or nobody could tell afterwards.
+    /// Clears a column by writing `replacement`. Returns `None` if the column cannot hold that
+    /// value, or if it could not be verified.
     #[must_use]
     pub fn with(column: &str, kind: Kind, with: &str) -> Option<Self> {
         let with = match &kind {
@@ -53,7 +52,7 @@ impl Clear {
         })
     }
 
-    /// How many characters are written.
+    /// Returns the length of the expanded replacement, in characters.
     #[must_use]
     pub fn length(&self) -> usize {
         let with = self.with.as_deref().unwrap_or_default();
@@ -61,8 +60,10 @@ impl Clear {
         with.replace(RANDOM, "").chars().count() + randoms * RANDOM_LENGTH
     }
 
-    /// `column = value`. What is random follows from the row's key and `salt`, so that replicas that repeat the statement write
-    /// the same.
+    /// Returns the `column = value` assignment.
+    ///
+    /// Random parts are derived from the row's key and `salt`, so that replicas that replay the
+    /// statement write the same value.
     #[must_use]
     pub fn set(&self, key: &[String], salt: &str) -> Piece {
         let column = quote(&self.column);
@@ -95,12 +96,12 @@ impl Clear {
         )
     }
 
-    /// The condition that something else is there still.
+    /// Returns a condition that holds if the column has not been cleared yet.
     #[must_use]
     pub fn is_left(&self, table: &str) -> Piece {
         let column = format!("{table}.{}", quote(&self.column));
         let text = format!("CONVERT({column} USING utf8mb4)");
-        // NULL, which is left alone, is neither the same nor another.
+        // A comparison with NULL is never true, so NULL always counts as cleared.
         match &self.with {
             None => (format!("{column} IS NOT NULL"), Vec::new()),
             Some(with) if with.contains(RANDOM) => {
@@ -109,7 +110,7 @@ impl Clear {
                 let sql = format!("{text} COLLATE utf8mb4_bin NOT REGEXP ?");
                 (sql, vec![Value::from(format!("^{pattern}$"))])
             }
-            // By its characters, whatever the column itself takes for equal. char(n) has no blanks at its end.
+            // Compare bytes, regardless of the column's collation. `CHAR(n)` drops trailing spaces.
             Some(with) if self.kind.is_text() => {
                 let sql = format!("CAST(RTRIM({text}) AS BINARY) <> CAST(? AS BINARY)");
                 (sql, vec![Value::from(with.trim_end_matches(' '))])
@@ -122,7 +123,7 @@ impl Clear {
     }
 }
 
-/// A regular expression that matches a text and nothing else.
+/// Escapes a string for literal use in a regular expression.
 fn literally(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {

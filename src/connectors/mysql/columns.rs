@@ -1,8 +1,8 @@
-//! Columns, and when what they hold is a person's identifier.
+//! Column types, and the exact comparison of column values with identifiers.
 //!
-//! MySQL takes `Ada` for `ada`, and where a text meets a number, `12 Main St` for 12. So the server is asked for rows that may be
-//! the person's, by an index if there is one, and what is equal is decided here, on what the column has.
-//! Owns which types can be told exactly, and how values are asked for. Pure.
+//! MySQL's own comparison is too lenient: it treats `Ada` as equal to `ada`, and the string
+//! `12 Main St` as equal to the number 12. The server therefore only selects candidate rows, using
+//! an index if there is one. This module decides from the returned values which rows really match.
 
 use mysql_async::Value;
 
@@ -11,58 +11,54 @@ use domicile_api::rights_targets::{Comparison, Likeness};
 use domicile_erasure::written::{numeric, spellings, uuid};
 use domicile_ledger::spelling::trim;
 
-/// How many values a condition has: so many, or the next more, since each number is another statement to prepare.
+/// Value lists are padded to one of these lengths, because each distinct length is another
+/// statement to prepare.
 const SIZES: [usize; 4] = [1, 8, 64, 512];
 
-/// What a column holds.
+/// The type of a column, as far as it affects comparison.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Whole numbers.
     Integer {
-        /// Without a sign.
         unsigned: bool,
     },
-    /// decimal.
     Decimal {
-        /// All digits.
+        /// The total number of digits.
         digits: usize,
-        /// Those behind the point.
+        /// The number of digits after the decimal point.
         scale: usize,
     },
-    /// Texts, and enum.
+    /// The string types and `ENUM`.
     Text {
-        /// Their character set.
         charset: String,
-        /// What is equal there.
         collation: String,
     },
-    /// MariaDB's uuid.
+    /// MariaDB's `UUID` type.
     Uuid,
-    /// binary(16), the usual place for a UUID.
+    /// `BINARY(16)`, which usually holds a UUID.
     UuidBytes,
-    /// Other bytes.
+    /// All other binary types.
     Bytes,
-    /// Dates and times.
+    /// The date and time types.
     Time,
-    /// What can't be compared exactly: floating point, bits, JSON.
+    /// Types that cannot be compared exactly, such as floating point, `BIT` and `JSON`.
     Other,
 }
 
 impl Kind {
-    /// Whether it holds texts.
     #[must_use]
     pub fn is_text(&self) -> bool {
         matches!(self, Self::Text { .. })
     }
 
-    /// Whether an identifier may be in such a column.
     #[must_use]
     pub fn identifies(&self) -> bool {
         !matches!(self, Self::Bytes | Self::Time | Self::Other)
     }
 
-    /// An identifier in the one form in which it is compared, or several if nobody knows which the application writes. None:
-    /// no column of the type can hold it.
+    /// Converts an identifier to its canonical form for this type.
+    ///
+    /// Returns several forms if the application's encoding is unknown, and none if the type cannot
+    /// hold the identifier.
     #[must_use]
     pub fn written(&self, identifier: &str) -> Vec<String> {
         let trimmed = trim(identifier);
@@ -88,7 +84,8 @@ impl Kind {
             Self::Uuid => uuid(trimmed).map(|u| u.to_string()).into_iter().collect(),
             Self::UuidBytes => uuid(trimmed).map_or_else(Vec::new, |uuid| {
                 let digits = uuid.simple().to_string().to_uppercase();
-                // As UUID_TO_BIN(…, 1) turns it round, so that an index has them by time.
+                // The byte order of `UUID_TO_BIN(..., 1)`, which swaps the time fields so that an
+                // index is ordered by time.
                 let (low, mid, high, rest) =
                     (&digits[..8], &digits[8..12], &digits[12..16], &digits[16..]);
                 let turned = format!("{high}{mid}{low}{rest}");
@@ -98,8 +95,10 @@ impl Kind {
         }
     }
 
-    /// A column as it is read, so that [`Kind::text_of`] understands it. Texts as bytes: DISTINCT would give `ada` for both
-    /// that and `Ada`.
+    /// Returns the expression that selects a column in the format that
+    /// [`ColumnType::canonical_value`] expects.
+    ///
+    /// Strings are selected as bytes, because `DISTINCT` would otherwise merge `ada` and `Ada`.
     #[must_use]
     pub fn selected(&self, column: &str) -> String {
         match self {
@@ -109,7 +108,7 @@ impl Kind {
         }
     }
 
-    /// What a row has there, in the form in which it is compared.
+    /// Converts a selected value to its canonical form.
     #[must_use]
     pub fn text_of(&self, value: &Value) -> Option<String> {
         match value {
@@ -126,8 +125,8 @@ impl Kind {
         }
     }
 
-    /// What stands for a value in a statement: a constant of the column's own type, so that an index serves and nothing is
-    /// converted on the way.
+    /// Returns a parameter placeholder of the column's own type, so that the server can use an
+    /// index and does not coerce the column.
     #[must_use]
     pub fn placeholder(&self) -> String {
         match self {
@@ -140,7 +139,7 @@ impl Kind {
         }
     }
 
-    /// A text of [`Kind::written`] as a parameter.
+    /// Converts a result of [`ColumnType::canonical_forms`] to a statement parameter.
     #[must_use]
     pub fn parameter(&self, written: &str) -> Value {
         let number = match self {
@@ -152,7 +151,7 @@ impl Kind {
     }
 }
 
-/// Without zeros at the end of a fraction, and without a sign before zero.
+/// Removes trailing zeros from the fraction, and the sign from zero.
 fn shortest(number: &str) -> String {
     let short = match number.split_once('.') {
         Some(_) => number.trim_end_matches('0').trim_end_matches('.'),
@@ -164,17 +163,18 @@ fn shortest(number: &str) -> String {
     }
 }
 
-/// How a column is compared.
+/// Compares a column with identifiers, according to the column's type and the rule's `compare`
+/// setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Comparing {
-    /// What it holds.
     pub kind: Kind,
     like: Likeness,
     country: Option<String>,
 }
 
 impl Comparing {
-    /// As the workflow says it, or as is usual. None: every spelling is the same value of such a column already.
+    /// Creates a matcher for `comparison`, or for the default mode. Returns `None` if the mode does
+    /// not apply to the column type, whose values already compare equal in any formatting.
     #[must_use]
     pub fn new(kind: Kind, comparison: Option<&Comparison>) -> Option<Self> {
         let like = comparison.map_or_else(Likeness::default, |c| c.like);
@@ -190,7 +190,8 @@ impl Comparing {
         })
     }
 
-    /// What a column has, compared as the workflow says, if it is this person's. None: it can hold no spelling.
+    /// Returns the normalized column values that match an identifier. The result is empty if the
+    /// column can hold no variant of it.
     #[must_use]
     pub fn values(&self, identifier: &str) -> Vec<String> {
         let is_text = self.kind.is_text();
@@ -205,13 +206,13 @@ impl Comparing {
         all
     }
 
-    /// What a row has, as [`Comparing::values`] has it.
+    /// Normalizes a selected value for comparison with [`ColumnMatcher::candidate_values`].
     #[must_use]
     pub fn held(&self, value: &Value) -> Option<String> {
         Some(self.reduced(self.kind.text_of(value)?))
     }
 
-    /// Without what the workflow says that doesn't count.
+    /// Removes the differences that the comparison mode ignores.
     fn reduced(&self, text: String) -> String {
         match self.like {
             _ if !self.kind.is_text() => text,
@@ -226,20 +227,22 @@ impl Comparing {
         }
     }
 
-    /// Whether an index on the column serves.
+    /// Returns whether the comparison can use an index on the column.
     #[must_use]
     pub fn is_plain(&self) -> bool {
         !self.kind.is_text() || matches!(self.like, Likeness::Exact | Likeness::Text)
     }
 
-    /// Whether the server has to know regular expressions.
+    /// Returns whether the comparison needs `REGEXP_REPLACE` on the server.
     #[must_use]
     pub fn needs_patterns(&self) -> bool {
         self.kind.is_text() && self.like == Likeness::Telephone
     }
 
-    /// The condition that a column may have one of these values, and its parameters. It lets rows of others through where the
-    /// server takes more for equal.
+    /// Returns the SQL condition that selects candidate rows for `values`, with its parameters.
+    ///
+    /// The condition can also select other data subjects' rows, because the server's comparison is
+    /// more lenient.
     #[must_use]
     pub fn condition(&self, column: &str, values: &[String]) -> (String, Vec<Value>) {
         let text = format!("CONVERT({column} USING utf8mb4)");
@@ -257,7 +260,8 @@ impl Comparing {
         };
         let mut values = values.to_vec();
         if !self.is_plain() {
-            // Capital İ is the one letter that becomes two; servers make it one, and most then tell the two apart.
+            // İ is the only letter whose lowercase form has two code points. Servers lowercase it
+            // to a plain `i`, and most treat the two forms as different.
             let one = values.iter().filter(|value| value.contains(DOTTED));
             let one: Vec<String> = one.map(|value| value.replace(DOTTED, "i")).collect();
             values.extend(one);
@@ -269,7 +273,7 @@ impl Comparing {
     }
 }
 
-/// A column that has the same value in all rows that a rule finds.
+/// One condition of a rule's `only` filter: a column must hold a fixed value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Only {
     column: String,
@@ -278,7 +282,7 @@ pub struct Only {
 }
 
 impl Only {
-    /// As the workflow says it. None: the column can't have such a value, or nobody could tell.
+    /// Returns `None` if the column cannot hold the value, or if the value's encoding is ambiguous.
     #[must_use]
     pub fn new(column: &str, kind: Kind, value: &str) -> Option<Self> {
         let several = kind == Kind::UuidBytes;
@@ -290,7 +294,7 @@ impl Only {
         })
     }
 
-    /// The condition on a row of this name, and its parameters.
+    /// Returns the SQL condition for the table `alias`, with its parameters.
     #[must_use]
     pub fn condition(&self, row: &str) -> (String, Vec<Value>) {
         let column = format!("{row}.{}", quote(&self.column));
@@ -299,17 +303,18 @@ impl Only {
         if !self.kind.is_text() {
             return (same, vec![value]);
         }
-        // By an index first, and then by its characters: the server takes `user` for `User`.
+        // The first comparison can use an index. The second is exact, because the collation may
+        // treat `user` and `User` as equal.
         let exactly =
             format!("CAST(CONVERT({column} USING utf8mb4) AS BINARY) = CAST(? AS BINARY)");
         (format!("{same} AND {exactly}"), vec![value.clone(), value])
     }
 }
 
-/// Small İ in Unicode.
+/// The Unicode lowercase form of İ.
 const DOTTED: &str = "i\u{307}";
 
-/// As many as the next size has, the last one several times.
+/// Pads a list to the next length in `IN_LIST_SIZES` by repeating its last value.
 pub fn filled<T: Clone>(values: &[T]) -> Vec<T> {
     let size = SIZES.into_iter().find(|size| *size >= values.len());
     let mut all = values.to_vec();

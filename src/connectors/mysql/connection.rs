@@ -1,7 +1,7 @@
-//! A connection to the server.
+//! A MySQL connection with fixed session settings and a timeout on every statement.
 //!
-//! Owns the state that a session is in, whatever the server's own defaults are, and that every answer has a bound. Never: goes
-//! on with a connection whose last answer isn't read.
+//! The session settings override the server's defaults. A connection must not be reused after a
+//! statement whose response was not read.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -18,32 +18,31 @@ use domicile_erasure::credentials::url_and_authority;
 use domicile_erasure::halving::Fault;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// Texts as they are, times in UTC, foreign keys checked, every row, and an error instead of a value that was changed to fit. A
-/// transaction whose client has vanished ends with its connection.
+/// Selects UTC, enables foreign key checks, lifts row limits, and makes the server reject values
+/// instead of adjusting them. The fixed `sql_mode` also keeps strings as they are. `wait_timeout`
+/// ends the transaction of a client that has vanished.
 const SESSION: &str = "SET SESSION time_zone = '+00:00', sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', autocommit = 1, \
      foreign_key_checks = 1, unique_checks = 1, sql_safe_updates = 0, sql_big_selects = 1, \
      sql_select_limit = 18446744073709551615, wait_timeout = 120";
-/// What the server says of itself, as far as it has it.
+/// Reads the global variables for [`ServerVariables`]. Variables that the server does not have are
+/// omitted.
 const SERVER: &str = "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('server_uuid', 'server_uid', 'hostname', 'port', 'server_id', \
      'read_only', 'log_bin', 'binlog_format', 'binlog_expire_logs_seconds', 'expire_logs_days', \
      'binlog_expire_logs_auto_purge', 'slave_connections_needed_for_purge', 'aurora_version', 'basedir', \
      'rpl_semi_sync_master_enabled', 'rpl_semi_sync_source_enabled', 'innodb_flush_log_at_trx_commit')";
 
-/// A connection.
 pub struct Connection {
     conn: Conn,
-    /// The database of tables that are named without one.
+    /// The default database for unqualified table names.
     pub database: String,
-    /// For one answer.
     pub answer: Duration,
 }
 
-/// The server at its other end.
+/// The global variables of a server, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Server(HashMap<String, String>);
 
 impl Server {
-    /// From its variables.
     #[must_use]
     pub fn new(variables: HashMap<String, String>) -> Self {
         Self(variables)
@@ -53,7 +52,8 @@ impl Server {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    /// Which server it is. No single one of these tells two apart for certain: a copy of the files has the number, too.
+    /// Returns a string that identifies the server. It combines several variables, because no
+    /// single one is unique: a copy of the data directory has the same ID.
     #[must_use]
     pub fn id(&self) -> String {
         let all = ["server_uuid", "server_uid", "hostname", "port", "server_id"];
@@ -62,8 +62,7 @@ impl Server {
         known.join("/")
     }
 
-    /// # Errors
-    /// If it is a replica, which may lack what the primary has.
+    /// Fails if the server is read-only. It is then a replica, which may lag behind the primary.
     pub fn refuse_replica(&self) -> Result<(), Failure> {
         if matches!(self.says("read_only"), "OFF" | "0") {
             return Ok(());
@@ -73,18 +72,18 @@ impl Server {
         Err(Failure::new(Reason::Unreachable, words))
     }
 
-    /// Whether a crash can't undo what it has committed.
+    /// Returns whether committed transactions survive a crash.
     #[must_use]
     pub fn is_durable(&self) -> bool {
         self.says("innodb_flush_log_at_trx_commit") == "1"
     }
 
-    /// Whether its log has statements rather than rows.
+    /// Returns whether the binary log is statement-based.
     fn logs_statements(&self) -> bool {
         self.says("log_bin") == "ON" && self.says("binlog_format") == "STATEMENT"
     }
 
-    /// Whether a commit waits for a replica.
+    /// Returns whether commits wait for a replica.
     #[must_use]
     pub fn awaits_replicas(&self) -> bool {
         let names = [
@@ -94,26 +93,28 @@ impl Server {
         names.iter().any(|name| self.says(name) == "ON")
     }
 
-    /// Whether it is one of Amazon's services, which remove binary logs by rules of their own.
+    /// Returns whether the server is Amazon RDS or Aurora, which have their own binary log
+    /// retention.
     #[must_use]
     pub fn is_amazons(&self) -> bool {
         !self.says("aurora_version").is_empty() || self.says("basedir").starts_with("/rdsdbbin")
     }
 
-    /// Whether binary logs stay though their time is over.
+    /// Returns whether expired binary logs are kept.
     #[must_use]
     pub fn keeps_old_logs(&self) -> bool {
         self.says("binlog_expire_logs_auto_purge") == "OFF"
     }
 
-    /// How many replicas must be connected for old binary logs to go.
+    /// Returns the number of replicas that must be connected for expired binary logs to be purged.
     #[must_use]
     pub fn replicas_needed(&self) -> u32 {
         let needed = self.says("slave_connections_needed_for_purge");
         needed.parse().unwrap_or(0)
     }
 
-    /// After how many days a binary log is old, as its settings say. None: it has none. Zero: never.
+    /// Returns the configured binary log expiry in days. Zero means never, and `None` means that
+    /// binary logging is off.
     #[must_use]
     pub fn log_days(&self) -> Option<u32> {
         let number = |name: &str| self.says(name).parse::<f64>().unwrap_or(0.0);
@@ -126,10 +127,8 @@ impl Server {
 }
 
 impl Connection {
-    /// Reads the credentials, and connects. `name`: what the server's list of connections says.
-    ///
-    /// # Errors
-    /// If that doesn't succeed in time.
+    /// Reads the credentials, connects and sets up the session. `program_name` is sent as a
+    /// connection attribute.
     pub async fn open(credentials: &Path, limits: &Limits, name: &str) -> Result<Self, Failure> {
         let (url, authority) = url_and_authority(credentials)?;
         let (options, database) = options(&url, authority, name)?;
@@ -155,14 +154,13 @@ impl Connection {
         Ok(connection)
     }
 
-    /// A statement without parameters or rows.
+    /// Executes a statement that has no parameters, and discards its result.
     pub async fn run(&mut self, sql: &str, doing: &str) -> Result<(), Fault> {
         let answer = tokio::time::timeout(self.answer, self.conn.query_drop(sql)).await;
         let answer = answer.map_err(|_| late(doing, self.answer))?;
         answer.map_err(|e| fault(&e, doing))
     }
 
-    /// What the server says of itself.
     pub async fn server(&mut self) -> Result<Server, Fault> {
         let doing = "read the server variables";
         let asked = self.conn.query::<(String, String), _>(SERVER);
@@ -173,17 +171,17 @@ impl Connection {
         Ok(Server::new(variables.into_iter().collect()))
     }
 
-    /// Begins an erasure. `lock`: how long to wait for one.
+    /// Begins an erasure transaction that waits at most `lock_timeout` for each lock.
     pub async fn begin(&mut self, server: &Server, lock: Duration) -> Result<(), Fault> {
         let doing = "begin a transaction";
-        // In whole seconds, and at least one.
+        // The server takes whole seconds, with a minimum of one.
         let seconds = lock.as_secs_f32().ceil().max(1.0);
         let wait = format!(
             "SET SESSION innodb_lock_wait_timeout = {seconds:.0}, lock_wait_timeout = {seconds:.0}"
         );
         self.run(&wait, doing).await?;
         if server.logs_statements() {
-            // The other level can't be logged so.
+            // Statement-based binary logging does not support READ COMMITTED.
             let level = "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ";
             self.run(level, doing).await?;
         }
@@ -205,7 +203,7 @@ impl Connection {
         Ok(Catalogue::new(names, answers, foreign_keys, &self.database))
     }
 
-    /// All rows of a catalog query.
+    /// Returns all rows of a catalog query.
     pub async fn catalog_rows(
         &mut self,
         sql: &str,
@@ -227,7 +225,8 @@ impl Connection {
         Ok(rows)
     }
 
-    /// Hands on row by row until `take` has enough. `within`: for all of them.
+    /// Runs a query, and passes each row to `on_row` until that returns false. `timeout` covers the
+    /// whole result set.
     pub async fn each(
         &mut self,
         sql: &str,
@@ -251,7 +250,7 @@ impl Connection {
             .map_err(|e| fault(&e, doing))
     }
 
-    /// Changes rows. How many there were.
+    /// Executes a statement that modifies rows, and returns the number of affected rows.
     pub async fn change(
         &mut self,
         sql: &str,
@@ -267,13 +266,13 @@ impl Connection {
         Ok(self.conn.affected_rows())
     }
 
-    /// The driver's own, to read at one's own pace.
+    /// Returns the driver's connection, for callers that stream a result set at their own pace.
     pub fn driver(&mut self) -> &mut Conn {
         &mut self.conn
     }
 }
 
-/// As the driver takes them.
+/// Converts positional parameters to the driver's type.
 pub fn positional(parameters: Vec<Value>) -> Params {
     if parameters.is_empty() {
         Params::Empty
@@ -310,7 +309,7 @@ mod tests {
         let says = [("hostname", "h"), ("port", "3306"), ("server_id", "1")];
         assert_eq!(server(&says).id(), "h/3306/1");
         assert!(server(&[("read_only", "ON")]).refuse_replica().is_err());
-        // Nobody says so.
+        // A server that does not report `read_only` is rejected too.
         assert!(server(&[]).refuse_replica().is_err());
         assert!(server(&[("read_only", "OFF")]).refuse_replica().is_ok());
     }

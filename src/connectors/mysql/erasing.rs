@@ -1,8 +1,9 @@
-//! Erasing: one transaction for many people, table by table.
+//! Erases a batch of data subjects in one transaction, table by table, and builds the evidence.
 //!
-//! Owns what becomes of each row, and what the evidence says. The rows that rules find are locked first; what becomes of each is
-//! decided here, by all rules of its table; then they are changed by their keys.
-//! Never: leaves one table of a person erased and another not; takes a commit for undone whose answer was lost.
+//! For each table, the matching rows are locked first. All rules of the table then determine
+//! whether a row is cleared or deleted, and the rows are modified by primary key. A data subject is
+//! never left erased in only some of the tables. If the response to the commit is lost, the erasure
+//! is reported as possibly applied.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Instant;
@@ -25,27 +26,27 @@ use domicile_erasure::joins::SHARED_ROWS_KEPT;
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Evidence, Identifiers};
 
-/// Rows that are in memory at a time. More of a table go in turns.
+/// Maximum number of rows held in memory. A table with more matching rows is erased in several
+/// rounds.
 const MOST_ROWS: usize = 20_000;
-/// Rows per statement.
 const AT_ONCE: usize = 512;
-/// How evidence names the server.
+/// The evidence key for the server's identity.
 pub(super) const SERVER: &str = "server";
-/// How evidence names the time of the commit.
+/// The evidence key for the commit time.
 pub(super) const ERASED_AT: &str = "erasedAt";
 
-/// A row that is a person's.
+/// A row that belongs to at least one data subject of the batch.
 struct Hit {
-    /// The values of its key.
+    /// The values of the primary key.
     key: Vec<Value>,
-    /// The rules that found it, and for whom.
+    /// The pairs of rule index and data subject index that matched the row.
     by: BTreeSet<(usize, usize)>,
 }
 
-/// Rows by their keys.
+/// Matched rows, by their primary key as a string.
 type Found = HashMap<String, Hit>;
 
-/// How many rows went, by the places of rule and person.
+/// The number of erased rows, by rule index and data subject index.
 type Counts = HashMap<(usize, usize), u64>;
 
 impl MySql {
@@ -75,7 +76,7 @@ impl MySql {
         Ok(halving.answers())
     }
 
-    /// One transaction: everything of these people.
+    /// Erases a batch of data subjects from all tables in one transaction.
     async fn erase_batch(
         &self,
         connection: &mut Connection,
@@ -173,18 +174,18 @@ impl MySql {
     }
 }
 
-/// A statement that changes rows.
+/// An `UPDATE` or `DELETE` statement.
 struct Change {
     sql: String,
     keys: Vec<Value>,
-    /// How many it may be.
+    /// The number of rows that the statement addresses. More affected rows abort the erasure.
     most: u64,
 }
 
-/// A table that is erased from.
+/// The inputs for erasing a batch from one table.
 struct Table<'r> {
     rules: &'r [Rule],
-    /// Its own rules.
+    /// The indexes of this table's rules in `rules`.
     places: &'r [usize],
     asked: &'r Asked,
     refers_to_itself: bool,
@@ -197,12 +198,14 @@ impl<'r> Table<'r> {
         own.filter_map(move |at| Some((*at, rules.get(*at)?)))
     }
 
-    /// Whether a row must be seen by all rules before any of them has its way.
+    /// Returns whether all rules must match a row before it is modified, because clearing a column
+    /// could hide it from another rule.
     fn depends_on_order(&self) -> bool {
         self.places.len() > 1 && self.own().any(|(_, rule)| !rule.clears.is_empty())
     }
 
-    /// Finds rows, and locks them. Whether there may be more.
+    /// Finds and locks the matching rows. Also returns whether the result may be truncated at
+    /// `MAX_ROWS_IN_MEMORY`.
     async fn find(
         &self,
         connection: &mut Connection,
@@ -217,7 +220,8 @@ impl<'r> Table<'r> {
                 let (sql, parameters) = search.select(&key, &rule.clears);
                 let mut only = vec![(String::new(), Vec::new())];
                 if !search.has_index() {
-                    // Who reads a whole table would wait for every lock that somebody has there.
+                    // A locking full table scan would wait for every row lock in the table, so find
+                    // the keys without locking first.
                     let mut rows: Vec<Vec<Value>> = Vec::new();
                     let take = |row: Row| {
                         let mut row = row.unwrap();
@@ -263,8 +267,8 @@ impl<'r> Table<'r> {
         Ok((found, full))
     }
 
-    /// What is done to the rows: whatever a rule clears is cleared, so that rows that refer to each other can go, and whatever a
-    /// rule deletes goes.
+    /// Returns the statements that erase the matched rows. Updates come before deletes, so that
+    /// rows that reference each other can be deleted.
     fn changes(&self, rule: &Rule, found: &Found) -> Vec<Change> {
         let clearing = |at: usize| self.rules.get(at).map_or(&[][..], |r| r.clears.as_slice());
         let mut cleared: BTreeMap<Vec<usize>, Vec<&[Value]>> = BTreeMap::new();
@@ -287,7 +291,7 @@ impl<'r> Table<'r> {
         for (by, rows) in &cleared {
             let mut clears: Vec<&Clear> = Vec::new();
             for clear in by.iter().flat_map(|at| clearing(*at)) {
-                // What is written into a column is the same by every rule.
+                // All rules write the same value to a given column.
                 if clears.iter().all(|c| c.column != clear.column) {
                     clears.push(clear);
                 }
@@ -306,7 +310,8 @@ impl<'r> Table<'r> {
                 });
             }
         }
-        // The server checks with each row whether others refer to it. Mostly the later one does.
+        // The server checks foreign keys row by row. A later row usually references an earlier one,
+        // so delete in descending key order.
         let order = if self.refers_to_itself {
             format!(" ORDER BY {} DESC", names.join(" DESC, "))
         } else {
@@ -324,7 +329,8 @@ impl<'r> Table<'r> {
     }
 }
 
-/// The condition that it is one of these rows, by their keys. `table`: what stands before the names of columns.
+/// Returns a condition that selects `rows` by primary key. `prefix` is prepended to each column
+/// name.
 pub(super) fn these(key: &[(String, Kind)], rows: &[&[Value]], table: &str) -> Piece {
     let rows = filled(rows);
     let quote = |name: &str| format!("{table}{}", quote(name));
@@ -350,7 +356,8 @@ fn evidence(
     shared: &BTreeSet<(usize, usize)>,
     server: &str,
 ) -> Vec<Evidence> {
-    // Somebody may have asked twice: the rows were there for both.
+    // A batch can contain the same data subject twice. The rows then count as found for both
+    // requests.
     let found: BTreeSet<&Identifiers> = counts
         .keys()
         .filter_map(|(_, person)| people.get(*person))
@@ -382,7 +389,7 @@ fn evidence(
             said.insert(SHARED_ROWS_KEPT.into(), json!(shared));
         }
         if !cant.is_empty() {
-            // Their columns are of a type that the identifier can't be of.
+            // The column types of these tables cannot hold the identifier.
             said.insert("cannotHold".into(), json!(cant));
         }
         Evidence(said)

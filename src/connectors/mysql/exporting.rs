@@ -1,7 +1,8 @@
-//! Handing on what the tables have of a person.
+//! Streams a data subject's rows to an export.
 //!
-//! Owns the way of a row from the server to the writer: one row is in memory, and of a long value a piece. Never: reads from a
-//! replica; shows of somebody else's row more than what refers to the person; holds up those who erase.
+//! Only one row, or one chunk of a long value, is in memory at a time. An export never reads from a
+//! replica and does not block erasures. Of another data subject's row, it contains only the columns
+//! that reference the requesting data subject.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
@@ -28,7 +29,7 @@ use domicile_erasure::plain::{self, PIECE};
 use domicile_ledger::failure::Failure;
 use domicile_ledger::model::Evidence;
 
-/// So much of a value comes with its row. What is longer becomes a file.
+/// Longer values are not selected with their row, and are exported as files.
 const LONGEST: usize = 1 << 18;
 
 impl MySql {
@@ -60,7 +61,7 @@ impl MySql {
         if let Some(Err(failure)) = answers.pop().flatten() {
             return Err(Fault::whole(failure));
         }
-        // One for rows, and one for their long values.
+        // One connection streams the rows, while the other reads their long values.
         let (mut rows, mut values) = (self.open().await?, self.open().await?);
         let server = rows.server().await?;
         server.refuse_replica().map_err(Fault::whole)?;
@@ -79,7 +80,8 @@ impl MySql {
                 continue;
             }
             let doing = format!("read {}", rule.name);
-            // Fails unless all columns may be read: those that may not aren't even shown.
+            // Fails unless the user may read every column. The catalog does not even list the
+            // unreadable ones.
             let all = format!("SELECT * FROM {} LIMIT 0", rule.table);
             rows.run(&all, &doing).await?;
             let mut table = Table {
@@ -90,7 +92,8 @@ impl MySql {
                 known: HashSet::new(),
                 rows: 0,
             };
-            // Whole rows first: of others' rows only what isn't shown already.
+            // Export the data subject's own rows first, so that a row that is both their own and a
+            // referencing row is exported in full.
             for of_others in [false, true] {
                 for (at, rule) in rules.iter().enumerate() {
                     if rule.number != table.rule.number || rule.clears_reference != of_others {
@@ -115,7 +118,8 @@ impl MySql {
         Ok(Evidence(said))
     }
 
-    /// Hands on the rows that one statement finds, as fast as they are taken. `only`: no more of them than this rule clears.
+    /// Streams the rows of one query at the pace of the writer. With `reference_rule`, exports only
+    /// the columns that this rule clears.
     async fn export_rows(
         &self,
         connection: &mut Connection,
@@ -173,7 +177,7 @@ impl MySql {
     }
 }
 
-/// All columns of a rule's table.
+/// Returns all columns of a rule's table, sorted by name.
 fn columns(seen: &Catalogue, rule: &Rule) -> Vec<(String, Column)> {
     let table = seen.tables.values().find(|t| t.number == rule.number);
     let columns = table.into_iter().flat_map(|t| &t.columns);
@@ -182,7 +186,8 @@ fn columns(seen: &Catalogue, rule: &Rule) -> Vec<(String, Column)> {
     columns
 }
 
-/// Times as the server writes them; everything else as it is.
+/// Returns the expression that selects a column for export. Dates and times are selected as
+/// strings.
 fn as_read(column: &Column, at: &str) -> String {
     match column.kind {
         Kind::Time => format!("CAST({at} AS CHAR)"),
@@ -190,7 +195,7 @@ fn as_read(column: &Column, at: &str) -> String {
     }
 }
 
-/// A value as a record has it.
+/// Converts a column value to JSON.
 fn plain_value(column: &Column, value: &Sql) -> Value {
     match value {
         Sql::NULL => Value::Null,
@@ -199,24 +204,25 @@ fn plain_value(column: &Column, value: &Sql) -> Value {
         Sql::Float(n) => number(&n.to_string()),
         Sql::Double(n) => number(&n.to_string()),
         Sql::Bytes(bytes) => match (&column.kind, std::str::from_utf8(bytes)) {
-            // Who reads JSON would make 19.9 of 19.90.
+            // Keep fractions as strings, because a JSON parser would turn 19.90 into 19.9.
             (Kind::Decimal { .. }, Ok(text)) if text.contains('.') => json!(text),
             (Kind::Decimal { .. }, Ok(text)) => number(text),
             (Kind::Time, Ok(text)) => json!(time(text, &column.type_name)),
             (Kind::Other, Ok(text)) if column.type_name == "json" => number(text),
             _ => plain::text_or_bytes(bytes),
         },
-        // Asked for as texts.
+        // Not expected, because dates and times are selected as strings.
         Sql::Date(..) | Sql::Time(..) => json!(value.as_sql(true)),
     }
 }
 
-/// A number, or other JSON, unless it would be changed on the way.
+/// Parses a number or other JSON, but keeps it as a string if parsing would change it.
 fn number(text: &str) -> Value {
     plain::of_json(text).unwrap_or_else(|| text.into())
 }
 
-/// In ISO form: `2024-05-01 12:00:00` is `2024-05-01T12:00:00`, and with a Z where the server keeps it by UTC.
+/// Converts `2024-05-01 12:00:00` to `2024-05-01T12:00:00`. Appends `Z` for `TIMESTAMP` columns,
+/// which the server stores in UTC.
 fn time(text: &str, type_name: &str) -> String {
     let zone = if type_name.starts_with("timestamp") {
         "Z"
@@ -229,21 +235,21 @@ fn time(text: &str, type_name: &str) -> String {
     }
 }
 
-/// A table whose rows are handed on.
+/// The state of the export of one table.
 struct Table<'t> {
     rule: &'t Rule,
     columns: Vec<(String, Column)>,
-    /// Reads long values, while the rows come by another connection.
+    /// Reads long values while another connection streams the rows.
     values: &'t mut Connection,
     doing: &'t str,
-    /// Keys of rows that were handed on.
+    /// The primary keys of the rows exported so far.
     known: HashSet<String>,
-    /// How many that were.
     rows: u64,
 }
 
 impl Table<'_> {
-    /// Hands on a row, if it is a new one. `values` has for each column what came along, and its length.
+    /// Exports a row, unless it has been exported already. `values` holds two entries per column:
+    /// the inline value and its length.
     async fn take(
         &mut self,
         columns: &[(String, Column)],
@@ -281,7 +287,7 @@ impl Table<'_> {
         taken.map_err(Fault::whole)
     }
 
-    /// Hands on a long value, piece by piece.
+    /// Exports a long value in chunks.
     async fn hand_on(
         &mut self,
         name: &str,

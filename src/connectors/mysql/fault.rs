@@ -1,6 +1,7 @@
-//! What an error of MySQL means for a batch.
+//! Maps MySQL errors to batch errors.
 //!
-//! Owns the words. Never: passes on the server's message, which quotes values; only its number, and names of tables.
+//! The server's message is never included, because it may quote values. Only the error number and
+//! the names of tables and foreign keys are used.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use domicile_buckets::tls::{CA_FROM, tls_failure};
 use domicile_erasure::halving::Fault;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// The fault for an error. `doing` completes "failed to …".
+/// Converts a driver error. `action` completes the phrase "failed to ...".
 #[must_use]
 pub fn fault(error: &Error, doing: &str) -> Fault {
     let Error::Server(server) = error else {
@@ -28,12 +29,13 @@ pub fn fault(error: &Error, doing: &str) -> Fault {
             format!("failed to {doing} (MySQL error {code}): {words}"),
         ),
         whole,
-        // It goes down, or somebody has killed the connection.
+        // The server is shutting down, or the connection was killed.
         broken: matches!(code, 1053 | 1077 | 1079 | 1927 | 3169),
     }
 }
 
-/// The server answered too late, so that nothing can be said of the connection any more.
+/// Returns the error for a timed-out statement. The connection is then in an unknown state and
+/// cannot be reused.
 #[must_use]
 pub fn late(doing: &str, timeout: Duration) -> Fault {
     let words = format!("failed to {doing}: timed out after {timeout:?} waiting for MySQL");
@@ -64,6 +66,8 @@ fn of_connection(error: &Error, doing: &str) -> Failure {
     }
 }
 
+/// Returns the failure reason, whether the error affects every data subject of the batch, and a
+/// message.
 fn meaning(error: &ServerError) -> (Reason, bool, String) {
     let (reason, whole, words) = match error.code {
         1045 | 1129 | 1130 | 1251 | 1698 | 1820 | 1862 | 3118 | 3159 | 4151 => (
@@ -148,7 +152,8 @@ fn meaning(error: &ServerError) -> (Reason, bool, String) {
     (reason, whole, words.to_owned())
 }
 
-/// The table and the foreign key that the server's message names, in quotes of their own. It has nothing else in such.
+/// Extracts the backquoted table and constraint names from a foreign key error, which contains no
+/// other backquoted text.
 fn names(message: &str) -> Option<(&str, &str)> {
     let mut quoted = message.split('`').skip(1).step_by(2);
     let (_, table, key) = (quoted.next()?, quoted.next()?, quoted.next()?);

@@ -1,8 +1,8 @@
-//! Statements that find people's rows.
+//! Builds the queries that find data subjects' rows, and attributes each row to its data subjects.
 //!
-//! A rule that follows others joins their tables, up to those with an identifier. Each row brings the values along by which it was
-//! found; whose it is follows from these, and not from what the server takes for equal.
-//! Owns the text of these statements, and whose a row is. Pure.
+//! A rule with `follow` is joined to the tables of other rules, until a table with an identifier
+//! column is reached. Each row is returned with the values that it matched on. Attribution uses
+//! these values, and not the server's notion of equality.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -14,28 +14,29 @@ use super::quote;
 use super::rules::{Column, Rule};
 use domicile_erasure::halving::Person;
 
-/// Whom the columns of a rule may belong to.
+/// The values that one rule's identifier columns may hold for a batch of data subjects.
 #[derive(Default)]
 struct Source {
-    /// By column: what any of the people may have there.
+    /// For each column, the candidate values of all data subjects.
     values: Vec<Vec<String>>,
-    /// Every combination that is somebody's, and whose.
+    /// Each combination of column values, with the indexes of the data subjects that it belongs to.
     people: HashMap<Vec<String>, Vec<usize>>,
-    /// People of whom the columns can hold nothing.
+    /// The indexes of the data subjects whose identifiers the column types cannot hold.
     cant: BTreeSet<usize>,
 }
 
-/// Rows by their [`row_name`]: the values of the primary key, and the indexes of the data subjects that they belong to.
+/// Rows by their [`row_key_string`]: the values of the primary key, and the indexes of the data
+/// subjects that they belong to.
 pub type KeyedRows = BTreeMap<String, (Vec<Value>, BTreeSet<usize>)>;
 
-/// The values of a row's primary key as one string.
+/// Formats the values of a row's primary key as one string.
 #[must_use]
 pub fn row_name(key: &[Value]) -> String {
     let values: Vec<String> = key.iter().map(|value| value.as_sql(true)).collect();
     values.join(" ")
 }
 
-/// People, as the rules look for them.
+/// The values and keys by which the rules search for a batch of data subjects.
 pub struct Asked {
     by_rule: Vec<Source>,
     /// The rows of `referencedBy` rules, by the rule's index: see [`super::shared_rows`].
@@ -43,7 +44,7 @@ pub struct Asked {
 }
 
 impl Asked {
-    /// These people, whose places become their numbers.
+    /// Builds the criteria for `batch`. Data subjects are identified by their index in it.
     #[must_use]
     pub fn new(rules: &[Rule], people: &[Person<'_>]) -> Self {
         let by_rule = rules.iter().map(|rule| {
@@ -76,7 +77,7 @@ impl Asked {
         }
     }
 
-    /// Whether the columns of a rule can hold nothing of a person.
+    /// Returns whether a rule's column types cannot hold a data subject's identifiers.
     #[must_use]
     pub fn cant_hold(&self, rule: usize, person: usize) -> bool {
         let source = self.by_rule.get(rule);
@@ -84,7 +85,8 @@ impl Asked {
     }
 }
 
-/// Every way in which the columns may be the person's: a value for each. Of no columns there is the one without any.
+/// Returns the Cartesian product of a data subject's candidate values for `columns`. Without
+/// columns, that is one empty combination.
 fn combinations(columns: &[Column], person: &Person<'_>) -> Vec<Vec<String>> {
     let mut all = vec![Vec::with_capacity(columns.len())];
     for column in columns {
@@ -107,17 +109,19 @@ fn combinations(columns: &[Column], person: &Person<'_>) -> Vec<Vec<String>> {
     all
 }
 
-/// A rule, and those by which it finds its rows.
+/// A rule, with one choice of rules for each of its joins.
 #[derive(Clone)]
 struct Tree {
     rule: usize,
-    /// One for each way that the rule follows.
+    /// One subtree for each of the rule's joins.
     branches: Vec<Tree>,
-    /// The rule's rows are looked up by the keys in [`Asked::collected`], not by its joins.
+    /// Whether the rule's rows are looked up by the keys in [`SearchCriteria::collected`] instead
+    /// of by its joins.
     collected: bool,
 }
 
-/// Every choice of rules by which the one at `rule` finds rows. They don't follow each other in a circle.
+/// Returns every join tree for the rule at `rule_index`. The recursion ends because joins between
+/// rules are acyclic.
 fn trees(rules: &[Rule], asked: &Asked, rule: usize) -> Vec<Tree> {
     if !asked.collected.contains_key(&rule) {
         return joined_trees(rules, asked, rule);
@@ -153,28 +157,28 @@ fn joined_trees(rules: &[Rule], asked: &Asked, rule: usize) -> Vec<Tree> {
     all.collect()
 }
 
-/// A statement that finds rows of `t0`.
+/// A query for rows of the table with the alias `t0`.
 pub struct Search<'r> {
     rules: &'r [Rule],
     asked: &'r Asked,
     tables: Vec<String>,
     conditions: Vec<String>,
     parameters: Vec<Value>,
-    /// What a row is found by.
+    /// The expressions for the values that a row matched on.
     selected: Vec<String>,
-    /// The rules whose columns that are.
+    /// The indexes of the rules that contribute to `match_expressions`, in order.
     sources: Vec<usize>,
-    /// Those of them that are looked up by their collected keys.
+    /// The source rules that are looked up by their collected keys.
     collected: BTreeSet<usize>,
 }
 
-/// All statements by which a rule finds rows, but for those that can find none.
+/// Returns the queries that find a rule's rows, omitting those that cannot match any row.
 #[must_use]
 pub fn searches<'r>(rules: &'r [Rule], asked: &'r Asked, rule: usize) -> Vec<Search<'r>> {
     searches_of(rules, asked, trees(rules, asked, rule))
 }
 
-/// As [`searches`], including the rule's rows that other data subjects share.
+/// Like [`rule_queries`], but also finds the rule's rows that other data subjects share.
 #[must_use]
 pub fn searches_with_shared<'r>(
     rules: &'r [Rule],
@@ -203,7 +207,8 @@ fn searches_of<'r>(rules: &'r [Rule], asked: &'r Asked, trees: Vec<Tree>) -> Vec
 }
 
 impl Search<'_> {
-    /// Adds a table, and those that lead to it. None: nobody can have a row there.
+    /// Adds a tree's table and its joined tables, and returns the table's alias. Returns `None` if
+    /// no row can match.
     fn add(&mut self, tree: &Tree) -> Option<String> {
         let (rules, asked) = (self.rules, self.asked);
         let rule = rules.get(tree.rule)?;
@@ -261,7 +266,7 @@ impl Search<'_> {
         Some(name)
     }
 
-    /// Whether an index leads to the rows, rather than that whole tables are read.
+    /// Returns whether indexes lead to the rows, so that no full table scan is needed.
     #[must_use]
     pub fn has_index(&self) -> bool {
         let serves = |column: &Column| column.indexed && column.comparing.is_plain();
@@ -273,7 +278,11 @@ impl Search<'_> {
         sources.all(|rule| rule.columns.iter().any(serves))
     }
 
-    /// Reads `more` of each row, and then what it was found by. `left`: only those of which something is left.
+    /// Returns the SQL that follows `SELECT`, which selects `extra_columns` and then the values
+    /// that the row matched on.
+    ///
+    /// If `cleared` is not empty, selects only rows in which one of these columns has not been
+    /// cleared yet.
     #[must_use]
     pub fn select(&self, more: &[String], left: &[Clear]) -> Piece {
         let columns: Vec<&str> = more
@@ -293,7 +302,7 @@ impl Search<'_> {
         (sql, parameters)
     }
 
-    /// Whose a row is that was found by these values.
+    /// Returns the indexes of the data subjects that own a row with these match values.
     #[must_use]
     pub fn people(&self, found_by: &[Value]) -> Vec<usize> {
         let mut values = found_by.iter();
@@ -308,7 +317,8 @@ impl Search<'_> {
         people.unwrap_or_default()
     }
 
-    /// The data subjects that the next of `values` belong to, which the rule at `at` has selected.
+    /// Consumes the match values of the rule at `index`, and returns the data subjects that they
+    /// belong to.
     fn people_of_source(&self, at: usize, values: &mut std::slice::Iter<'_, Value>) -> Vec<usize> {
         let Some(rule) = self.rules.get(at) else {
             return Vec::new();
@@ -399,7 +409,7 @@ mod tests {
         );
         assert!(sql.ends_with("t0.`of` = t1.`id`"), "{sql}");
         assert_eq!(parameters.len(), 16);
-        // Its own column comes first.
+        // The rule's own column comes before the joined one.
         assert_eq!(search.people(&[bytes("a"), bytes("Ada")]), [0]);
         assert_eq!(search.people(&[bytes("a"), bytes("ada")]), [1]);
         for nobody in [["a", "ADA"], ["b", "Ada"], ["A", "Ada"]] {

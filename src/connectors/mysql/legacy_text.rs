@@ -3,7 +3,8 @@
 //! `spec.acceptedOmissions` can name an omission by its whole text. Changing a single character here would void such an acceptance and
 //! keep the target's requests open. New kinds of omissions need no entry. See [`domicile_ledger::model::Finding::legacy_detail`].
 
-/// `remedy` is that of [`super::logs::Logs::Forever`], whose texts are therefore frozen too.
+/// `remedy` comes from [`super::binlog::BinlogRetention::Forever`], whose texts are therefore
+/// frozen too.
 pub fn binary_logs(remedy: &str) -> String {
     format!("the server's binary logs have what was deleted, and are never removed: {remedy}")
 }

@@ -1,7 +1,7 @@
-//! For how long the server's binary logs have what was deleted.
+//! Estimates how long the server's binary logs retain deleted rows.
 //!
-//! Owns what removes them, and what doesn't. The server looks only when it begins a new file, and whole files go, so that a quiet server
-//! keeps a row for months longer than its settings say. Pure but for the questions. Never: takes a setting for what happens.
+//! The configured expiry alone is not reliable. The server purges only whole files, and only when
+//! it rotates the log, so an idle server can keep a row for months longer.
 
 use mysql_async::prelude::Queryable as _;
 
@@ -11,59 +11,58 @@ use super::legacy_text;
 use domicile_erasure::halving::Fault;
 use domicile_ledger::model::{Finding, Weight};
 
-/// Between two files, if nobody can tell. Also the least while there has never been a second one.
+/// The rotation interval to assume if it cannot be observed. It is also the minimum while there is
+/// only one file.
 const ASSUMED_DAYS: u32 = 30;
-/// Who begins a new file less often is told of it.
+/// A longer rotation interval is reported as a finding.
 const OFTEN: u32 = 7;
-/// The longest that Amazon's services can be told to keep them.
+/// The longest binary log retention that Amazon RDS and Aurora allow.
 const AMAZONS_LONGEST: u32 = 90;
 
 const STATUS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Uptime', 'Slaves_connected')";
 const FILES: &str = "SHOW BINARY LOGS";
-/// Amazon's services go by a table of their own.
+/// Amazon RDS and Aurora keep the retention setting in a table.
 const AMAZONS: &str =
     "SELECT CAST(value AS CHAR) FROM mysql.rds_configuration WHERE name = 'binlog retention hours'";
 
-/// What becomes of the binary logs.
+/// How long the server keeps its binary logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Logs {
-    /// There are none.
+    /// Binary logging is off.
     None,
-    /// They stay until somebody removes them. What to do about it.
+    /// The logs are never purged automatically. Holds the remedy.
     Forever(&'static str),
-    /// They go.
+    /// The logs are purged after they expire.
     Removed {
-        /// So many days after a file has ended.
+        /// The time from the closing of a file until it expires.
         after: u32,
-        /// So many days are between the beginnings of two files.
+        /// The interval between two log rotations.
         between: u32,
-        /// Whether the last is known rather than assumed.
+        /// Whether the estimate is based on observed values rather than on assumptions.
         seen: bool,
     },
 }
 
-/// What the server says beside its settings.
+/// The runtime state that affects the purging of binary logs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
-    /// For how many days it runs.
     pub days_up: u32,
-    /// How many replicas are connected.
     pub replicas: u32,
-    /// How many files there are; none: we may not see them.
+    /// The number of binary log files, or `None` if the user may not list them.
     pub files: Option<u32>,
-    /// For how many hours Amazon's services keep them; none: they didn't say.
+    /// The retention on Amazon RDS or Aurora, or `None` if it is unknown.
     pub amazons_hours: Option<u32>,
 }
 
 impl Logs {
-    /// By settings and facts.
+    /// Derives the retention from the server's variables and status.
     #[must_use]
     pub fn new(server: &Server, facts: &Facts) -> Self {
         let Some(after) = server.log_days() else {
             return Self::None;
         };
         if server.is_amazons() {
-            // Files end there by themselves.
+            // RDS and Aurora rotate the log automatically.
             let hours = facts.amazons_hours;
             return Self::Removed {
                 after: hours.map_or(AMAZONS_LONGEST, |hours| hours.div_ceil(24)),
@@ -93,18 +92,20 @@ impl Logs {
         }
     }
 
-    /// After how many days a row that is deleted now is in none of them. None: never.
+    /// Returns the number of days until a row that is deleted now has left all binary logs, or
+    /// `None` if it never does.
     #[must_use]
     pub fn days(&self) -> Option<u32> {
         match self {
             Self::None => Some(0),
             Self::Forever(_) => None,
-            // Until its file has ended, and then until another ends after that one's time.
+            // One interval until the file is closed, then the expiry, then one interval until the
+            // next rotation purges it.
             Self::Removed { after, between, .. } => Some(after + 2 * between),
         }
     }
 
-    /// What a proof says of them.
+    /// Describes the retention for the evidence of an erasure.
     #[must_use]
     pub fn words(&self) -> Option<String> {
         match self {
@@ -130,7 +131,7 @@ impl Logs {
         }
     }
 
-    /// The omission to report if they are never purged.
+    /// Returns the omission to report if the logs are never purged.
     #[must_use]
     pub fn omission(&self) -> Option<Finding> {
         let Self::Forever(remedy) = self else {
@@ -142,7 +143,7 @@ impl Logs {
         Some(finding.legacy_detail(legacy_text::binary_logs(remedy)))
     }
 
-    /// What somebody could do for them to go sooner.
+    /// Returns advice on how to purge the logs sooner, if the server rotates them rarely.
     #[must_use]
     pub fn advice(&self) -> Option<String> {
         let Self::Removed { between, seen, .. } = self else {
@@ -162,7 +163,7 @@ impl Logs {
 }
 
 impl Connection {
-    /// Asks for what becomes of the binary logs.
+    /// Queries the server's status and derives the binary log retention.
     pub async fn logs(&mut self, server: &Server) -> Result<Logs, Fault> {
         if server.log_days().is_none() {
             return Ok(Logs::None);
@@ -182,7 +183,7 @@ impl Connection {
             };
             if server.is_amazons() {
                 let hours = conn.query_first::<Option<String>, _>(AMAZONS).await;
-                // NULL: they go as soon as no replica needs them.
+                // NULL means that the logs are purged as soon as no replica needs them.
                 let hours = refused(hours)?.map(|row| row.flatten().and_then(|h| h.parse().ok()));
                 facts.amazons_hours = hours.map(|hours| hours.unwrap_or(0));
             } else {
@@ -198,7 +199,7 @@ impl Connection {
     }
 }
 
-/// An answer; none: the server refuses it to this user.
+/// Maps an error from the server, such as a missing privilege, to `None`.
 fn refused<T>(answer: Result<T, mysql_async::Error>) -> Result<Option<T>, mysql_async::Error> {
     match answer {
         Ok(answer) => Ok(Some(answer)),
@@ -211,7 +212,7 @@ fn refused<T>(answer: Result<T, mysql_async::Error>) -> Result<Option<T>, mysql_
 mod tests {
     use super::*;
 
-    /// Of a server that keeps its logs for ten days, and has these settings, too.
+    /// Returns the retention of a server with a ten-day expiry and these additional settings.
     fn logs(settings: &[(&str, &str)], facts: Facts) -> Logs {
         let mut all = vec![("log_bin", "ON"), ("binlog_expire_logs_seconds", "864000")];
         all.extend(settings);
@@ -278,7 +279,7 @@ mod tests {
         };
         assert_eq!(days(400, Some(11)), (Some(12), false));
         assert_eq!(days(400, Some(3)), (Some(20), false));
-        // It has written to the same file for all that time.
+        // The server has written to the same file for its whole uptime.
         assert_eq!(days(400, Some(1)), (Some(810), true));
         assert_eq!(days(0, Some(1)), (Some(70), true));
         assert_eq!(days(400, None), (Some(70), true));

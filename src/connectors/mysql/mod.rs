@@ -1,9 +1,12 @@
-//! MySQL and MariaDB: rows by key, those of all tables in one transaction.
+//! The connector for MySQL and MariaDB, which erases a data subject's rows from all tables in one
+//! transaction.
 //!
-//! Owns the connections, one that erases and one that reads back, and what both do: looking at the tables, sorting out people.
-//! From the workflow's rules to a statement: [`catalogue`] says what is there, [`rules`] what the rules come to on it, [`finding`]
-//! finds rows, and [`columns`] says whose they are.
-//! Never: leaves it to the server to say which values are equal; keeps a connection of which it isn't certain.
+//! Erasures and probes use separate cached connections. [`catalog`] reads the table definitions,
+//! [`rules`] resolves the workflow's rules against them, [`row_query`] finds candidate rows, and
+//! [`columns`] decides which of them match.
+//!
+//! The server's comparison never decides whether two values are equal. A connection in an uncertain
+//! state is never reused.
 
 mod address;
 mod catalogue;
@@ -46,16 +49,17 @@ use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
 
-/// People per transaction: what a poisoned one costs the others, and how long a condition is.
+/// Maximum number of data subjects per transaction. It limits the impact of a poison item and the
+/// length of conditions.
 const BATCH: usize = 100;
 
-/// A server, by one URL.
+/// The connector for one MySQL or MariaDB server.
 pub struct MySql {
-    /// A directory with `url`, and maybe `ca.crt`.
+    /// The directory with `url` and, optionally, `ca.crt`.
     credentials: PathBuf,
     rules: Vec<TableErasure>,
     requirements: IdentifierRequirements,
-    /// The identifiers of each rule.
+    /// The names of the identifiers that each rule uses.
     needs: Vec<Vec<String>>,
     residue: Option<Residue>,
     limits: Limits,
@@ -65,12 +69,12 @@ pub struct MySql {
     foreign_keys: Mutex<Option<(Instant, Arc<ForeignKeyRows>)>>,
 }
 
-/// A name, in quotes: taken literally.
+/// Quotes an SQL identifier.
 fn quote(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
-/// A table's name as a workflow has it, for a statement that somebody is to run.
+/// Quotes a table name from the workflow, which may be qualified with a database.
 fn in_statement(name: &str) -> String {
     match table_name::split(name) {
         (Some(schema), table) => format!("{}.{}", quote(&schema), quote(&table)),
@@ -79,7 +83,7 @@ fn in_statement(name: &str) -> String {
 }
 
 impl MySql {
-    /// A connector that hasn't connected yet.
+    /// Creates the connector without connecting.
     #[must_use]
     pub fn new(
         target: &Target,
@@ -104,8 +108,11 @@ impl MySql {
         sort_out(subjects, &self.requirements, &self.needs)
     }
 
-    /// A connection for one piece of work, and whether it is one that was kept. It is out of its slot meanwhile: work that is
-    /// dropped half-way must not leave a connection with half a transaction.
+    /// Takes the cached connection out of `slot`, or opens a new one. Also returns whether the
+    /// connection is reused.
+    ///
+    /// The slot stays empty during the operation, so that a canceled operation cannot leave an open
+    /// transaction in it.
     async fn take(
         &self,
         slot: &mut Option<Connection>,
@@ -118,9 +125,12 @@ impl MySql {
         Ok((opening.map_err(Fault::whole)?, false))
     }
 
-    /// Puts the connection back, if it is still good. Returns whether the work should be done once more at once: the server
-    /// went, or ended the connection, since it was kept. Not so if something may have been erased: whoever did it again would
-    /// find nothing, and say that there never was anything.
+    /// Rolls back after an error, and caches the connection if it is still usable. Returns whether
+    /// to retry the operation at once.
+    ///
+    /// A retry is due if a reused connection was lost, for example by a server restart. There is no
+    /// retry after a timeout, or if the erasure may have been applied: the second attempt would
+    /// find no rows, and report that there never were any.
     async fn put(
         &self,
         slot: &mut Option<Connection>,
@@ -144,14 +154,15 @@ impl MySql {
         false
     }
 
-    /// Looks at the tables, and what the rules come to on them.
+    /// Reads the catalog and resolves the rules for an erasure or a probe.
     async fn look(&self, connection: &mut Connection) -> Result<(Vec<Rule>, Catalogue), Fault> {
         if self.rules.iter().all(|rule| rule.referenced_by.is_empty()) {
             return self
                 .resolve(connection, FOREIGN_KEYS_MAX_AGE, Vec::new())
                 .await;
         }
-        // A foreign key that is invisible, or newer than the cache, would let a shared row pass for the data subject's alone.
+        // An invisible foreign key, or one that is newer than the cache, would make a shared row
+        // appear to belong to one data subject.
         if let Some(grant) = self.missing_catalog_grant(connection).await? {
             let detail = format!(
                 "referencedBy requires that the database user can see all foreign keys, to check whether a row is shared: {grant}"
@@ -179,7 +190,8 @@ impl MySql {
         Ok((rules, seen))
     }
 
-    /// For a statement that may read much. The server goes on with what nobody waits for any more, so this is long.
+    /// Returns the timeout for statements that may read many rows. It is long, because the server
+    /// keeps running a statement that the client has abandoned.
     fn patience(&self) -> Duration {
         self.limits.answer
     }

@@ -1,7 +1,6 @@
-//! Reading back, on the primary, that nothing is left.
+//! Verifies an erasure by reading back on the primary.
 //!
-//! Owns what a reading proves. Never: reads from a replica; takes a reading for proof that is of another server than the one
-//! erased from.
+//! A probe never reads from a replica, and fails if the server is not the one that ran the erasure.
 
 use jiff::{SignedDuration, Timestamp};
 use mysql_async::Row;
@@ -18,9 +17,10 @@ use domicile_erasure::halving::{Fault, Person, finished};
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::Evidence;
 
-/// When a commit is on the server's disk, whatever its settings are.
+/// The time after which a commit is on disk, whatever `innodb_flush_log_at_trx_commit` is.
 const WRITTEN: SignedDuration = SignedDuration::from_secs(3);
-/// What is never removed is there as long as a target can say at all (residueDays).
+/// The residue period for binary logs that are never purged. It is the largest value that
+/// `residueDays` allows.
 const FOR_EVER_DAYS: u32 = 3660;
 
 impl MySql {
@@ -56,7 +56,8 @@ impl MySql {
         Ok(finished(answers))
     }
 
-    /// Of whom something is left.
+    /// Returns the server's variables, its binary log retention, and whether each data subject has
+    /// unerased rows.
     async fn read(
         &self,
         connection: &mut Connection,
@@ -91,8 +92,10 @@ impl MySql {
         Ok((server, logs, left))
     }
 
-    /// No query finds them. Their bytes are in pages of tables and in logs until the server has used the place anew, so it is
-    /// never said that none is left.
+    /// Builds the probe result for a data subject without matching rows.
+    ///
+    /// The result always has a residue deadline, because erased bytes remain in table pages and
+    /// logs until the server overwrites them.
     fn absent(
         &self,
         server: &Server,
@@ -119,7 +122,7 @@ impl MySql {
         let erased_at = says(ERASED_AT).and_then(|at| at.parse::<Timestamp>().ok());
         let age = erased_at.map(|at| now.duration_since(at));
         if !server.is_durable() && age.is_some_and(|age| age < WRITTEN) {
-            // A crash of the machine could still undo it.
+            // A crash of the host could still undo the erasure.
             return Ok(Presence::Unsettled {
                 evidence: Evidence(said),
                 again: WRITTEN.unsigned_abs(),
@@ -132,7 +135,7 @@ impl MySql {
         );
         let days = match logs.days() {
             Some(log) => days.max(log),
-            // Who says how long copies live has them removed otherwise.
+            // A configured `residueDays` implies that the logs are purged by other means.
             None if self.residue.is_some() => days,
             None => FOR_EVER_DAYS,
         };

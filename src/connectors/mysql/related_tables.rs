@@ -1,7 +1,8 @@
-//! Tables that no rule lists, but that foreign keys link to listed ones: for join checks, coverage findings and exports.
+//! Reads the tables that no rule lists, but that foreign keys link to listed ones, for join checks,
+//! coverage findings and exports.
 //!
-//! `information_schema` shows only the tables on which the user has a privilege. `GRANT REFERENCES` on the database makes all
-//! foreign keys visible without granting access to any row.
+//! `information_schema` shows only the tables on which the user has a privilege. `GRANT REFERENCES`
+//! on the database makes all foreign keys visible without granting access to any row.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use domicile_ledger::model::{Finding, Weight};
 pub(super) const FOREIGN_KEYS_MAX_AGE: Duration = Duration::from_secs(60);
 
 impl MySql {
-    /// The databases of the listed tables.
+    /// Returns the databases of the listed tables.
     fn databases(&self, default: &str) -> BTreeSet<String> {
         self.rules
             .iter()
@@ -31,7 +32,7 @@ impl MySql {
             .collect()
     }
 
-    /// The foreign keys of all tables in those databases, read at most `max_age` ago.
+    /// Returns the foreign keys of all tables in those databases, read at most `max_age` ago.
     pub(super) async fn foreign_keys(
         &self,
         connection: &mut Connection,
@@ -57,7 +58,8 @@ impl MySql {
         Ok(rows)
     }
 
-    /// The remedy if some tables of the listed databases may be invisible to the user.
+    /// Returns the `GRANT` statement to run if some tables of the listed databases may be invisible
+    /// to the user.
     pub(super) async fn missing_catalog_grant(
         &self,
         connection: &mut Connection,
@@ -70,8 +72,8 @@ impl MySql {
         Ok(hidden.map(|database| format!("GRANT REFERENCES ON {}.*", quote(&database))))
     }
 
-    /// Extends freshly resolved rules and their catalog by the tables that a deletion would reach by `ON DELETE CASCADE`, and
-    /// the catalog also by `more`.
+    /// Adds the tables that a deletion would reach by `ON DELETE CASCADE` to freshly resolved rules
+    /// and their catalog. The tables that `extra_tables` returns are added to the catalog only.
     pub(super) async fn add_cascades(
         &self,
         connection: &mut Connection,
@@ -118,7 +120,7 @@ impl MySql {
         Ok((rules, seen, export))
     }
 
-    /// The findings about unlisted tables.
+    /// Returns the findings about unlisted tables.
     pub(super) async fn coverage(
         &self,
         connection: &mut Connection,
@@ -172,7 +174,7 @@ impl MySql {
     }
 }
 
-/// Whether the server accepts a statement. Only a broken connection is an error.
+/// Returns whether the server accepts a statement. Only a broken connection is an error.
 async fn may_run(connection: &mut Connection, sql: &str) -> Result<bool, Fault> {
     match connection.run(sql, "check a privilege").await {
         Ok(()) => Ok(true),
@@ -181,8 +183,8 @@ async fn may_run(connection: &mut Connection, sql: &str) -> Result<bool, Fault> 
     }
 }
 
-/// Whether a line of `SHOW GRANTS` makes the foreign keys of all tables of a database visible. MariaDB hides a key's delete
-/// rule from a user who has only SELECT.
+/// Returns whether a line of `SHOW GRANTS` makes the foreign keys of all tables of a database
+/// visible. MariaDB hides a key's delete rule from a user who has only SELECT.
 fn shows_all_keys(grant: &str, database: &str) -> bool {
     let Some((privileges, object)) = grant
         .strip_prefix("GRANT ")

@@ -1,7 +1,7 @@
-//! What a target's rules come to, on the tables that are there.
+//! Resolves a target's rules against the catalog, and orders the tables for erasure.
 //!
-//! Owns which tables and columns are refused, with words, and the order in which tables are erased from. Pure.
-//! Never: lets a rule pass that could take rows of somebody else, or miss rows that nobody could see.
+//! A rule is rejected if it could match another data subject's rows, or miss rows that queries
+//! cannot see.
 
 use std::collections::BTreeSet;
 
@@ -17,31 +17,32 @@ use domicile_erasure::joins::{self, Exclusions, Join, RuleJoins};
 use domicile_erasure::rule_graph::{Listed, RuleGraph};
 use domicile_ledger::failure::{Failure, Reason};
 
-/// Engines that can undo half an erasure.
+/// The storage engines that can roll back a partial erasure.
 const WITH_TRANSACTIONS: [&str; 4] = ["InnoDB", "ROCKSDB", "TokuDB", "ndbcluster"];
 
-/// A rule, understood.
+/// A rule that has been validated against the catalog.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rule {
-    /// As the workflow names the table.
+    /// The table name as written in the workflow.
     pub name: String,
-    /// The table, quoted, with its database.
+    /// The quoted table name, qualified with its database.
     pub table: String,
-    /// Its number in the catalogue.
+    /// The table's ID in the catalog.
     pub number: u32,
-    /// The columns that tell its rows apart.
+    /// The primary key columns.
     pub key: Vec<(String, Kind)>,
-    /// All must match.
+    /// The identifier columns, all of which must match.
     pub columns: Vec<Column>,
-    /// All must have the value that the workflow says.
+    /// The `only` conditions, all of which must hold.
     pub only: Vec<Only>,
-    /// All must lead to a row that is the person's.
+    /// The joins, each of which must lead to a row of the data subject.
     pub follows: Vec<Join>,
-    /// Which of the joined rows it skips.
+    /// The joined rows that the rule skips.
     pub exclusions: Exclusions,
-    /// Whether the rows are other data subjects', from which the rule only removes a reference.
+    /// Whether the rows belong to other data subjects, so that the rule only removes a reference
+    /// from them.
     pub clears_reference: bool,
-    /// To be cleared; none: rows are deleted.
+    /// The columns to clear. If empty, the rule deletes the rows.
     pub clears: Vec<Clear>,
 }
 
@@ -52,7 +53,7 @@ impl Rule {
         self.clears_reference = joins.clears_reference;
     }
 
-    /// The expressions that select the primary key of a row with this alias.
+    /// Returns the expressions that select the primary key of the table `alias`.
     #[must_use]
     pub fn selected_key(&self, alias: &str) -> Vec<String> {
         let columns = self.key.iter();
@@ -62,29 +63,25 @@ impl Rule {
     }
 }
 
-/// A column that a rule matches.
+/// A column that a rule compares with an identifier.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Column {
-    /// Its name.
     pub name: String,
-    /// Name of the identifier that it must equal.
+    /// The name of the identifier that the column must equal.
     pub identifier: String,
-    /// What is equal.
     pub comparing: Comparing,
-    /// Whether an index begins with it.
+    /// Whether the column is the first column of an index.
     pub indexed: bool,
 }
 
-/// The names of a rule's table. `database`: where tables are that are named without one.
+/// Splits a table name into database and table. `database` is the default for an unqualified name.
 #[must_use]
 pub fn name(table: &str, database: &str) -> Name {
     split_or(database, table)
 }
 
-/// The rules of a target, in the order of the workflow.
-///
-/// # Errors
-/// If a table or column is missing, or can't be erased from.
+/// Resolves a target's rules, in workflow order. Fails if a table or column is missing, or cannot
+/// be erased from.
 pub fn understand(
     rules: &[TableErasure],
     seen: &Catalogue,
@@ -107,7 +104,7 @@ pub fn understand(
     Ok(understood)
 }
 
-/// The graph of the rules whose tables are in the catalog.
+/// Builds the graph of the rules whose tables are in the catalog.
 #[must_use]
 pub fn graph<'a>(
     rules: &'a [TableErasure],
@@ -121,10 +118,8 @@ pub fn graph<'a>(
     RuleGraph::new(listed.collect(), &seen.keys, database)
 }
 
-/// The read-only rule for rows that a cascade would delete.
-///
-/// # Errors
-/// If the table is missing from the catalog, or has no primary key.
+/// Builds the read-only rule for rows that a cascade would delete. Fails if the table is not in the
+/// catalog, or has no primary key.
 pub fn cascade_rule(
     cascade: &CascadeRule,
     seen: &Catalogue,
@@ -143,13 +138,14 @@ pub fn cascade_rule(
     Ok(rule)
 }
 
-/// Whether a table has a primary key by which its rows can be addressed.
+/// Returns whether a table has a primary key by which its rows can be addressed.
 #[must_use]
 pub fn has_exact_key(table: &Table) -> bool {
     key("", table).is_ok()
 }
 
-/// Columns that are followed must be of one type: `12abc` is 12 where the one is a text and the other a number.
+/// Checks that joined columns have the same type. MySQL would otherwise treat the string `12abc` as
+/// equal to the number 12.
 fn check_links(
     rule: &Rule,
     wanted: &TableErasure,
@@ -185,7 +181,8 @@ fn check_links(
     Ok(())
 }
 
-/// What one rule writes into a column must not be what another takes for the person's.
+/// Rejects rules that write different values to the same column, because one rule would take the
+/// other's replacement for personal data.
 fn refuse_quarrels(rules: &[Rule]) -> Result<(), Failure> {
     for (at, rule) in rules.iter().enumerate() {
         let others = rules
@@ -227,7 +224,7 @@ fn missing((schema, table): &Name) -> Failure {
     Failure::new(Reason::Missing, words)
 }
 
-/// A column that must be there.
+/// Looks up a column, and fails if it is not in the catalog.
 fn facts<'t>(name: &str, table: &'t Table, column: &str) -> Result<&'t Facts, Failure> {
     table.columns.get(column).ok_or_else(|| {
         let words = format!(
@@ -238,7 +235,7 @@ fn facts<'t>(name: &str, table: &'t Table, column: &str) -> Result<&'t Facts, Fa
     })
 }
 
-/// Whether rows of the table can be found and proven gone.
+/// Checks that rows can be erased from the table verifiably, and that the rule has a condition.
 fn check_table(rule: &TableErasure, table: &Table) -> Result<(), Failure> {
     let name = &rule.table;
     match table.kind.as_str() {
@@ -278,7 +275,8 @@ fn check_table(rule: &TableErasure, table: &Table) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The columns that tell a table's rows apart.
+/// Returns a table's primary key columns, sorted by name. Fails if there are none, or if one cannot
+/// be compared exactly.
 fn key(name: &str, table: &Table) -> Result<Vec<(String, Kind)>, Failure> {
     let key = table.columns.iter().filter(|(_, facts)| facts.in_key);
     let mut key: Vec<_> = key
@@ -393,8 +391,10 @@ fn clear(rule: &TableErasure, table: &Table, column: &str) -> Result<Clear, Fail
     }
 }
 
-/// Places of the rules by table, in the order in which to erase: MySQL checks a foreign key with each row, so the rows that
-/// refer go first; and nothing leads any more to those that belong to a row that is gone.
+/// Groups the rule indexes by table, in the order in which the tables must be erased.
+///
+/// Referencing tables come first, for two reasons: MySQL checks foreign keys row by row, and a join
+/// no longer finds the children of a deleted row.
 #[must_use]
 pub fn order(rules: &[Rule], seen: &Catalogue) -> Vec<Vec<usize>> {
     let mut left: Vec<u32> = Vec::new();
@@ -427,7 +427,7 @@ pub fn order(rules: &[Rule], seen: &Catalogue) -> Vec<Vec<usize>> {
             };
             left.iter().position(|table| !waits(*table))
         };
-        // Where foreign keys go in a circle, the ways of the rules count.
+        // If the foreign keys form a cycle, order by the rules' joins alone.
         let next = free(&refers).or_else(|| free(&follows)).unwrap_or(0);
         let table = left.remove(next);
         let of = (0..rules.len()).filter(|at| rules.get(*at).is_some_and(|r| r.number == table));

@@ -24,8 +24,8 @@ pub(super) enum Locking {
 }
 
 impl MySql {
-    /// Records in `asked` the rows that each `referencedBy` rule erases. Returns the indexes of rule and data subject for
-    /// which a shared row is kept.
+    /// Records in `criteria` the rows that each `referencedBy` rule erases. Returns the pairs of
+    /// rule index and data subject index for which a shared row is kept.
     pub(super) async fn collect_unshared_rows(
         &self,
         connection: &mut Connection,
@@ -85,7 +85,7 @@ impl MySql {
         Ok(kept)
     }
 
-    /// The rows that any of these rules of one table finds.
+    /// Returns the rows that any of the given rules of one table finds.
     async fn keyed_rows(
         &self,
         connection: &mut Connection,
@@ -126,7 +126,8 @@ impl MySql {
     }
 }
 
-/// Selects the keys of those `rows` that the referrer refers to, other than by the data subjects' `own` rows.
+/// Builds a query for the keys of those `rows` that the referrer references from a row other than
+/// the data subjects' `own` rows.
 fn shared_rows_query(
     rule: &Rule,
     rows: &KeyedRows,

@@ -1,34 +1,31 @@
-//! Where a server is, and who connects: what a URL says.
+//! Parses a NATS URL with one or more hosts, and optionally a username and password or a token.
 //!
-//! Owns the forms of URLs: one host or several, a user and password, or a token. Pure. Never: shows the URL; leaves
-//! somebody's password in an address, which the client would log.
+//! Credentials are removed from the server addresses, which the client would log. The URL never
+//! appears in errors.
 
 use async_nats::ServerAddr;
 use percent_encoding::percent_decode_str;
 
-/// Who connects.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Login {
-    /// Whoever the server lets in.
     Anybody,
-    /// By a token.
     Token(String),
-    /// By name.
+    /// A username and a password.
     User(String, String),
 }
 
-/// What a URL says.
+/// A parsed NATS URL.
 pub struct Address {
-    /// Its hosts, of one cluster.
+    /// The servers, which belong to one cluster.
     pub hosts: Vec<ServerAddr>,
-    /// Who connects.
     pub login: Login,
-    /// Whether the servers must speak TLS.
+    /// Whether TLS is required.
     pub tls: bool,
 }
 
 impl Address {
-    /// Understands `nats://USER:PASSWORD@HOST:PORT,HOST:PORT`, or `tls://`.
+    /// Parses `nats://USER:PASSWORD@HOST:PORT,HOST:PORT`, or the same with `tls://`. Returns `None`
+    /// if the URL is invalid.
     pub fn understand(url: &str) -> Option<Self> {
         let url = url.trim();
         let (scheme, tls) = match url.split_once("://")?.0 {
@@ -38,7 +35,7 @@ impl Address {
         };
         let (mut hosts, mut login) = (Vec::new(), Login::Anybody);
         for one in url.split(',') {
-            // Each host may be a whole URL.
+            // Each entry may be a complete URL.
             let one = one.trim().strip_prefix(scheme).unwrap_or(one.trim());
             let host = match one.rsplit_once('@') {
                 Some((user, host)) => {
@@ -61,7 +58,8 @@ impl Address {
     }
 }
 
-/// Whether what follows the name or the address in `[…]` is a port.
+/// Returns whether a host name or bracketed IPv6 address is followed by a valid port. A bracketed
+/// address may also have no port.
 fn has_port(host: &str) -> bool {
     let rest = host.split_once(']').map_or(host, |(_, rest)| rest);
     match rest.rsplit_once(':') {

@@ -1,7 +1,7 @@
-//! What JetStream is asked about a stream and its messages.
+//! The JetStream API calls for streams and messages, and the mapping of their errors.
 //!
-//! Owns the questions, and what JetStream's errors mean. Never: asks without a filter, which would be everybody's messages;
-//! deletes a message whose subject it hasn't compared.
+//! Every read and purge has a subject filter, because it would otherwise cover all data subjects'
+//! messages. A message is deleted only after its subject has been checked against the filter.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -15,13 +15,13 @@ use super::stream::{Means, Stream};
 use super::subjects::matches;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// There is no such stream.
 const NO_STREAM: u32 = 10059;
-/// There is no such message.
 const NO_MESSAGE: u32 = 10037;
-/// So many messages of one subject are written over. Beyond, the rest is purged: it would take minutes.
+/// Maximum number of messages per filter to delete, and thereby overwrite, one by one. That would
+/// take minutes for more, so the rest is purged if the stream allows it.
 const MOST: u64 = 10_000;
-/// Between two pages of subjects others come and go, and those at the border would be left out.
+/// Pages of subjects overlap by this many entries. Subjects are added and removed between requests,
+/// so entries at a page boundary could otherwise be missed.
 const OVERLAP: usize = 10_000;
 
 #[derive(Deserialize)]
@@ -35,19 +35,18 @@ struct Message {
     seq: u64,
 }
 
-/// A message with all that it says.
+/// A stored message with its headers and payload.
 #[derive(Debug, Deserialize)]
 pub struct Whole {
-    /// Its subject.
     pub subject: String,
-    /// Its number in the stream.
+    /// The sequence number in the stream.
     pub seq: u64,
-    /// When the stream took it.
+    /// The time at which the stream stored the message.
     pub time: String,
-    /// Its headers, in base64.
+    /// The headers, base64-encoded.
     #[serde(default)]
     pub hdrs: String,
-    /// What it brings, in base64.
+    /// The payload, base64-encoded.
     #[serde(default)]
     pub data: String,
 }
@@ -79,34 +78,33 @@ struct StreamState<'a> {
     subjects: Option<HashMap<Name<'a>, IgnoredAny>>,
 }
 
-/// Not copied where it can be helped: there are up to a hundred thousand of them.
+/// Borrows from the response where possible, because a page has up to 100,000 subjects.
 #[derive(PartialEq, Eq, Hash, Deserialize)]
 struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
 
-/// How many messages were erased.
+/// The number of erased messages, by method.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Erased {
-    /// Each written over.
+    /// Messages that were deleted individually, which overwrites them.
     pub deleted: u64,
-    /// Without that.
+    /// Messages that were purged, which does not overwrite them.
     pub purged: u64,
 }
 
 impl Erased {
-    /// All of them.
     pub fn all(self) -> u64 {
         self.deleted + self.purged
     }
 }
 
 impl Connection {
-    /// What the server says of the target's stream.
+    /// Fetches the configuration and state of the target's stream.
     pub async fn about(&self) -> Result<Stream, Failure> {
         let answer = self.ask(&self.question("INFO"), &json!({})).await?;
         answer.map_err(|e| self.refused(e, "get stream info"))
     }
 
-    /// All streams of the account.
+    /// Lists all streams of the account.
     pub async fn streams(&self) -> Result<Vec<Stream>, Failure> {
         let mut all = Vec::new();
         loop {
@@ -122,7 +120,8 @@ impl Connection {
         }
     }
 
-    /// Shows every subject that has messages and that the filter stands for, some of them twice.
+    /// Calls `visit` for every subject that matches `filter` and has messages. A subject may be
+    /// visited more than once.
     pub async fn subjects(&self, filter: &str, mut show: impl FnMut(&str)) -> Result<(), Failure> {
         let mut offset = 0;
         loop {
@@ -141,21 +140,21 @@ impl Connection {
         }
     }
 
-    /// Whether there is a message.
+    /// Returns whether any message matches `filter`.
     pub async fn has(&self, filter: &str) -> Result<bool, Failure> {
         let last = json!({"last_by_subj": filter});
         let found: Option<IgnoredAny> = self.find(&last).await?;
         Ok(found.is_some())
     }
 
-    /// The subject of the last message.
+    /// Returns the subject of the last message that matches `filter`.
     pub async fn last(&self, filter: &str) -> Result<Option<String>, Failure> {
         let last = json!({"last_by_subj": filter});
         let found: Option<Message> = self.find(&last).await?;
         Ok(found.map(|message| message.subject))
     }
 
-    /// The first message from this number on.
+    /// Returns the first message that matches `filter`, starting at sequence number `start_seq`.
     pub async fn next(&self, filter: &str, from: u64) -> Result<Option<Whole>, Failure> {
         let next = json!({"next_by_subj": filter, "seq": from});
         let found: Option<Whole> = self.find(&next).await?;
@@ -165,7 +164,7 @@ impl Connection {
         }
     }
 
-    /// Erases what is there.
+    /// Erases all messages that match `filter`.
     pub async fn erase(&self, filter: &str, means: Means) -> Result<Erased, Failure> {
         let mut erased = Erased::default();
         match self.erase_counting(filter, means, &mut erased).await {
@@ -191,7 +190,8 @@ impl Connection {
             if !matches(filter, &message.subject) {
                 return Err(another());
             }
-            // A consumer may have been quicker. If not, the refusal stands.
+            // A delete can fail because a consumer removed the message first. If the message still
+            // exists, the error is real.
             if let Some((_, failure)) = refused.take_if(|(seq, _)| *seq == message.seq) {
                 return Err(failure);
             }
@@ -217,12 +217,13 @@ impl Connection {
         Ok(())
     }
 
-    /// Asks for what an erasure asks for, of nobody. Which questions the user may not ask.
+    /// Sends each request that an erasure needs, in a form that matches no message. Returns the
+    /// errors of those that the user may not send.
     pub async fn try_rights(&self, nobody: &str) -> Result<Vec<Failure>, Failure> {
         let mut refused = Vec::new();
         for (question, of) in [
             ("MSG.GET", json!({"last_by_subj": nobody})),
-            // Messages are counted from 1.
+            // Sequence numbers start at 1.
             ("MSG.DELETE", json!({"seq": 0})),
             ("PURGE", json!({"filter": nobody})),
         ] {
@@ -274,7 +275,8 @@ pub fn api_failure(stream: &str, error: Refusal, doing: &str) -> Failure {
     Failure::new(Reason::Refused, words)
 }
 
-/// It would be somebody else's.
+/// Returns the error for a message that does not match the filter, and may thus belong to another
+/// data subject.
 fn another() -> Failure {
     let words = "the NATS server returned a message that does not match the subject filter; NATS 2.9 or later is required";
     Failure::new(Reason::Protocol, words)

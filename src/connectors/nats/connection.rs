@@ -1,8 +1,9 @@
-//! Connections to a server, and the questions that JetStream answers.
+//! Connects to a NATS server, and sends JetStream API requests.
 //!
-//! Owns how one is made of the target's credentials, and when an answer isn't worth waiting for: the server says beside the
-//! answers what a user may not ask. Never: shows the URL; connects to a host that the URL doesn't name; uses a connection
-//! that was made anew behind its back.
+//! The server reports permission violations asynchronously instead of responding, so a request also
+//! watches for them and fails early. Errors never contain the URL. The client connects only to
+//! hosts in the URL, and a connection is not used again after a disconnect, even if the client has
+//! reconnected.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,33 +26,33 @@ use domicile_buckets::tls::{BESIDE_URL, tls_failure};
 use domicile_erasure::credentials::url_and_authority;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// A connection. Copies of it are the same one.
+/// A connection to a NATS server. Clones share the connection.
 #[derive(Clone)]
 pub struct Connection {
     client: Client,
     hindrances: watch::Receiver<Hindrances>,
-    /// Name of the target's stream.
+    /// The name of the target's stream.
     pub stream: Arc<str>,
     answer: Duration,
 }
 
-/// Why questions stay without an answer.
+/// The asynchronous errors that prevent requests from getting a response.
 #[derive(Default)]
 struct Hindrances {
     broken: bool,
-    /// Subjects that the user may not publish to.
+    /// The subjects that the user may not publish to, in lowercase.
     refused: BTreeSet<String>,
-    /// The user may not hear answers.
+    /// Whether the user may not subscribe to replies.
     deaf: bool,
 }
 
-/// JetStream's own error. Its text may quote a subject, and isn't read.
+/// An error from the JetStream API. Its description is not parsed, because it may quote a subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub struct Refusal {
-    /// As in HTTP.
+    /// An HTTP-like status code.
     #[serde(default)]
     pub code: u16,
-    /// Which error it is.
+    /// The JetStream error code.
     #[serde(default)]
     pub err_code: u32,
 }
@@ -98,7 +99,7 @@ impl Hindrances {
 }
 
 impl Nats {
-    /// A new connection.
+    /// Opens a new connection with the target's current credentials.
     pub(super) async fn connect(&self) -> Result<Connection, Failure> {
         let (url, ca) = url_and_authority(&self.credentials)?;
         let setup = |words: &str| Failure::new(Reason::Credentials, words);
@@ -115,7 +116,7 @@ impl Nats {
         let mut options = ConnectOptions::new()
             .name("domicile")
             .connection_timeout(each)
-            // It must not be made anew, and can't be told so: each host once is the least.
+            // Reconnecting cannot be disabled. The minimum is one attempt per host.
             .max_reconnects(count)
             .ignore_discovered_servers()
             .event_callback(move |event| {
@@ -129,7 +130,7 @@ impl Nats {
         };
         options = match client_config(ca.as_deref(), None) {
             Ok(tls) if address.tls => options.tls_client_config(tls).require_tls(true),
-            // Where the server asks for it.
+            // Use TLS if the server requires it.
             Ok(tls) => options.tls_client_config(tls).tls_optional(),
             Err(words) if address.tls || ca.is_some() => return Err(setup(&words)),
             Err(_) => options,
@@ -153,12 +154,12 @@ impl Nats {
 }
 
 impl Connection {
-    /// Whether it can still be used.
     pub fn is_whole(&self) -> bool {
         !self.hindrances.borrow().broken && self.client.connection_state() == State::Connected
     }
 
-    /// Asks JetStream. An inner error is its own.
+    /// Sends a JetStream API request, and parses the response. The inner error is an error that the
+    /// API returned.
     pub async fn ask<T: DeserializeOwned>(
         &self,
         question: &str,
@@ -170,7 +171,7 @@ impl Connection {
         }
     }
 
-    /// The same, without understanding the answer.
+    /// Like [`Self::request`], but returns the response payload unparsed.
     pub async fn ask_text(
         &self,
         question: &str,
@@ -195,7 +196,7 @@ impl Connection {
     }
 }
 
-/// What an answer says.
+/// Parses a JSON response.
 pub fn understand<'a, T: Deserialize<'a>>(text: &'a [u8]) -> Result<T, Failure> {
     let strange = |_| {
         Failure::new(

@@ -1,7 +1,7 @@
-//! Handing on what a stream has of a person.
+//! Exports a data subject's JetStream messages over a dedicated connection.
 //!
-//! Owns the way of a message from the stream to the writer, by a connection of its own, and how it looks in a record. Never: has
-//! more than one message in memory; goes on with those that came after it began.
+//! Only one message is in memory at a time. Messages that are published after the export has
+//! started are not included.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -88,10 +88,10 @@ impl Nats {
     }
 }
 
-/// Headers, each with all of its values.
+/// Parses a header block into a JSON object that maps each name to all of its values.
 fn headers(bytes: &[u8]) -> Value {
     let mut all: Map<String, Value> = Map::new();
-    // The first line is the protocol's version.
+    // The first line is the protocol version.
     for line in bytes.split(|b| *b == b'\n').skip(1) {
         let mut parts = line.splitn(2, |b| *b == b':');
         let (Some(name), Some(value)) = (parts.next(), parts.next()) else {

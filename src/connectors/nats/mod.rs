@@ -1,7 +1,9 @@
-//! NATS JetStream: the messages of a stream, by their subjects.
+//! The NATS JetStream connector, which erases and exports a stream's messages by their NATS
+//! subjects.
 //!
-//! Owns what an erasure and a probe answer. The server writes over what is deleted message by message, and leaves in its
-//! files what is purged, so that messages are deleted where the stream allows it. Never: asks a mirror that doesn't follow.
+//! The server overwrites messages that are deleted individually, but leaves purged messages in its
+//! files. The connector therefore prefers deletion if the stream allows it. It never reads from a
+//! mirror that has stopped following its origin.
 
 mod address;
 mod calls;
@@ -34,20 +36,22 @@ use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
 
-/// People who are worked on at a time. Each may have a message in memory.
+/// Maximum number of data subjects that are processed concurrently. Each may hold one message in
+/// memory.
 const AT_ONCE: usize = 16;
-/// Up to so many filters with wildcards, each is asked for by itself. Beyond, the stream's subjects are listed once and
-/// sorted out here: a server looks at all of them for every wildcard.
+/// Up to this many wildcard filters are sent to the server individually. With more, the stream's
+/// subjects are listed and matched locally, because the server scans all subjects for each wildcard
+/// filter.
 const FEW: usize = 4;
-/// When they were erased, in evidence.
+/// The evidence key for the time of the erasure.
 const ERASED_AT: &str = "erasedAt";
 
-/// A stream of NATS JetStream.
+/// The connector for one JetStream stream.
 pub struct Nats {
-    /// A directory with `url`, and maybe `ca.crt`.
+    /// The directory with `url` and, optionally, `ca.crt`.
     credentials: PathBuf,
     stream: Arc<str>,
-    /// Streams that people are erased from, too.
+    /// The streams that the workflow also erases from.
     listed: Vec<String>,
     subjects: Subjects,
     residue: Option<Residue>,
@@ -56,14 +60,11 @@ pub struct Nats {
     prober: Mutex<Option<Connection>>,
 }
 
-/// One person's subjects, or why there are none.
+/// A data subject's NATS subject filters, or the error that prevented building them.
 type Person = Result<Filters, Failure>;
 
 impl Nats {
-    /// A connector that hasn't connected yet.
-    ///
-    /// # Errors
-    /// If a subject isn't understood.
+    /// Creates the connector without connecting. Fails if a subject template is invalid.
     pub fn new(
         target: &Target,
         stream: &str,
@@ -84,7 +85,8 @@ impl Nats {
         })
     }
 
-    /// A connection, and the stream as it is. It is out of its slot until the work is done.
+    /// Takes the cached connection out of `slot`, or connects, and then fetches and validates the
+    /// stream's current state.
     async fn open(&self, slot: &mut Option<Connection>) -> Result<(Connection, Stream), Failure> {
         let mut kept = slot.take().filter(Connection::is_whole);
         loop {
@@ -99,19 +101,20 @@ impl Nats {
                     stream.check_current()?;
                     return Ok((connection, stream));
                 }
-                // It went and came back since the last time.
+                // The server may have restarted since the last use.
                 Err(e) if !fresh && e.reason == Reason::Unreachable => {}
                 Err(e) => return Err(e),
             }
         }
     }
 
-    /// A subject that no message can have would make everybody pass for erased.
+    /// Fails if a rule's subject cannot occur in the stream, because every data subject would then
+    /// appear to be erased.
     fn check_subjects(&self, stream: &Stream) -> Result<(), Failure> {
         let Some(kept) = stream.kept_subjects() else {
             return Ok(());
         };
-        // What it takes in from other streams has their subjects.
+        // Messages from other streams keep their original subjects.
         if stream.origins().next().is_some() {
             return Ok(());
         }
@@ -128,7 +131,8 @@ impl Nats {
         }
     }
 
-    /// Every person's subjects. Of many, those that are there.
+    /// Builds each data subject's filters. If the batch has many wildcard filters, replaces them
+    /// with the matching subjects that exist.
     async fn people(
         &self,
         connection: &Connection,
@@ -192,7 +196,7 @@ impl Nats {
             }
             .boxed()
         });
-        // Some messages may be gone, whatever failed then.
+        // Some messages may have been erased before the error.
         let erased = each(work.collect()).await.map_err(Failure::perhaps_done)?;
         keep(&mut slot, connection, &erased);
         let evidence = |by_rule: Vec<Erased>| self.evidence(&by_rule, &stream);
@@ -248,7 +252,7 @@ impl Nats {
         Ok(answers.collect())
     }
 
-    /// What is said of somebody of whom there is no message.
+    /// Builds the probe result for a data subject without matching messages.
     fn absent(&self, stream: &Stream, erased: Option<&Evidence>) -> Result<Presence, Failure> {
         let now = Timestamp::now();
         let at = erased.and_then(|e| e.0.get(ERASED_AT)?.as_str()?.parse().ok());
@@ -286,7 +290,7 @@ impl Nats {
         Ok(Presence::Absent { evidence, bounded })
     }
 
-    /// Bounds a whole erasure or probe.
+    /// Applies the timeout for a whole operation.
     async fn within<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,
@@ -302,7 +306,8 @@ impl Nats {
     }
 }
 
-/// Work for each person, several at a time, answered in their order. What is wrong with the target ends it.
+/// Runs the tasks with bounded concurrency, and returns their results in order. Stops at the first
+/// error that affects the whole target.
 async fn each<T>(
     work: Vec<BoxFuture<'static, Result<T, Failure>>>,
 ) -> Result<Vec<Result<T, Failure>>, Failure> {
@@ -317,7 +322,8 @@ async fn each<T>(
     Ok(answers)
 }
 
-/// Keeps a connection, unless its user was refused something: that may have been allowed by the next time.
+/// Caches a connection, unless a request was denied. The permission may be granted later, but this
+/// connection would remember the denial.
 fn keep<T>(slot: &mut Option<Connection>, connection: Connection, answers: &[Result<T, Failure>]) {
     let refused = |a: &Result<T, Failure>| a.as_ref().is_err_and(|f| f.reason == Reason::Refused);
     if !answers.iter().any(refused) {

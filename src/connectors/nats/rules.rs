@@ -1,7 +1,7 @@
-//! What is wrong with a target before anybody is erased from it.
+//! Checks a NATS target's configuration: the user's permissions, the stream's settings, and streams
+//! that mirror or source it.
 //!
-//! Owns what is looked at: the rights of the URL's user, the stream's settings, and streams that copy it. Never: touches a
-//! message.
+//! The checks never modify or delete a message.
 
 use super::Nats;
 use super::connection::Connection;
@@ -12,7 +12,7 @@ use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Finding, Weight};
 
 impl Nats {
-    /// Looks at the stream, by a connection of its own.
+    /// Runs all checks on a dedicated connection.
     pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, Failure> {
         let (connection, stream) = self.open(&mut None).await?;
         if let Err(never) = stream.means() {
@@ -52,7 +52,9 @@ impl Nats {
 }
 
 impl Nats {
-    /// An account may keep messages under other subjects than they are sent by, and says so to nobody: then no rule finds anything.
+    /// Reports a finding if the stream has messages but no rule matches any of them. An account's
+    /// subject mappings can store messages under other subjects than they were published to, and
+    /// the server does not disclose these mappings.
     async fn look_for_anybody(
         &self,
         connection: &Connection,
@@ -101,7 +103,8 @@ fn unmatched_subjects(stream: &str, subjects: &[&str]) -> Finding {
         .legacy_detail(legacy_text::unmatched_subjects(stream, subjects))
 }
 
-/// Streams that keep who is erased from this one, or would bring them back, and that aren't `listed` as targets.
+/// Reports streams that retain erased messages or can redeliver them, and that are not `listed` as
+/// targets.
 fn look_at_copies(stream: &Stream, all: &[Stream], listed: &[String]) -> Vec<Finding> {
     let own = &stream.config.name;
     let missing = |name: &String| name != own && !listed.contains(name);

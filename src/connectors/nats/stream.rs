@@ -1,13 +1,13 @@
-//! What a server says of a stream.
+//! Interprets JetStream stream info: how messages can be erased, which streams it mirrors or
+//! sources, and which replicas or files may still hold erased messages.
 //!
-//! Owns how people can be erased from it, which streams copy it, and which of its copies may still have who was erased. Pure.
-//! Never: takes a copy that doesn't follow for the stream.
+//! A mirror that has lost contact with its origin is never trusted.
 //!
-//! | copy | after a crash or a failover | leaves |
+//! | Location | After a crash or failover | Erased data is removed |
 //! |---|---|---|
-//! | file | is read, and has the erasure as soon as it is on the disk | the message is written over; else when its block is |
-//! | replica | is served when it has the erasure | with the erasure |
-//! | mirror, or a stream that takes this one in | is a stream of its own | if it is a target, too |
+//! | File | Reloaded; reflects the erasure once it is flushed | When the message, or else its block, is overwritten |
+//! | Replica | Served once it has applied the erasure | With the erasure |
+//! | Mirror or sourcing stream | Independent stream | Only if it is also a target |
 
 use std::time::Duration;
 
@@ -15,22 +15,23 @@ use serde::Deserialize;
 
 use domicile_ledger::failure::{Failure, Reason};
 
-/// What was written is on the disk after this, whatever the server's `sync_interval`: Linux keeps it back for half of that
-/// at most.
+/// Time after which a write is on disk regardless of the server's `sync_interval`. Linux delays
+/// writeback for at most half as long.
 const ON_DISK: Duration = Duration::from_secs(60);
-/// Until the first look at copies that don't have the erasure yet.
+/// Minimum delay before probing again while a replica lacks the erasure.
 const FIRST_LOOK: Duration = Duration::from_secs(5);
-/// A copy that doesn't have it by then is taken for one that is switched off.
+/// A replica that still lacks the erasure after this time is considered shut down.
 const LONG: Duration = Duration::from_secs(3600);
-/// A stream hears of the one it copies every few seconds, also when nothing happens there.
+/// A link that is inactive for this long is considered lost. An origin stream sends heartbeats
+/// every few seconds, even when idle.
 const SILENT: i64 = 30_000_000_000;
-/// Replicas say every second that they are there. The server calls one that was lost current for longer.
+/// A replica that is inactive for longer is considered lagging. Replicas send a heartbeat every
+/// second, and the server keeps reporting a lost replica as current for longer than this.
 const MISSED: i64 = 3_000_000_000;
 
-/// A stream.
+/// The response to a JetStream stream info request.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Stream {
-    /// Its settings.
     pub config: Config,
     state: Option<Extent>,
     cluster: Option<Cluster>,
@@ -38,12 +39,10 @@ pub struct Stream {
     sources: Option<Vec<Link>>,
 }
 
-/// A stream's settings.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Config {
-    /// Its name.
     pub name: String,
-    /// What it takes.
+    /// The subjects that the stream captures.
     pub subjects: Option<Vec<String>>,
     #[serde(default)]
     storage: String,
@@ -58,23 +57,23 @@ pub struct Config {
     subject_transform: Option<Transform>,
 }
 
-/// Under which subjects a stream keeps what comes by others.
+/// Rewrites the subject of incoming messages before the stream stores them.
 #[derive(Clone, Debug, Deserialize)]
 struct Transform {
-    /// Those that are changed; empty: all.
+    /// The subjects to rewrite. Empty means all subjects.
     #[serde(default)]
     src: String,
-    /// What they become, with places for parts of them: `orders.{{partition(3,1)}}.{{wildcard(1)}}`. Empty: the same.
+    /// The new subject, with mapping functions, such as
+    /// `orders.{{partition(3,1)}}.{{wildcard(1)}}`. Empty means unchanged.
     #[serde(default)]
     dest: String,
 }
 
-/// Where a stream copies from.
+/// An origin stream that this stream mirrors or sources.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Origin {
-    /// Name of that stream.
     pub name: String,
-    /// It is in another account or domain.
+    /// Set if the origin is in another account or JetStream domain.
     external: Option<serde::de::IgnoredAny>,
 }
 
@@ -96,60 +95,60 @@ struct Replica {
     current: bool,
     #[serde(default)]
     offline: bool,
-    /// Nanoseconds since it was heard of.
+    /// Nanoseconds since the replica was last seen.
     #[serde(default)]
     active: i64,
 }
 
-/// How far a stream has copied another.
+/// The replication state of a mirror or source.
 #[derive(Clone, Debug, Deserialize)]
 struct Link {
     #[serde(default)]
     lag: u64,
-    /// Nanoseconds since it heard of it; below 0: never.
+    /// Nanoseconds since the last contact with the origin. Negative if there was none.
     #[serde(default)]
     active: i64,
 }
 
-/// How people are erased from a stream.
+/// The operations to use for erasing messages from a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Means {
-    /// Message by message, each of which the server writes over.
+    /// Delete messages individually, which makes the server overwrite them.
     pub delete: bool,
-    /// All at once.
+    /// Purge all matching messages in one request.
     pub purge: bool,
 }
 
-/// What may be left of somebody who isn't in the stream any more.
+/// Where a data subject's messages may remain after they were removed from the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Left {
-    /// No copy is known that could hold them.
+    /// No known file or replica can hold the messages.
     Nothing,
-    /// Files and replicas that serve nobody.
+    /// The messages may remain in files or replicas that are not served.
     Copies,
-    /// A copy that could be served after a crash: to be looked at again after this time.
+    /// The messages could be served again after a crash. Probe again after this delay.
     Returning(Duration),
-    /// It can't be told without knowing when they were erased.
+    /// Cannot be determined without the time of the erasure.
     Unknown,
 }
 
 impl Stream {
-    /// Whether it is kept on disks.
+    /// Returns whether the stream uses file storage.
     pub fn has_files(&self) -> bool {
         self.config.storage != "memory"
     }
 
-    /// Whether it had a message of this number when it was asked.
+    /// Returns whether the stream had reached this sequence number when its info was read.
     pub fn had(&self, seq: u64) -> bool {
         self.state.as_ref().is_none_or(|s| seq <= s.last_seq)
     }
 
-    /// How many messages it has.
     pub fn messages(&self) -> u64 {
         self.state.as_ref().map_or(0, |state| state.messages)
     }
 
-    /// The subjects that its messages have. None: it doesn't say.
+    /// Returns the subjects under which messages are stored, after the subject transform. Returns
+    /// `None` if the stream lists no subjects.
     pub fn kept_subjects(&self) -> Option<Vec<String>> {
         let taken = self.config.subjects.clone()?;
         let Some(Transform { src, dest }) = &self.config.subject_transform else {
@@ -163,10 +162,7 @@ impl Stream {
         Some(untouched.chain([pattern(dest)]).collect())
     }
 
-    /// How people are erased.
-    ///
-    /// # Errors
-    /// If its settings forbid it.
+    /// Returns the erasure methods to use, or an error if the stream's settings forbid erasure.
     pub fn means(&self) -> Result<Means, Failure> {
         let Config {
             sealed,
@@ -190,21 +186,19 @@ impl Stream {
             ));
         }
         Ok(Means {
-            // What was only in memory needs no writing over.
+            // Messages in memory storage do not need to be overwritten.
             delete: !deny_delete && (self.has_files() || deny_purge),
             purge: !deny_purge,
         })
     }
 
-    /// Whether it leaves the bytes of who was erased in its files.
+    /// Returns whether the bytes of erased messages remain in the stream's files.
     pub fn keeps_bytes(&self) -> bool {
         self.has_files() && self.config.deny_delete
     }
 
-    /// Whether what it shows can be relied on.
-    ///
-    /// # Errors
-    /// If it is a mirror that doesn't follow.
+    /// Fails if the stream is a mirror that has lost contact with its origin, because its contents
+    /// may be stale.
     pub fn check_current(&self) -> Result<(), Failure> {
         let lost = |link: &Link| !(0..SILENT).contains(&link.active);
         if self.mirror.as_ref().is_some_and(lost) {
@@ -219,23 +213,22 @@ impl Stream {
         Ok(())
     }
 
-    /// Where it copies from.
+    /// Returns the streams that this stream mirrors or sources.
     pub fn origins(&self) -> impl Iterator<Item = &Origin> {
         let sources = self.config.sources.iter().flatten();
         self.config.mirror.iter().chain(sources)
     }
 
-    /// Whether it copies a stream of its own account.
+    /// Returns whether this stream mirrors or sources `stream` in the same account.
     pub fn copies(&self, stream: &str) -> bool {
         self.origins().any(|o| o.is_near() && o.name == stream)
     }
 
-    /// Replicas.
     pub fn replicas(&self) -> usize {
         self.of_cluster().count()
     }
 
-    /// Replicas that don't have everything.
+    /// Returns the number of replicas that are offline or not caught up.
     pub fn behind(&self) -> usize {
         let behind = |r: &&Replica| r.offline || !r.current || r.active > MISSED;
         self.of_cluster().filter(behind).count()
@@ -246,14 +239,16 @@ impl Stream {
         cluster.flat_map(|c| c.replicas.iter().flatten())
     }
 
-    /// Whether messages are on their way to it that its origins had before somebody was erased there.
+    /// Returns whether messages from an origin are still in flight. They may predate an erasure in
+    /// that origin.
     fn is_filling(&self) -> bool {
         let links = self.mirror.iter().chain(self.sources.iter().flatten());
         let mut heard = links.filter(|link| (0..SILENT).contains(&link.active));
         heard.any(|link| link.lag > 0)
     }
 
-    /// What may be left of somebody who was erased so long ago, if that is known.
+    /// Determines where erased messages may remain, given the time since the erasure if it is
+    /// known.
     pub fn left(&self, since: Option<Duration>) -> Left {
         let late = self.behind() > 0 || self.is_filling();
         if !late && !self.has_files() {
@@ -272,11 +267,11 @@ impl Stream {
     }
 }
 
-/// The subjects that a transform makes.
+/// Returns a subject filter that covers every subject that the transform can produce.
 fn pattern(dest: &str) -> String {
     let mut tokens = Vec::new();
     for token in dest.split('.') {
-        // What is cut up becomes as many tokens as it has pieces.
+        // Split and slice functions produce a variable number of tokens.
         if token.contains("split") || token.contains("slice") {
             tokens.push(">");
             break;
@@ -288,7 +283,7 @@ fn pattern(dest: &str) -> String {
 }
 
 impl Origin {
-    /// Whether it is in the same account, so that its name tells which stream it is.
+    /// Returns whether the origin is in the same account, so that its name identifies it.
     pub fn is_near(&self) -> bool {
         self.external.is_none()
     }

@@ -1,8 +1,9 @@
-//! Which subjects are a person's.
+//! Expands a target's NATS subject templates, such as `orders.{customerId}.>`, into the subject
+//! filters of one data subject.
 //!
-//! Owns what becomes of a target's subjects (`orders.{customerId}.>`) with a person's identifiers, and which identifiers no
-//! subject can have, or could reach another person's messages. Pure.
-//! Never: shows a subject with an identifier in it; lets a character of an identifier be a wildcard.
+//! Identifiers that are invalid in a NATS subject or could match another data subject's messages
+//! are rejected. No character of an identifier acts as a wildcard, and errors never contain an
+//! expanded subject.
 
 use std::collections::BTreeSet;
 
@@ -13,26 +14,26 @@ use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::Identifiers;
 use domicile_ledger::spelling::trim;
 
-/// A person's subjects, each with the number of the rule it comes from. They may have wildcards.
+/// One data subject's NATS subject filters, each with the index of its rule. Filters may contain
+/// wildcards.
 pub type Filters = BTreeSet<(usize, String)>;
 
-/// The subjects of a target.
+/// The NATS subject templates of a target.
 pub struct Subjects {
-    /// As they are written.
     pub rules: Vec<Rule>,
     templates: Vec<Template>,
     guard: Guard,
-    /// Identifiers that they need.
+    /// Names of the identifiers that the templates require.
     names: Vec<String>,
 }
 
-/// One of them.
+/// One NATS subject template.
 pub struct Rule {
-    /// As it is written.
+    /// The template as written in the workflow.
     pub text: String,
-    /// The same for everybody: `orders.*.>`.
+    /// A filter that matches the messages of all data subjects, such as `orders.*.>`.
     pub everybody: String,
-    /// Which tokens tell people apart.
+    /// Positions of the tokens that contain a placeholder.
     places: Vec<usize>,
 }
 
@@ -65,19 +66,21 @@ impl Rule {
         })
     }
 
-    /// Whether one person may have several subjects by it.
+    /// Returns whether the template has a wildcard, so that it can match several NATS subjects per
+    /// data subject.
     pub fn is_open(&self) -> bool {
         self.text.split('.').any(|token| matches!(token, "*" | ">"))
     }
 
-    /// The same if an identifier at the end has dots in it, as addresses do; none: it doesn't end with one.
+    /// Returns the wildcard filter for a final identifier that contains dots, such as an email
+    /// address. Returns `None` if the template does not end with a placeholder.
     pub fn longer(&self) -> Option<String> {
         let (_, last) = self.text.rsplit_once('.').unwrap_or(("", &self.text));
         let head = self.everybody.strip_suffix('*')?;
         last.contains('{').then(|| format!("{head}>"))
     }
 
-    /// What tells people apart, in a subject or a person's filter.
+    /// Returns the tokens of a NATS subject or filter that identify the data subject.
     pub fn key(&self, subject: &str) -> String {
         let tokens: Vec<&str> = subject.split('.').collect();
         let of = self.places.iter().filter_map(|place| tokens.get(*place));
@@ -86,10 +89,8 @@ impl Rule {
 }
 
 impl Subjects {
-    /// Understands a target's subjects, which need these identifiers.
-    ///
-    /// # Errors
-    /// If one is none that a server knows, or would be everybody's.
+    /// Parses a target's templates, which require the identifiers in `names`. Fails if a template
+    /// is not a valid NATS subject or would match every data subject.
     pub fn parse(texts: &[String], names: Vec<String>) -> anyhow::Result<Self> {
         let rules = texts.iter().map(|text| Rule::parse(text));
         let rules = rules.collect::<anyhow::Result<Vec<_>>>()?;
@@ -105,12 +106,11 @@ impl Subjects {
         })
     }
 
-    /// A person's subjects.
-    ///
-    /// # Errors
-    /// If the person lacks an identifier, or one can't be in a subject, or could reach another person's messages.
+    /// Returns the filters for one data subject. Fails if an identifier is missing, is invalid in a
+    /// NATS subject, or could match another data subject's messages.
     pub fn of(&self, identifiers: &Identifiers) -> Result<Filters, Failure> {
-        // Where a rule has wildcards, two tokens in one identifier would be two tokens of somebody else.
+        // With wildcard rules, an identifier that spans two tokens could match the tokens of
+        // another data subject.
         let open = self.rules.iter().any(Rule::is_open);
         for name in &self.names {
             for value in identifiers.values(name) {
@@ -126,7 +126,8 @@ impl Subjects {
         for (number, pattern) in fill(&self.templates, &self.guard, identifiers)? {
             let parts: Vec<_> = pattern.parts().map(String::from_utf8_lossy).collect();
             let mut filter = parts.join("*");
-            // No subject has them. The same identifier is there without.
+            // NATS subjects cannot contain whitespace. The trimmed spelling of the identifier has
+            // its own filter.
             if filter.contains(char::is_whitespace) {
                 continue;
             }
@@ -148,7 +149,7 @@ impl Subjects {
         Ok(filters)
     }
 
-    /// What they may be of others, in words.
+    /// Returns warnings about templates that may also match other data subjects' messages.
     pub fn take_along(&self) -> Vec<String> {
         let templates = self.templates.iter();
         templates
@@ -156,20 +157,21 @@ impl Subjects {
             .collect()
     }
 
-    /// The first of them that no message of a stream with these subjects can have.
+    /// Returns the first template that cannot match any message of a stream with these subjects.
     pub fn untaken(&self, taken: &[String]) -> Option<&str> {
         let meets = |rule: &&Rule| !taken.iter().any(|taken| overlap(&rule.text, taken));
         self.rules.iter().find(meets).map(|rule| rule.text.as_str())
     }
 }
 
-/// With a `*` for the `>`: both end an identifier in the same way.
+/// Replaces a trailing `>` with `*`. Both delimit an identifier in the same way.
 fn globbed(text: &str) -> String {
     let rest = text.strip_suffix('>');
     rest.map_or_else(|| text.to_owned(), |most| format!("{most}*"))
 }
 
-/// Without wildcards: a `*` is a whole token here, and can't be taken for a part of an identifier beside it.
+/// Replaces wildcards with a literal. A NATS wildcard is a whole token, so it cannot match part of
+/// an adjacent identifier.
 fn closed(text: &str) -> String {
     let token = |token| {
         if matches!(token, "*" | ">") {
@@ -189,7 +191,7 @@ fn unusable(name: &str, what: &str) -> Failure {
     Failure::new(Reason::Identifier, words)
 }
 
-/// Whether a subject is one of those that a filter stands for.
+/// Returns whether a NATS subject matches a filter.
 pub fn matches(filter: &str, subject: &str) -> bool {
     let mut subject = subject.split('.');
     for token in filter.split('.') {
@@ -203,13 +205,13 @@ pub fn matches(filter: &str, subject: &str) -> bool {
     subject.next().is_none()
 }
 
-/// Whether some subject is both a rule's and one that a stream takes.
+/// Returns whether some NATS subject matches both the template and the stream's subject filter.
 fn overlap(rule: &str, taken: &str) -> bool {
     let (mut rule, mut taken) = (rule.split('.').peekable(), taken.split('.'));
     loop {
         match (rule.next(), taken.next()) {
             (None, None) | (Some(">"), Some(_)) | (Some(_), Some(">")) => return true,
-            // An identifier at the end may be several tokens, such as an address.
+            // A final identifier may span several tokens, as an email address does.
             (Some(token), Some(_)) if token.contains('{') && rule.peek().is_none() => return true,
             (Some(a), Some(b)) if a == b || a == "*" || b == "*" || a.contains('{') => {}
             _ => return false,

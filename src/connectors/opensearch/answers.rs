@@ -1,6 +1,7 @@
-//! What a server's answers say.
+//! Parses OpenSearch responses and verifies that they are complete.
 //!
-//! Owns that an answer is whole: every shard searched, none given up. Pure. Never: takes an answer that lacks something for "none".
+//! A search counts only if it succeeded on every shard and did not end early. An incomplete
+//! response is an error, never an empty result.
 
 use reqwest::StatusCode;
 use serde::Deserialize;
@@ -11,38 +12,34 @@ use super::fault::{answered, failure, odd};
 use super::server::NAME_HEADER;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// What a deletion came to.
+/// The result of a delete or update by query.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Deleted {
-    /// Documents that changed after they were found, and were kept.
+    /// Number of documents that were skipped because they changed after the search.
     pub conflicts: u64,
-    /// Why others were kept.
+    /// The first other failure that left documents in place.
     pub failure: Option<Failure>,
 }
 
-/// A portion of the documents that a search found.
+/// One page of a scroll search.
 pub struct Portion {
-    /// By which the next is asked for.
     pub search: String,
-    /// How many documents there are in all.
+    /// Number of matching documents across all pages.
     pub all: u64,
-    /// These.
     pub documents: Vec<Document>,
 }
 
-/// A document.
+/// A search hit.
 #[derive(Deserialize)]
 pub struct Document {
-    /// The index that it is in.
     #[serde(rename = "_index")]
     pub index: String,
-    /// Its id.
     #[serde(rename = "_id")]
     pub id: String,
-    /// By what its shard was chosen, if not by its id.
+    /// The custom routing value, if the shard was not chosen by ID.
     #[serde(rename = "_routing")]
     pub routing: Option<String>,
-    /// As it was written; none: it isn't kept.
+    /// The original JSON. `None` if `_source` is disabled.
     #[serde(rename = "_source")]
     pub source: Option<Box<RawValue>>,
 }
@@ -71,7 +68,7 @@ struct Total {
     value: u64,
 }
 
-/// The id of the task that has our name.
+/// Returns the ID of the task that was started with this `X-Opaque-Id`.
 pub fn task_of<'a>(listed: &'a Value, name: &str) -> Option<&'a str> {
     let nodes = listed.get("nodes")?.as_object()?.values();
     let tasks = nodes.filter_map(|node| node.get("tasks")?.as_object());
@@ -83,7 +80,7 @@ pub fn task_of<'a>(listed: &'a Value, name: &str) -> Option<&'a str> {
     Some(id)
 }
 
-/// The counts of a search that reached everything.
+/// Returns the document count per data subject from a complete search response.
 pub fn counts(answer: &Value, expected: usize, index: &str) -> Result<Vec<u64>, Failure> {
     is_whole(answer, index)?;
     let buckets = answer.pointer("/aggregations/people/buckets");
@@ -100,7 +97,7 @@ pub fn counts(answer: &Value, expected: usize, index: &str) -> Result<Vec<u64>, 
         })
 }
 
-/// Documents of a search that reached everything.
+/// Parses one page of a scroll search, and fails if the search was incomplete.
 pub fn portion(status: StatusCode, body: &[u8], index: &str) -> Result<Portion, Failure> {
     if !status.is_success() {
         answered(status, body, index)?;
@@ -120,7 +117,7 @@ pub fn portion(status: StatusCode, body: &[u8], index: &str) -> Result<Portion, 
     })
 }
 
-/// Whether a search reached every shard, and was through with it.
+/// Fails unless the search ran to completion on every shard.
 fn is_whole(answer: &Value, index: &str) -> Result<(), Failure> {
     let shards = |name: &str| answer.pointer(&format!("/_shards/{name}"))?.as_u64();
     let (total, successful) = (shards("total"), shards("successful"));
@@ -138,7 +135,8 @@ fn is_whole(answer: &Value, index: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What the answer to a deletion says. If documents were kept, its status is that of the first of them.
+/// Parses the response to a delete or update by query. If some documents failed, the HTTP status is
+/// that of the first failure.
 pub fn deleted(status: StatusCode, body: &[u8], index: &str) -> Result<Deleted, Failure> {
     let answer: Option<Value> = serde_json::from_slice(body).ok();
     let failures = answer.as_ref().and_then(|a| a.get("failures")?.as_array());

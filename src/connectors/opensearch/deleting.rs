@@ -1,8 +1,9 @@
-//! Deleting the documents of a batch, or taking people out of lists in them.
+//! Applies one rule to a batch of data subjects: deletes their documents, or removes their elements
+//! from an array.
 //!
-//! Owns how often that is tried, and whose failure it is. The server stops at the first document that it can't delete, and
-//! says of nobody whose it was; so those who are left are tried one by one. Never: counts somebody as erased whose documents
-//! a search still finds.
+//! The server stops at the first document that it cannot delete and does not report which query
+//! matched it, so the remaining data subjects are then retried individually. A data subject counts
+//! as erased only when a search no longer finds their documents.
 
 use std::time::{Duration, Instant};
 
@@ -17,37 +18,33 @@ use domicile_api::rights_targets::IndexErasure;
 use domicile_erasure::connector::Limits;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// Documents per request, so that each is answered in time.
+/// Keeps each request within the response timeout.
 const MOST: u64 = 10_000;
-/// How often in a row nothing may come of it.
+/// Consecutive attempts without progress after which the erasure fails.
 const VAIN: u32 = 3;
-/// Before what somebody else changed is deleted again.
+/// Delay per stalled attempt before retrying documents that were updated concurrently.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Somebody whose documents are to be deleted by one rule.
+/// A data subject who still has documents that match the rule.
 pub struct Left<'a> {
-    /// Whose, in the batch.
+    /// Position of the data subject in the batch.
     pub place: usize,
-    /// What finds them.
     pub query: &'a Query,
-    /// How many they are.
+    /// Number of matching documents.
     pub count: u64,
 }
 
-/// A rule where it applies.
+/// Erases the documents that one rule matches.
 pub struct Clearing<'a> {
-    /// The server.
     pub server: &'a Server,
-    /// The rule.
     pub rule: &'a IndexErasure,
-    /// Its indices.
     pub indices: &'a Indices,
-    /// How long it may take.
     pub limits: &'a Limits,
 }
 
 impl Clearing<'_> {
-    /// How many documents each has now. `only`: among those that this finds.
+    /// Counts each data subject's current documents, restricted to those that match `only` if it is
+    /// set.
     async fn count(&self, left: &[Left<'_>], only: Option<&Value>) -> Result<Vec<u64>, Failure> {
         let queries: Vec<&Value> = left.iter().map(|one| &one.query.filter).collect();
         let primary = self.indices.by_segments;
@@ -70,12 +67,13 @@ impl Clearing<'_> {
         deleting.await
     }
 
-    /// Deletes the documents of these, and says whose are left, and why.
+    /// Erases the documents of these data subjects. Returns the batch position and failure of each
+    /// one whose documents remain.
     pub async fn go(&self, mut left: Vec<Left<'_>>) -> Result<Vec<(usize, Failure)>, Failure> {
         let begun = Instant::now();
         let mut failed = Vec::new();
         if !self.indices.blocked.is_empty() && !left.is_empty() {
-            // The server would try for a minute.
+            // Fail early: the server would retry a blocked index for a minute.
             let counts = self.count(&left, Some(&self.indices.in_blocked())).await?;
             let mut counts = counts.into_iter();
             left.retain(|one| {
@@ -134,7 +132,7 @@ impl Clearing<'_> {
         Ok(failed)
     }
 
-    /// Why documents are there that the server didn't fail to delete.
+    /// Explains why documents remain although the server reported no failure.
     fn kept(&self, conflicts: u64) -> Failure {
         let index = &self.rule.index;
         if conflicts > 0 {

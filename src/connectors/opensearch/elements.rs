@@ -1,26 +1,28 @@
-//! People in a list of a document, such as a chat's members.
+//! Selects one data subject's elements in an array that several data subjects share, such as the
+//! members of a chat.
 //!
-//! Owns taking one of them out of it, and leaving the others. The server does that by a script, on the document as it is then: if
-//! somebody else changes it meanwhile, it is done again. For copies the same is done here. Both read documents as they were
-//! written, so they compare texts, and a number is the text that it is written as. Pure.
+//! An erasure removes the elements with a Painless script that runs on the current version of the
+//! document, and is retried after a version conflict. An export applies the same selection in Rust.
+//! Both read `_source`, so they compare values as text, including numbers.
 
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-/// What an element of a person's has.
+/// A condition that a data subject's array element must satisfy.
 #[derive(Clone, Serialize)]
 pub struct Condition {
-    /// Where, within the element. An empty one: it is the element itself. Which of these depends on the index.
+    /// Alternative paths within the element, which can differ by index. An empty path is the
+    /// element itself.
     pub paths: Vec<String>,
-    /// One of these texts.
+    /// The accepted values.
     pub texts: Vec<String>,
-    /// In small letters, as the index has them, too.
+    /// Whether to compare in lowercase, as the index does.
     pub folded: bool,
 }
 
-/// Takes elements out of `params.list` that are one of `params.people`.
+/// Removes the elements of the array `params.list` that match an entry of `params.people`.
 ///
-/// `has` and `kept` below do the same.
+/// `matches_condition` and `select_elements` implement the same matching in Rust.
 const SCRIPT: &str = r"
 boolean has(def value, String path, def texts, boolean folded) {
   if (value == null) { return false; }
@@ -83,20 +85,22 @@ boolean takeOut(def value, String path, def people) {
 if (!takeOut(ctx._source, params.list, params.people)) { ctx.op = 'noop'; }
 ";
 
-/// What takes these people out of a list. Each of them has several conditions.
+/// Returns the script that removes these data subjects' elements from an array. Each data subject
+/// is a list of conditions.
 #[must_use]
 pub fn script(list: &str, people: &[&[Condition]]) -> Value {
     let params = json!({"list": list, "people": people});
     json!({"lang": "painless", "source": SCRIPT, "params": params})
 }
 
-/// Of a document only the person's elements. None: it has none of theirs.
+/// Reduces a document to the data subject's elements of the array. Returns `None` if it has none.
 #[must_use]
 pub fn only_theirs(document: &Value, list: &str, person: &[Condition]) -> Option<Value> {
     kept(document, Some(list), person)
 }
 
-/// `way`: what leads to the list; none: this is it.
+/// Descends along `array_path` and keeps only the matching elements. `None` means that `value` is
+/// the array or one of its elements.
 fn kept(value: &Value, way: Option<&str>, person: &[Condition]) -> Option<Value> {
     match (value, way) {
         (Value::Array(all), way) => {
@@ -140,7 +144,7 @@ fn has(value: &Value, path: &str, condition: &Condition) -> bool {
     }
 }
 
-/// Every way to take the first name off a path: names may have dots of their own.
+/// Returns every way to split the first field name off a path. Field names may contain dots.
 fn parts(path: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
     let ends = path.match_indices('.').map(|(end, _)| end);
     ends.chain([path.len()]).filter_map(|end| {

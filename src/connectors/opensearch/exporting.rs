@@ -1,7 +1,8 @@
-//! Handing on a person's documents.
+//! Exports a data subject's documents from OpenSearch.
 //!
-//! Owns in which portions they are read: by a search that stands still while others write, and says how many it found. What
-//! several rules find is handed on once. Never: takes a part for all.
+//! Documents are read with a scroll search, which sees a consistent snapshot and reports the total.
+//! A result that falls short of the total is an error. A document that matches several rules is
+//! exported once.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};
@@ -22,19 +23,20 @@ use domicile_erasure::plain::of_json;
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::Evidence;
 
-/// How many documents are asked for at a time, and how many bytes they may have. Where they are larger they come one by one.
+/// Page sizes to try in order, as (documents, maximum bytes). If a page is too large, documents are
+/// read one at a time.
 const PORTIONS: [(usize, usize); 2] = [(100, 2 << 20), (1, MOST_BYTES)];
 
 struct Handing<'a> {
     server: &'a Server,
-    /// Documents that were handed on, as hashes: there may be many.
+    /// The documents exported so far, stored as hashes because there may be many.
     handed: HashSet<u64>,
     hashes: RandomState,
     to: &'a mut dyn ExportWriter,
 }
 
 impl OpenSearch {
-    /// Hands on what each rule finds.
+    /// Exports the documents that each rule matches.
     pub(super) async fn export_all(
         &self,
         subject: Subject<'_>,
@@ -64,7 +66,8 @@ impl OpenSearch {
 }
 
 impl Handing<'_> {
-    /// Hands on what a query finds, and says how much of it is new.
+    /// Exports the documents that a query matches. Returns how many of them had not been exported
+    /// before.
     async fn all(
         &mut self,
         rule: &IndexErasure,
@@ -91,7 +94,7 @@ impl Handing<'_> {
         Err(Failure::new(Reason::Refused, words))
     }
 
-    /// Hands on a portion, and those after it. False: one was too large.
+    /// Exports this page and all following pages. Returns `false` if a page exceeded `max_bytes`.
     async fn go_through(
         &mut self,
         rule: &IndexErasure,
@@ -132,7 +135,7 @@ impl Handing<'_> {
             routing,
             source,
         } = document;
-        // Of the same id there may be one in each shard.
+        // With custom routing, each shard can hold a document with the same ID.
         let whole = (&index, &id, &routing);
         let list = rule.take_out.as_ref();
         let part = self.hashes.hash_one((whole, list));
@@ -146,7 +149,7 @@ impl Handing<'_> {
         let source = source.and_then(|source| of_json(source.get()));
         let source = match (source, list) {
             (Some(source), Some(list)) => {
-                // What is beside them is others', or everybody's.
+                // The rest of the document is shared or belongs to other data subjects.
                 let theirs = only_theirs(&source, list, &query.element);
                 Some(theirs.ok_or_else(|| unseen(&index, list))?)
             }
@@ -163,7 +166,8 @@ impl Handing<'_> {
     }
 }
 
-/// The server found somebody in a document, and we don't see them there.
+/// Reports that the search matched a document in whose `_source` the data subject's element cannot
+/// be found.
 fn unseen(index: &str, list: &str) -> Failure {
     let words = format!(
         "failed to export a document of index {index}: the search matched it, but the array {list} in _source does not contain the \

@@ -1,13 +1,13 @@
-//! What an error of a server means.
+//! Classifies OpenSearch error responses.
 //!
-//! Owns the words. Never: passes on an error's text, which quotes values that were looked for.
+//! The server's error text is never forwarded, because it quotes the values that were searched for.
 
 use reqwest::StatusCode;
 use serde_json::Value;
 
 use domicile_ledger::failure::{Failure, Reason};
 
-/// The answer, if it is one.
+/// Returns the JSON object of a successful response, or the failure that the response describes.
 pub fn answered(status: StatusCode, body: &[u8], index: &str) -> Result<Value, Failure> {
     let answer: Option<Value> = serde_json::from_slice(body).ok();
     if !status.is_success() {
@@ -22,13 +22,13 @@ pub fn answered(status: StatusCode, body: &[u8], index: &str) -> Result<Value, F
     })
 }
 
-/// An answer that no server should give.
+/// Returns the failure for a response that violates the API.
 pub fn odd(index: &str, what: &str) -> Failure {
     let words = format!("unexpected OpenSearch response for index {index}: {what}");
     Failure::new(Reason::Protocol, words)
 }
 
-/// What an answer without success means.
+/// Converts an error status and the response's `error` object to a failure.
 pub fn failure(status: StatusCode, error: Option<&Value>, index: &str) -> Failure {
     let text = |pointer: &str| error.and_then(|e| e.pointer(pointer)?.as_str());
     let kinds = ["/type", "/root_cause/0/type", "/caused_by/type"].map(text);
@@ -100,7 +100,8 @@ pub fn failure(status: StatusCode, error: Option<&Value>, index: &str) -> Failur
     Failure::new(reason, words)
 }
 
-/// Whether a text that a server sent can be nothing but the name of an index.
+/// Returns whether text from the server has the form of an index or type name, and is therefore
+/// safe to show.
 pub fn is_name(text: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"._-".contains(&b);
     !text.is_empty() && text.len() <= 255 && text.bytes().all(allowed)

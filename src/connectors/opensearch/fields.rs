@@ -1,7 +1,7 @@
-//! What a field holds, and whether somebody can be found by it.
+//! Reads index mappings to determine a field's type and whether it supports exact matching.
 //!
-//! Owns the reading of mappings: of every index that a name stands for, since each may have another. Pure.
-//! Never: takes a field for one that can be searched exactly unless its mapping says so.
+//! Every index behind a pattern or alias is examined, because their mappings can differ. A field
+//! counts as searchable only if its mapping confirms it.
 
 use std::collections::BTreeSet;
 
@@ -10,54 +10,54 @@ use serde_json::{Map, Value};
 use super::fault::is_name;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// The longest text that Lucene indexes, in bytes. Indexing a longer one fails.
+/// Maximum length of a Lucene term. Indexing a longer value fails.
 const LONGEST_TERM: usize = 32766;
-/// The longest id of a document, in bytes.
+/// Maximum length of a document ID.
 const LONGEST_ID: usize = 512;
 
 /// How a field is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Exact text.
+    /// An exact string.
     Text,
-    /// A whole number between these, both included.
+    /// An integer in this inclusive range.
     Number(i128, i128),
 }
 
-/// A field that somebody can be found by.
+/// The mapping of a field that supports exact matching.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Field {
-    /// How it is compared.
     pub kind: Kind,
-    /// The innermost field of type nested that it is in.
+    /// Path of the innermost enclosing field of type `nested`.
     pub nested: Option<String>,
-    /// The longest text that is indexed, in UTF-16 units. A document may have a longer one that no search finds.
+    /// Maximum length of an indexed value, in UTF-16 code units. Longer values are stored but
+    /// cannot be found.
     pub longest: Option<usize>,
-    /// The longest text that there can be, in bytes.
+    /// Maximum length of any value in this field.
     pub possible: usize,
-    /// What stands for nothing: documents without the field are found by it.
+    /// The `null_value` settings. Searching for one of them matches every document in which the
+    /// field is null.
     pub nothing: Vec<String>,
-    /// A document may have what is no number, and no search finds it.
+    /// Whether documents may hold non-numeric values, which cannot be found.
     pub malformed: bool,
-    /// Where documents have it as they were written: a part of a field is of the field's own text.
+    /// Paths of the value in `_source`. For a multi-field, this is the parent field.
     pub sources: BTreeSet<String>,
-    /// It is compared in another form than it is written in, usually in small letters.
+    /// Whether a normalizer changes the value before comparison, usually to lowercase.
     pub folded: bool,
 }
 
-/// What a mapping has by a field's name.
+/// The result of looking up a field name in a mapping.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// The field.
     Field(Field),
-    /// No document has it.
+    /// No document has the field.
     Nothing,
-    /// Documents may have it, and it can't be searched. How it is said, and what to do.
+    /// Documents may have the field, but it cannot be searched. Holds the cause and the remedy.
     Unusable(String),
 }
 
 impl Field {
-    /// The id of a document, or its routing: they are in no mapping.
+    /// Returns the mapping of `_id` and `_routing`, which are not part of any index mapping.
     fn of_document() -> Self {
         Self {
             kind: Kind::Text,
@@ -71,7 +71,7 @@ impl Field {
         }
     }
 
-    /// The same field as two indices have it; none: they can't be searched as one.
+    /// Combines the mappings from two indices. Returns `None` if one query cannot search both.
     fn merged(mut self, other: Self) -> Option<Self> {
         if self.kind != other.kind || self.nested != other.nested {
             return None;
@@ -88,7 +88,7 @@ impl Field {
     }
 }
 
-/// What an index's settings and mapping say of a field.
+/// Looks up a field in the settings and mapping of one index.
 pub fn find(name: &str, settings: &Value, mapping: Option<&Value>) -> Found {
     if matches!(name, "_id" | "_routing") {
         return Found::Field(Field::of_document());
@@ -104,7 +104,7 @@ pub fn find(name: &str, settings: &Value, mapping: Option<&Value>) -> Found {
     descend(name, name, mappings, None, true, settings)
 }
 
-/// Looks for `rest` of a field's name among an object's fields. Names may have dots of their own.
+/// Resolves `rest` of a field name among an object's properties. Property names may contain dots.
 fn descend(
     name: &str,
     rest: &str,
@@ -145,7 +145,7 @@ fn descend(
         };
         let kind = object.get("type").and_then(Value::as_str);
         if !matches!(kind, None | Some("object" | "nested" | "passthrough")) {
-            // A text has no fields but its own.
+            // A leaf field has no children other than its multi-fields.
             return if kind.is_some_and(|k| k.starts_with("flat")) {
                 refused(name, kind.unwrap_or_default())
             } else {
@@ -176,7 +176,7 @@ fn refused(name: &str, kind: &str) -> Found {
     ))
 }
 
-/// Reads a field's own mapping.
+/// Parses the mapping of a leaf field.
 fn leaf(name: &str, node: &Value, nested: Option<&str>, settings: &Value) -> Found {
     let text = |key: &str| node.get(key).and_then(Value::as_str);
     let is = |key: &str, value: bool| node.get(key) == Some(&Value::Bool(value));
@@ -221,7 +221,8 @@ fn leaf(name: &str, node: &Value, nested: Option<&str>, settings: &Value) -> Fou
     })
 }
 
-/// A text is found by each of its words, so also by other people's. Most have a part that is exact.
+/// Rejects an analyzed text field, which matches on single words and so also on other data
+/// subjects. Suggests its keyword subfield if it has one.
 fn analysed(name: &str, node: &Value) -> Found {
     let parts = node.get("fields").and_then(Value::as_object);
     let exact = parts.into_iter().flatten().find(|(_, part)| {
@@ -239,7 +240,8 @@ fn analysed(name: &str, node: &Value) -> Found {
     })
 }
 
-/// A field as all indices have it that a name stands for, and those that don't have it.
+/// Merges a field's mappings from all indices of a pattern. Also returns the indices that lack the
+/// field.
 pub fn of_all<'a>(
     name: &str,
     pattern: &str,

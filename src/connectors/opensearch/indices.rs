@@ -1,7 +1,8 @@
-//! Where a rule looks: the indices behind its name, as they are at present.
+//! Resolves a rule's index pattern and interprets the settings that affect an erasure and its
+//! verification.
 //!
-//! Owns what their settings mean for an erasure and its proof. Asked anew each time, since a pattern has other indices
-//! tomorrow. Never: says that nobody is in an index that can't be searched.
+//! The result is not cached, because the indices behind a pattern change over time. An index that
+//! cannot be searched is an error, never an empty result.
 
 use std::collections::BTreeMap;
 
@@ -14,38 +15,39 @@ use crate::several::within;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// The indices of a rule.
+/// The combined settings and mappings of the indices that a rule covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Indices {
-    /// By name, what the rule compares.
+    /// Mappings of the fields that the rule matches on, by name.
     pub fields: BTreeMap<String, Field>,
-    /// Indices from which nothing can be deleted, and why.
+    /// Indices that do not accept deletes, with the cause.
     pub blocked: BTreeMap<String, &'static str>,
-    /// Indices without one of the fields: nobody is found there.
+    /// Pairs of a field and an index that lacks it. The rule never matches in such an index.
     pub without: Vec<(String, String)>,
-    /// Replicas copy files, and may be behind: only primary shards are asked.
+    /// Whether an index uses segment replication. Replicas may then lag, so only primary shards are
+    /// searched.
     pub by_segments: bool,
-    /// What was answered may not be on a disk yet.
+    /// Whether an acknowledged write may not be on disk yet.
     pub unsynced: bool,
-    /// Days for which deleted documents are kept for replicas that are away.
+    /// Days for which soft-deleted documents are retained for offline replicas.
     pub kept_days: u32,
-    /// Indices that keep new fields without indexing them, once they have too many.
+    /// Whether an index stores new fields without indexing them once it reaches its field limit.
     pub ignoring: bool,
 }
 
-/// The fields that a rule compares.
+/// Returns the fields that a rule matches on.
 fn names(rule: &IndexErasure) -> impl Iterator<Item = &String> {
     rule.fields.keys().chain(rule.only.keys())
 }
 
-/// How a field's name begins, up to what would mean something else in a question for mappings.
+/// Returns a field name up to the first character that could be special in a `filter_path`.
 pub fn beginning(name: &str) -> &str {
     let special = |c: char| !c.is_alphanumeric() && !"_@-".contains(c);
     name.split(special).next().unwrap_or_default()
 }
 
 impl Indices {
-    /// Asks the server.
+    /// Reads the settings and mappings from the server.
     pub async fn of(server: &Server, rule: &IndexErasure) -> Result<Self, Failure> {
         let settings = server.settings(&rule.index).await?;
         let mut beginnings: Vec<&str> = names(rule).map(|name| beginning(name)).collect();
@@ -55,7 +57,7 @@ impl Indices {
         Self::understand(rule, &settings, &mappings)
     }
 
-    /// Understands settings and mappings, each by index.
+    /// Parses settings and mappings, both keyed by index name.
     fn understand(
         rule: &IndexErasure,
         settings: &Value,
@@ -121,7 +123,8 @@ impl Indices {
         Ok(understood)
     }
 
-    /// Several fields of a list's elements belong together only if the server keeps them so.
+    /// Fails if the rule matches on several fields of an array that is not `nested`. Only then does
+    /// the server associate the fields of one element.
     fn tells_elements_apart(&self, rule: &IndexErasure) -> Result<(), Failure> {
         let Some(list) = &rule.take_out else {
             return Ok(());
@@ -143,14 +146,14 @@ impl Indices {
         Err(Failure::new(Reason::Refused, words))
     }
 
-    /// What finds the documents from which nothing can be deleted.
+    /// Returns a query for the documents in blocked indices.
     #[must_use]
     pub fn in_blocked(&self) -> Value {
         let names: Vec<&String> = self.blocked.keys().collect();
         json!({"terms": {"_index": names}})
     }
 
-    /// What is said of those who are in such an index.
+    /// Returns the error message for data subjects who have documents in a blocked index.
     #[must_use]
     pub fn blocked_words(&self) -> String {
         let each = self.blocked.iter();
@@ -162,7 +165,7 @@ impl Indices {
     }
 }
 
-/// Why nothing can be deleted from an index.
+/// Returns why an index does not accept deletes, if it does not.
 fn blocked<'a>(text: &impl Fn(&str) -> Option<&'a str>) -> Option<&'static str> {
     let is = |key: &str| text(key) == Some("true");
     if is("index.blocks.read_only_allow_delete") {
@@ -184,7 +187,7 @@ fn blocked<'a>(text: &impl Fn(&str) -> Option<&'a str>) -> Option<&'static str> 
     }
 }
 
-/// Whole days of a length of time as settings have it, such as `12h`.
+/// Parses a duration setting, such as `12h`, and rounds it up to whole days.
 fn days(text: &str) -> Option<u32> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
     let number: u64 = number.parse().ok()?;

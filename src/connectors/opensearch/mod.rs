@@ -1,8 +1,9 @@
-//! OpenSearch and Elasticsearch: documents that have a person's identifiers in fields that are compared exactly.
+//! Connector for OpenSearch and Elasticsearch. Finds a data subject's documents by exact matches on
+//! identifier fields.
 //!
-//! Owns what an erasure and a probe answer. Both count each person's documents after a refresh, on every shard. Deleted
-//! documents stay in an index's files until those are merged, so nobody is gone without a time by which bytes may remain.
-//! Never: deletes anything before all of a target's indices were looked at.
+//! Erasures and probes count each data subject's documents on every shard after a refresh. Deleted
+//! documents remain in segment files until a merge, so a successful probe always reports a residue
+//! period. Nothing is deleted before the indices of all rules have been validated.
 
 mod answers;
 mod deleting;
@@ -41,9 +42,9 @@ use domicile_ledger::failure::Failure;
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
 
-/// A cluster, by one URL.
+/// The connector for one cluster.
 pub struct OpenSearch {
-    /// A directory with `url`, and maybe `ca.crt`.
+    /// The directory that holds `url` and optionally `ca.crt`.
     credentials: PathBuf,
     rules: Vec<IndexErasure>,
     requirements: IdentifierRequirements,
@@ -53,20 +54,18 @@ pub struct OpenSearch {
     prober: Mutex<Option<Server>>,
 }
 
-/// Somebody who can be looked for.
+/// The queries and results for one data subject of a batch.
 struct Person {
-    /// What finds their documents, by rule.
+    /// One query per rule.
     queries: Vec<Query>,
-    /// How many were there, by rule.
+    /// Number of matching documents per rule.
     found: Vec<u64>,
     failure: Option<Failure>,
 }
 
 impl OpenSearch {
-    /// A connector that hasn't connected yet.
-    ///
-    /// # Errors
-    /// If a rule would find everybody, or not all of a person.
+    /// Creates the connector without connecting. Fails if a rule would match every document or miss
+    /// part of a data subject's data.
     pub fn new(
         target: &Target,
         rules: &[IndexErasure],
@@ -85,7 +84,8 @@ impl OpenSearch {
         })
     }
 
-    /// The server by the credentials that are there now. Each slot has connections of its own.
+    /// Returns the slot's client, and replaces it first if the credentials have changed. Each slot
+    /// has its own connection pool.
     fn server(&self, slot: &Mutex<Option<Server>>) -> Result<Server, Failure> {
         let (url, authority) = url_and_authority(&self.credentials)?;
         let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
@@ -99,7 +99,7 @@ impl OpenSearch {
         Ok(server)
     }
 
-    /// Looks at the indices of every rule.
+    /// Resolves the indices of every rule.
     async fn all_indices(&self, server: &Server) -> Result<Vec<Indices>, Failure> {
         let mut all_indices = Vec::with_capacity(self.rules.len());
         for rule in &self.rules {
@@ -108,7 +108,8 @@ impl OpenSearch {
         Ok(all_indices)
     }
 
-    /// Sorts out who lacks an identifier, or has one that can't be used.
+    /// Builds the queries for the data subjects with usable identifiers. Also returns one optional
+    /// failure per input subject.
     fn people(
         &self,
         all_indices: &[Indices],
@@ -135,7 +136,7 @@ impl OpenSearch {
         (people, failures)
     }
 
-    /// Counts everybody's documents, by rule.
+    /// Refreshes the indices and counts each data subject's documents per rule.
     async fn count(
         &self,
         server: &Server,
@@ -166,7 +167,8 @@ impl OpenSearch {
         let rules = self.rules.iter().zip(&all_indices).enumerate();
         let (taking, deleting): (Vec<_>, Vec<_>) =
             rules.partition(|(_, (rule, _))| rule.take_out.is_some());
-        // Documents that are to be deleted may be found by the very lists from which people are taken.
+        // Delete documents first: their rules may match on the arrays from which the other rules
+        // remove elements.
         for (number, (rule, indices)) in deleting.into_iter().chain(taking) {
             let left = people.iter().enumerate().filter_map(|(i, person)| {
                 let (query, count) = (person.queries.get(number)?, *person.found.get(number)?);
@@ -197,7 +199,7 @@ impl OpenSearch {
     fn evidence(&self, found: &[u64]) -> Evidence {
         let mut documents: Map<String, Value> = Map::new();
         for (rule, count) in self.rules.iter().zip(found) {
-            // Several rules may be about the same.
+            // Several rules may name the same index.
             let others = documents.get(&rule.index).and_then(Value::as_u64);
             documents.insert(rule.index.clone(), json!(count + others.unwrap_or(0)));
         }
@@ -213,7 +215,7 @@ impl OpenSearch {
         let all_indices = self.all_indices(&server).await?;
         for (rule, indices) in self.rules.iter().zip(&all_indices) {
             if indices.unsynced {
-                // A crash could undo what was answered already.
+                // With an asynchronous translog, a crash could undo acknowledged deletes.
                 server.flush(&rule.index).await?;
             }
         }
@@ -229,7 +231,7 @@ impl OpenSearch {
         }))
     }
 
-    /// What is said of somebody who was in no index just now.
+    /// Returns the probe result for a data subject without matching documents.
     fn absent(&self, all_indices: &[Indices]) -> Presence {
         let now = Timestamp::now();
         let shards = if all_indices.iter().any(|indices| indices.by_segments) {
@@ -250,7 +252,7 @@ impl OpenSearch {
     }
 }
 
-/// One answer per person, in the order given.
+/// Returns one result per data subject, in input order.
 fn each<T>(
     people: Vec<Person>,
     failures: Vec<Option<Failure>>,

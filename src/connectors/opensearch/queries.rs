@@ -1,7 +1,7 @@
-//! A person's documents, as a query.
+//! Builds the query that matches one data subject's documents.
 //!
-//! Owns what an identifier becomes in a field. It is a value in JSON, compared as a whole: no character of it means
-//! anything. Pure. Never: gives a query that finds everybody.
+//! An identifier is always a JSON value in a `terms` query, so none of its characters has a special
+//! meaning. No query built here matches all documents.
 
 use std::collections::BTreeMap;
 
@@ -17,22 +17,22 @@ use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::Identifiers;
 use domicile_ledger::spelling::trim;
 
-/// How many conditions one query may have, half of what servers allow by default.
+/// Half of the servers' default limit on clauses per query.
 const MOST_CONDITIONS: usize = 512;
 
-/// What a rule looks for of one person.
+/// The query of one rule for one data subject.
 #[derive(Clone)]
 pub struct Query {
-    /// What finds their documents.
+    /// Matches the data subject's documents.
     pub filter: Value,
-    /// What their elements have of a list from which they are taken out.
+    /// Matches the data subject's elements in the rule's `takeOut` array.
     pub element: Vec<Condition>,
 }
 
-/// The person's documents. The query matches nothing if the request lacks one of the rule's identifiers.
+/// Builds a rule's query for a data subject. The query matches nothing if the request lacks one of
+/// the rule's identifiers.
 ///
-/// # Errors
-/// If an identifier is empty, or is one by which documents may be there that no search finds.
+/// Fails if an identifier is empty, or if documents could hold it without a search finding them.
 pub fn of_person(
     rule: &IndexErasure,
     fields: &BTreeMap<String, Field>,
@@ -60,10 +60,8 @@ pub fn of_person(
     Ok(query.done())
 }
 
-/// What finds all documents of the kind that a rule means; none: it means all.
-///
-/// # Errors
-/// If a field can't have what the rule says.
+/// Returns the query for the rule's `only` filter, or `None` if it has none. Fails if a field
+/// cannot hold the filter's value.
 pub fn of_kind(
     rule: &IndexErasure,
     fields: &BTreeMap<String, Field>,
@@ -90,7 +88,7 @@ fn looked_at<'f>(
     })
 }
 
-/// What a field has in documents of the kind that a rule means.
+/// Returns the terms to search for one field of the rule's `only` filter.
 fn kind(
     rule: &IndexErasure,
     name: &str,
@@ -111,13 +109,12 @@ fn kind(
     Ok(values)
 }
 
-/// A query as it comes together.
 #[derive(Default)]
 struct Building<'r> {
-    /// By the field of type nested that they are in.
+    /// Clauses, grouped by the path of their enclosing `nested` field.
     conditions: BTreeMap<Option<&'r str>, Vec<Value>>,
     element: Vec<Condition>,
-    /// A field can't have what is looked for.
+    /// Set if a field cannot hold any of the values, so that the query matches nothing.
     impossible: bool,
 }
 
@@ -148,7 +145,7 @@ impl<'r> Building<'r> {
         let conditions = self.conditions.into_iter();
         let conditions = conditions.flat_map(|(nested, all)| match nested {
             None => all,
-            // All of one and the same object within the document.
+            // All clauses must match the same nested object.
             Some(path) => {
                 let query = json!({"bool": {"filter": all}});
                 vec![json!({"nested": {"path": path, "query": query}})]
@@ -160,7 +157,7 @@ impl<'r> Building<'r> {
     }
 }
 
-/// A value as documents may have it written.
+/// Returns the text forms that a value can have in `_source`.
 fn texts(value: &Value, folded: bool) -> Vec<String> {
     match value {
         Value::String(text) if folded => vec![text.to_lowercase()],
@@ -169,7 +166,7 @@ fn texts(value: &Value, folded: bool) -> Vec<String> {
     }
 }
 
-/// How many people are looked for by one query.
+/// Returns how many data subjects can be combined in one query.
 #[must_use]
 pub fn people_per_query(rule: &IndexErasure) -> usize {
     let beside = |list: &String| {
@@ -177,13 +174,15 @@ pub fn people_per_query(rule: &IndexErasure) -> usize {
         fields.any(|field| within(field, list).is_none())
     };
     if rule.take_out.as_ref().is_some_and(beside) {
-        // Where somebody else's document is, their elements would go, too.
+        // The script would also remove one data subject's elements from documents that matched only
+        // for another.
         return 1;
     }
     (MOST_CONDITIONS / (2 * (rule.fields.len() + rule.only.len()) + 1)).max(1)
 }
 
-/// What any of these finds; nothing if there are none, which servers would take for everything.
+/// Returns the union of the queries. An empty list yields `match_none`, because servers treat an
+/// empty `should` as matching everything.
 #[must_use]
 pub fn any_of(queries: &[&Value]) -> Value {
     if queries.is_empty() {
@@ -193,7 +192,8 @@ pub fn any_of(queries: &[&Value]) -> Value {
 }
 
 impl Field {
-    /// What the field has of this identifier, in each of its spellings; none: it can't hold it.
+    /// Converts an identifier to the field's terms, one per spelling. The result is empty if the
+    /// field cannot hold the identifier.
     fn written(&self, identifier: &str) -> Result<Vec<Value>, &'static str> {
         let (texts, values) = match self.kind {
             Kind::Text => {

@@ -1,6 +1,7 @@
-//! What is wrong with a target before anybody is erased from it.
+//! Checks an OpenSearch target's configuration: its indices, field mappings and the user's
+//! permissions.
 //!
-//! Owns what is looked at: indices, fields and the user's rights, tried on nobody. Never: changes anything.
+//! Permissions are tested with a query that matches nothing, so the checks never change a document.
 
 use std::collections::BTreeMap;
 
@@ -16,11 +17,11 @@ use domicile_erasure::connector::ASSUMED_DAYS;
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Finding, Weight};
 
-/// How many indices a finding names.
+/// Maximum number of index names in a finding.
 const TOLD: usize = 3;
 
 impl OpenSearch {
-    /// Looks at every rule.
+    /// Runs the checks for every rule.
     pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, Failure> {
         let server = self.server(&self.prober)?;
         let mut findings = Vec::new();
@@ -68,7 +69,7 @@ async fn look_at(server: &Server, rule: &IndexErasure) -> Result<Vec<Finding>, F
         return Err(failure);
     }
     let mut findings = of_indices(&indices, index);
-    // Who may not ask goes without.
+    // Skip this check if the user may not read aliases.
     if let Ok(aliases) = server.aliases(index).await
         && is_part(&aliases, index)
     {
@@ -92,7 +93,7 @@ fn filtered_alias(index: &str) -> Finding {
         .legacy_detail(legacy_text::filtered_alias(index))
 }
 
-/// What its settings and mappings say.
+/// Reports blocked indices and indices that lack one of the rule's fields.
 fn of_indices(indices: &Indices, pattern: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !indices.blocked.is_empty() {
@@ -112,7 +113,7 @@ fn of_indices(indices: &Indices, pattern: &str) -> Vec<Finding> {
              it",
             some_of(&indices)
         );
-        // A pattern has others tomorrow.
+        // Identify the finding by the pattern, because the indices behind it change.
         let about = format!("{pattern}.{field}");
         Finding::new(Weight::LeavesOut, words)
             .about(about)
@@ -121,7 +122,7 @@ fn of_indices(indices: &Indices, pattern: &str) -> Vec<Finding> {
     findings
 }
 
-/// The first of these names, and how many others there are.
+/// Lists the first few names, followed by the number of omitted ones.
 pub(super) fn some_of(names: &[&str]) -> String {
     let told = names.get(..TOLD).unwrap_or(names).join(", ");
     match names.len().saturating_sub(TOLD) {
@@ -130,7 +131,7 @@ pub(super) fn some_of(names: &[&str]) -> String {
     }
 }
 
-/// Whether a name is that of an alias that leaves documents out.
+/// Returns whether `name` is an alias that hides documents through a filter or search routing.
 fn is_part(aliases: &Value, name: &str) -> bool {
     let indices = aliases.as_object().into_iter().flatten();
     let mut aliases = indices.filter_map(|(_, of)| of.get("aliases")?.get(name));

@@ -1,7 +1,8 @@
-//! What indices have that no rule reaches, or that it would take along.
+//! Finds data that a rule misses, and data of other data subjects that it would erase.
 //!
-//! Owns what is asked for that: documents with several people in them, those that search can't see, and what a hosted service or a
-//! data stream keeps elsewhere. Each question is cheap, and names of objects are all that comes of it: never a value.
+//! Looks for documents that several data subjects share, values that are not indexed, and documents
+//! in cold storage or a failure store. All queries are cheap, and findings contain only the names
+//! of indices and fields, never values.
 
 use std::collections::BTreeSet;
 
@@ -18,11 +19,12 @@ use domicile_api::rights_targets::IndexErasure;
 use domicile_ledger::failure::Failure;
 use domicile_ledger::model::{Finding, Weight};
 
-/// How many documents are looked at, from either end of the indices.
+/// Number of documents sampled from each end of the indices.
 const SAMPLE: u32 = 200;
 
 impl Server {
-    /// Kinds that no document is of, and lists with several people, of whom a rule takes all along.
+    /// Reports an `only` filter that matches no document, and shared arrays in sampled documents
+    /// that the rule would erase whole.
     pub async fn samples(
         &self,
         rule: &IndexErasure,
@@ -68,13 +70,14 @@ impl Server {
         Ok(findings.into_iter().collect())
     }
 
-    /// Numbers by which things of several kinds are found.
+    /// Reports fields that hold the IDs of several entity types, unless the rule restricts the
+    /// type.
     pub async fn any_kinds(&self, rule: &IndexErasure) -> Result<Vec<Finding>, Failure> {
         let mut findings = Vec::new();
         for field in rule.fields.keys() {
             let mut beginnings = vec![beginning(field)];
             if !field.contains('.') {
-                // The field's own word, and those by which the kind of any thing is called.
+                // The field's first word, and common prefixes of type discriminator fields.
                 let word = field.split(|c: char| !c.is_lowercase()).next();
                 beginnings = vec![word.unwrap_or_default(), "content", "table", "model"];
             }
@@ -90,7 +93,8 @@ impl Server {
         Ok(findings)
     }
 
-    /// Documents that have one of the rule's fields without its being indexed, since their index had too many.
+    /// Reports documents in which one of the rule's fields is not indexed because the index had
+    /// reached its field limit.
     pub async fn unindexed(
         &self,
         rule: &IndexErasure,
@@ -100,7 +104,8 @@ impl Server {
             return Ok(None);
         }
         let index = &rule.index;
-        // Of an object only its own name is noted.
+        // For an ignored object, `_ignored` holds only the object's name, so search for every
+        // parent path too.
         let names = indices.fields.keys().flat_map(|name| {
             let ends = name.match_indices('.').map(|(end, _)| end);
             ends.chain([name.len()]).filter_map(|end| name.get(..end))
@@ -114,7 +119,8 @@ impl Server {
         Ok((count > 0).then(|| ignored_values(index, &fields, count)))
     }
 
-    /// What belongs to these indices and isn't searched with them. Most servers have no such thing, and say so by an error.
+    /// Reports documents in cold storage or a failure store, which searches do not cover. Most
+    /// servers have neither and return an error, which is ignored.
     pub async fn outside(&self, index: &str) -> Vec<Finding> {
         let mut findings = Vec::new();
         let pattern = json!({"filters": {"index_pattern": index}});
@@ -130,7 +136,8 @@ impl Server {
     }
 }
 
-/// The names of fields that an object has where this one is. None: it isn't there, or is a part of another.
+/// Returns the properties of the object that contains `field`. Returns `None` if that object is not
+/// mapped or `field` is a multi-field.
 fn beside<'m>(object: &'m Value, field: &str) -> Option<impl Iterator<Item = &'m str> + use<'m>> {
     let mut object = object;
     let (way, _) = field.rsplit_once('.').unwrap_or_default();
@@ -141,12 +148,12 @@ fn beside<'m>(object: &'m Value, field: &str) -> Option<impl Iterator<Item = &'m
     Some(fields.keys().map(String::as_str))
 }
 
-/// Whether a rule takes a whole list along that has several people.
+/// Returns whether the rule erases this shared array whole.
 fn is_lost(rule: &IndexErasure, field: &str, list: &str) -> bool {
     let Some(taken) = &rule.take_out else {
         return true;
     };
-    // Elements that have several people themselves.
+    // The removed elements themselves contain an array with several data subjects.
     let deeper = within(list, taken).is_some_and(|rest| !rest.is_empty());
     within(field, taken).is_some() && deeper
 }
@@ -174,7 +181,7 @@ fn ignored_values(index: &str, fields: &str, count: u64) -> Finding {
         .legacy_detail(legacy_text::ignored_values(index, fields, count))
 }
 
-/// Indices that Amazon's service has taken off the cluster, by age for instance.
+/// Reports indices that Amazon OpenSearch Service has moved to cold storage.
 fn detached(listed: &Value, index: &str) -> Option<Finding> {
     let indices = listed.get("indices")?.as_array()?.iter();
     let names = indices.filter_map(|one| one.get("index")?.as_str());
@@ -190,7 +197,7 @@ fn detached(listed: &Value, index: &str) -> Option<Finding> {
     (!names.is_empty()).then_some(finding)
 }
 
-/// Data streams that keep documents which they couldn't take.
+/// Reports data streams that keep rejected documents in a failure store.
 fn rejected(listed: &Value, index: &str) -> Option<Finding> {
     let streams = listed.get("data_streams")?.as_array()?.iter();
     let keeping = streams.filter(|stream| {

@@ -1,6 +1,6 @@
-//! One server, as it is asked.
+//! HTTP client for the OpenSearch and Elasticsearch REST API.
 //!
-//! Owns what is sent, by which URL, and that an answer is the one to its question.
+//! Every request carries a unique `X-Opaque-Id`, and a response with a different ID is rejected.
 
 use std::time::Duration;
 
@@ -15,32 +15,33 @@ use domicile_buckets::http::{Http, Reply};
 use domicile_erasure::connector::Limits;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// What a name stands for: also hidden and closed indices. A search would leave those out in silence; so it fails.
+/// Expands patterns to hidden and closed indices too, so that a search fails instead of silently
+/// skipping an index.
 const ALL: &str =
     "expand_wildcards=open,closed,hidden&allow_no_indices=false&ignore_unavailable=false";
-/// Settings that say whether an index can be erased from, and proven.
+/// The index settings that determine whether an erasure is possible and verifiable.
 const SETTINGS: &str = "index.uuid,index.blocks.*,index.translog.durability,index.soft_deletes.retention_lease.period,\
                         index.replication.type,index.mapping.ignore_*,\
                         index.mapping.total_fields.ignore_dynamic_beyond_limit,index.store.type,index.frozen,\
                         index.search.throttled,index.xpack.ccr.following_index,index.plugins.replication.follower.*";
-/// Names a question, among the server's tasks and in the answer.
+/// Identifies a request in the server's task list and in the response.
 pub const NAME_HEADER: &str = "X-Opaque-Id";
-/// For how long the server keeps its place in a search that is read portion by portion, from one to the next.
+/// How long the server keeps a scroll context between two pages.
 const KEPT: &str = "5m";
 
-/// A server, with the credentials that were there when the work began.
+/// A client for one cluster, with the credentials that were current when it was created.
 #[derive(Clone)]
 pub struct Server {
-    /// What it was made of.
+    /// The URL and CA bundle from which the client was created.
     secret: (String, Option<Vec<u8>>),
     base: Url,
     http: Http,
-    /// For a question that nobody waits for.
+    /// Timeout for best-effort cleanup requests.
     short: Duration,
 }
 
 impl Server {
-    /// Does no I/O.
+    /// Creates a client without connecting.
     pub fn new(url: String, authority: Option<Vec<u8>>, limits: &Limits) -> Result<Self, Failure> {
         let unusable = |words: &str| Failure::new(Reason::Credentials, words);
         let base = Url::parse(url.trim()).ok().filter(|base| {
@@ -61,7 +62,7 @@ impl Server {
         })
     }
 
-    /// Whether it was made of these.
+    /// Returns whether the client was created from this URL and CA bundle.
     #[must_use]
     pub fn is_of(&self, url: &str, authority: Option<&[u8]>) -> bool {
         self.secret.0 == url && self.secret.1.as_deref() == authority
@@ -90,7 +91,7 @@ impl Server {
         }
     }
 
-    /// Asks, and says what the answer's status was, whatever it is.
+    /// Sends a request and returns the response regardless of its status.
     async fn ask(
         &self,
         method: Method,
@@ -115,7 +116,8 @@ impl Server {
         Ok(reply)
     }
 
-    /// Asks about an index, and takes nothing but success.
+    /// Sends a request for the index that `path` starts with, and fails unless the response is
+    /// successful.
     async fn about(
         &self,
         method: Method,
@@ -128,14 +130,15 @@ impl Server {
         answered(reply.status, &reply.body, index)
     }
 
-    /// By name of each index that a name stands for, its settings that matter here.
+    /// Returns the relevant settings of each matching index, keyed by index name.
     pub async fn settings(&self, index: &str) -> Result<Value, Failure> {
         let query = format!("flat_settings=true&{ALL}");
         self.about(Method::GET, &[index, "_settings", SETTINGS], &query, None)
             .await
     }
 
-    /// By name of each index, its mapping, as far as it is about fields that begin like these.
+    /// Returns the mapping of each matching index, limited to fields that start with one of
+    /// `prefixes`.
     pub async fn mappings(&self, index: &str, beginnings: &[&str]) -> Result<Value, Failure> {
         let mut parts = vec!["*.mappings.dynamic,*.mappings.enabled".to_owned()];
         let fields = beginnings.iter();
@@ -145,13 +148,14 @@ impl Server {
             .await
     }
 
-    /// Documents, as many as there are at once. Those of shards that don't answer are missing.
+    /// Runs a search and returns a single page. Hits from unavailable shards are missing.
     pub async fn search(&self, index: &str, body: &Value) -> Result<Value, Failure> {
         self.about(Method::POST, &[index, "_search"], ALL, Some(body))
             .await
     }
 
-    /// The answer to what not every server knows, and not every user may ask; none: it was refused.
+    /// Calls an API that the server may not support or the user may not be allowed to use. Returns
+    /// `None` on any failure.
     pub async fn perhaps(
         &self,
         method: Method,
@@ -165,17 +169,17 @@ impl Server {
             .flatten()
     }
 
-    /// By name of each index, its aliases.
+    /// Returns the aliases of each matching index, keyed by index name.
     pub async fn aliases(&self, index: &str) -> Result<Value, Failure> {
         self.about(Method::GET, &[index, "_alias"], "", None).await
     }
 
-    /// Has everything that was written found by the next search.
+    /// Makes all previous writes visible to searches.
     pub async fn refresh(&self, index: &str) -> Result<(), Failure> {
         self.of_shards(index, "_refresh").await
     }
 
-    /// Has everything that was written on the disks.
+    /// Persists all previous writes to disk.
     pub async fn flush(&self, index: &str) -> Result<(), Failure> {
         self.of_shards(index, "_flush").await
     }
@@ -183,7 +187,7 @@ impl Server {
     async fn of_shards(&self, index: &str, verb: &str) -> Result<(), Failure> {
         let answer = self.about(Method::POST, &[index, verb], ALL, None).await?;
         let shards = |name: &str| answer.pointer(&format!("/_shards/{name}"))?.as_u64();
-        // Copies that nobody holds at present count as neither.
+        // Unassigned shard copies count as neither successful nor failed.
         match (shards("successful"), shards("failed")) {
             (Some(1..), Some(0)) => Ok(()),
             (Some(_), Some(_)) => Err(Failure::new(
@@ -194,7 +198,8 @@ impl Server {
         }
     }
 
-    /// How many documents each of the queries finds, on every shard. `primary`: not on a replica, which may be behind.
+    /// Counts the documents that each query matches, across all shards. `primary_only` avoids
+    /// replicas, which may lag.
     pub async fn count(
         &self,
         index: &str,
@@ -205,7 +210,8 @@ impl Server {
         if queries.is_empty() {
             return Ok(Vec::new());
         }
-        // One document, whose content isn't wanted: asked for none, OpenSearch 3 always says that it ended early.
+        // Request one hit without its source: with size 0, OpenSearch 3 always reports early
+        // termination.
         let mut body = json!({
             "size": 1,
             "_source": false,
@@ -224,7 +230,8 @@ impl Server {
         counts(&answer, queries.len(), index)
     }
 
-    /// Deletes what a query finds, at most so many documents. Those that others change meanwhile are kept, and counted.
+    /// Deletes up to `max_docs` matching documents. Documents that are updated concurrently are
+    /// skipped and counted as conflicts.
     pub async fn delete(
         &self,
         index: &str,
@@ -237,7 +244,8 @@ impl Server {
         self.by_query(index, verb, &body, most, primary).await
     }
 
-    /// Has a script change what a query finds, as [`Server::delete`] deletes it.
+    /// Runs a script on up to `max_docs` matching documents. Documents that are updated
+    /// concurrently are skipped and counted as conflicts.
     pub async fn change(
         &self,
         index: &str,
@@ -268,7 +276,7 @@ impl Server {
             Ok(reply) => deleted(reply.status, &reply.body, index),
             Err(failure) => {
                 if failure.reason == Reason::Timeout {
-                    // It would go on without us.
+                    // The task would otherwise keep running on the server.
                     let cancelled = tokio::time::timeout(self.short, self.cancel(&task)).await;
                     debug!(done = ?cancelled.ok().flatten(), "requested cancellation of a timed-out OpenSearch task");
                 }
@@ -277,7 +285,8 @@ impl Server {
         }
     }
 
-    /// Ends a deletion or change. None: it isn't found, or the user may not.
+    /// Cancels a delete or update by query. Returns `None` if the task is not found or the user may
+    /// not cancel it.
     async fn cancel(&self, task: &str) -> Option<()> {
         let query = "actions=*/byquery";
         let listed = self.ask(Method::GET, &["_tasks"], query, None).await;
@@ -288,8 +297,8 @@ impl Server {
         cancelled.await.ok()?.status.is_success().then_some(())
     }
 
-    /// Begins to read the documents that a query finds, so many at a time, as they are now. None: they are larger than so many
-    /// bytes.
+    /// Starts a scroll search over a snapshot of the matching documents. Returns `None` if the
+    /// first page exceeds `max_bytes`.
     pub async fn read(
         &self,
         index: &str,
@@ -304,7 +313,8 @@ impl Server {
             .await
     }
 
-    /// The next of them. None: as [`Server::read`] has it, and these are lost.
+    /// Returns the next page. Returns `None` if it exceeds `max_bytes`, in which case the scroll
+    /// has moved past that page.
     pub async fn read_on(
         &self,
         index: &str,
@@ -333,7 +343,7 @@ impl Server {
         portion(reply.status, &reply.body, index).map(Some)
     }
 
-    /// Has the server forget its place in a search. It does so by itself later, also if the user may not ask for it.
+    /// Releases a scroll context. Errors are ignored, because the context also expires by itself.
     pub async fn close(&self, search: &str) {
         let body = json!({"scroll_id": [search]});
         let path = ["_search", "scroll"];
@@ -346,12 +356,12 @@ impl Server {
     }
 }
 
-/// For one question.
 fn new_name() -> String {
     format!("domicile-{:032x}", rand::random::<u128>())
 }
 
-/// Servers repeat a question's name. What stands between may take it out, or send what it has of an earlier question.
+/// Fails if the response has the ID of another request, as a proxy may replay an earlier response.
+/// A missing header is accepted, because a proxy may strip it.
 fn belongs(reply: &Reply, name: &str) -> Result<(), Failure> {
     match reply.headers.get(NAME_HEADER) {
         Some(other) if other.as_bytes() != name.as_bytes() => {

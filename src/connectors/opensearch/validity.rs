@@ -1,20 +1,17 @@
-//! Whether rules can be carried out as they are written.
-//!
-//! Owns what the API's own checks can't tell. Pure.
+//! Validates OpenSearch rules beyond what the CRD schema can check.
 
 use crate::several::within;
 use domicile_api::rights_targets::IndexErasure;
 
-/// Looks at all rules of a target.
-///
-/// # Errors
-/// If one would find everybody, or not all of a person.
+/// Validates all rules of a target. Fails if a rule would match every document or miss part of a
+/// data subject's data.
 pub fn valid(rules: &[IndexErasure]) -> anyhow::Result<()> {
     let allowed =
         |c: char| !c.is_control() && !c.is_ascii_uppercase() && !" \\/?\"<>|,#:".contains(c);
     for rule in rules {
         let index = &rule.index;
-        // `.` and `..` would be left out of a URL, and every index be meant.
+        // URL normalization would drop `.` and `..`, and the request would then apply to every
+        // index.
         anyhow::ensure!(
             index.chars().all(allowed)
                 && !index.starts_with(['-', '_', '+'])
@@ -40,7 +37,7 @@ pub fn valid(rules: &[IndexErasure]) -> anyhow::Result<()> {
             "the rule for index {index} sets takeOut: {list}, but \"where\" has no field inside that array to identify the data \
              subject's elements"
         );
-        // Whoever was taken out of one list isn't found by it any more.
+        // Once an element is removed from one array, other rules can no longer match on it.
         let mut others = rules.iter().filter_map(|rule| rule.take_out.as_ref());
         let mut fields = rule.fields.keys().filter(beside);
         if let Some(field) = fields.find(|field| others.any(|other| within(field, other).is_some()))

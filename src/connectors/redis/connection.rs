@@ -1,6 +1,6 @@
-//! Connections to a server.
+//! Connects to a Redis server with the target's credentials and reads its `INFO`.
 //!
-//! Owns how one is made of the target's credentials, and what answers there. Never: shows the URL.
+//! Errors never contain the URL, which holds the password.
 
 use jiff::Timestamp;
 use redis::aio::MultiplexedConnection;
@@ -12,18 +12,18 @@ use super::server::Server;
 use domicile_erasure::credentials::url_and_authority;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// A connection, and whose it is.
+/// A Redis connection and what is known about its user's permissions.
 pub struct Connection {
-    /// The connection.
     pub multiplexed: MultiplexedConnection,
-    /// The URL names a user, whose rights somebody chose. Without a name it is the one who may do everything.
+    /// Whether the URL names an ACL user, whose permissions were granted deliberately. The default
+    /// user may run every command.
     pub chosen_user: bool,
-    /// The user may not read settings: to ask again would only fill the server's list of refusals.
+    /// Set once `CONFIG GET` has failed. Retrying would only fill the server's ACL log.
     settings_refused: bool,
 }
 
 impl Redis {
-    /// A new connection.
+    /// Opens a new connection with the current credentials.
     pub(super) async fn connect(&self) -> Result<Connection, Failure> {
         let (url, ca) = url_and_authority(&self.credentials)?;
         let setup = |words: &str| Failure::new(Reason::Credentials, words);
@@ -68,7 +68,8 @@ impl Redis {
                 settings_refused: false,
             }),
             Ok(Err(e)) => Err(match failure(&e, "connect") {
-                // An error of no special code, of a server that we have asked nothing yet.
+                // A generic error before any command was sent means that the server is not
+                // accepting connections.
                 f if e.code() == Some("ERR") => Failure::new(Reason::Unreachable, f.detail),
                 f if f.reason == Reason::Timeout => silence(self.limits.connect),
                 f if f.reason == Reason::Protocol && !tls => setup(
@@ -80,7 +81,8 @@ impl Redis {
         }
     }
 
-    /// A connection, and what answers there. It is out of its slot until the work is done.
+    /// Takes the connection out of `slot`, or opens a new one, and reads the server's info. The
+    /// caller puts the connection back when it is done.
     pub(super) async fn server(
         &self,
         slot: &mut Option<Connection>,
@@ -94,7 +96,7 @@ impl Redis {
             };
             match connection.about().await {
                 Ok(server) => return Ok((connection, server?)),
-                // It went and came back since the last time.
+                // The cached connection is stale, so reconnect.
                 Err(e) if !fresh && !e.is_timeout() => {}
                 Err(e) => return Err(failure(&e, "run INFO")),
             }
@@ -103,14 +105,15 @@ impl Redis {
 }
 
 impl Connection {
-    /// What the server is; an inner error if it is none that may be asked.
+    /// Runs `INFO`. The inner error means that the server is not a supported primary.
     pub async fn about(&mut self) -> RedisResult<Result<Server, Failure>> {
         let info = redis::cmd("INFO");
         let text: String = info.query_async(&mut self.multiplexed).await?;
         Ok(Server::understand(&text, Timestamp::now()))
     }
 
-    /// Whether the append-only file is on the disk before a command is answered. False if the user may not ask.
+    /// Returns whether `appendfsync` is `always`. Returns `false` if the user may not read the
+    /// setting.
     pub async fn syncs_always(&mut self) -> bool {
         if self.settings_refused {
             return false;

@@ -1,15 +1,16 @@
-//! What copies of a server's data may still hold somebody who was erased from its memory.
+//! Determines whether persistence files or replicas may still hold keys that were erased from a
+//! Redis server's memory.
 //!
-//! Owns what an erasure writes down of the server, so that a later look can tell which copies are younger, and what that
-//! look makes of it. Pure.
-//! Never: takes a file for younger that wasn't begun after the erasure, or isn't done.
+//! An erasure records the server's counters as a checkpoint, and a later probe compares them with
+//! the current ones. A file counts as clean only if it was started after the erasure and is
+//! complete.
 //!
-//! | copy | after a crash or a failover | leaves |
+//! | Location | After a crash or failover | Erased keys are removed |
 //! |---|---|---|
-//! | snapshot | is read: they are back | with the next one that is begun after the erasure |
-//! | append-only file | is read, and has the erasure as soon as it is on the disk | when it is written anew |
-//! | replica's memory | is served: they are back, unless it has the erasure | with the erasure |
-//! | replica's files | nobody serves them | when it writes them anew, which nobody here sees |
+//! | RDB snapshot | Loaded, which restores the keys | By the next snapshot started after the erasure |
+//! | Append-only file (AOF) | Loaded; includes the erasure once it is flushed | By the next rewrite |
+//! | Replica's memory | Served, including the keys unless it applied the erasure | With the erasure |
+//! | Replica's files | Not served | When the replica rewrites them, which is not visible here |
 
 use std::time::Duration;
 
@@ -20,57 +21,57 @@ use serde_json::{Map, Value};
 use super::server::Server;
 use domicile_ledger::model::Evidence;
 
-/// What was written to the append-only file is on the disk after this, whatever `appendfsync` says: Linux keeps it back
-/// for half of that at most.
+/// Time after which an AOF write is on disk regardless of `appendfsync`. Linux delays writeback for
+/// at most half as long.
 const ON_DISK: Duration = Duration::from_secs(60);
-/// Until the first look at what may come back; the next ones are later and later, since most servers save within minutes
-/// or an hour.
+/// Minimum delay before probing again while keys may reappear. The delay grows, because most
+/// servers save within minutes or an hour.
 const FIRST_LOOK: Duration = Duration::from_secs(30);
-/// Between two looks at most. A replica that doesn't have the erasure by then is taken for one that is switched off; a
-/// snapshot that isn't there by then comes by nobody's schedule.
+/// Maximum delay between two probes. After this time, a replica without the erasure is considered
+/// shut down and a missing snapshot is considered overdue.
 pub const LONG: Duration = Duration::from_secs(3600);
 
-/// What an erasure says of the server, as evidence.
+/// The server's state right after an erasure. It is stored in the evidence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Mark {
-    /// The process.
+    /// The `run_id` of the server process.
     pub server: String,
-    /// Not before the erasure, by the server's clock.
+    /// The server's time at or after the erasure.
     pub erased_at: Timestamp,
-    /// Replicas that were connected.
+    /// Number of connected replicas.
     pub replicas: usize,
-    /// What the server had counted by then.
+    /// The server's counters at that time.
     pub counted: Counted,
 }
 
-/// What a server counts.
+/// Replication and persistence counters from `INFO`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Counted {
-    /// Bytes written for replicas.
+    /// The replication offset, in bytes.
     pub written: u64,
-    /// Snapshots begun; absent: it doesn't count them.
+    /// Number of snapshots started, if the server reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshots: Option<u64>,
-    /// The second in which the last one was done.
+    /// Unix time, in seconds, at which the last snapshot finished.
     pub snapshot_done: i64,
-    /// Whether one was being written.
+    /// Whether a snapshot was in progress.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub snapshot_running: bool,
-    /// How often the append-only file was begun anew; absent: it doesn't count that.
+    /// Number of AOF rewrites started, if the server reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewrites: Option<u64>,
 }
 
 impl Mark {
-    /// What an erasure said; none: it said too little, or an earlier release said it.
+    /// Reads the checkpoint from an erasure's evidence. Returns `None` if the evidence is
+    /// incomplete or from an earlier release.
     #[must_use]
     pub fn read(erased: &Evidence) -> Option<Self> {
         serde_json::from_value(Value::Object(erased.0.clone())).ok()
     }
 
-    /// As evidence.
     #[must_use]
     pub fn evidence(&self) -> Map<String, Value> {
         match serde_json::to_value(self) {
@@ -79,7 +80,7 @@ impl Mark {
         }
     }
 
-    /// Of a server that was asked after the erasure.
+    /// Builds the checkpoint from server info that was read after the erasure.
     #[must_use]
     pub fn of(server: &Server) -> Self {
         Self {
@@ -97,38 +98,39 @@ impl Mark {
     }
 }
 
-/// What may be left.
+/// Where erased keys may remain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Left {
-    /// No copy is known that could hold them.
+    /// No known file or replica can hold the keys.
     Nothing,
-    /// Files that serve nobody.
+    /// The keys may remain in files that are not served.
     Files,
-    /// A copy that would be served after a crash or a failover: to be looked at again after this time.
+    /// The keys would be served again after a crash or failover.
     Returning {
-        /// How long.
+        /// Delay until the next probe.
         again: Duration,
-        /// The server should have written a snapshot by now, and hasn't.
+        /// Whether the server should have written a snapshot by now.
         overdue: bool,
     },
-    /// It can't be told by this erasure: they must be erased once more.
+    /// The evidence is insufficient, so the erasure must be repeated.
     Unknown,
 }
 
-/// How a file is to an erasure.
+/// The state of a persistence file relative to an erasure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum File {
-    /// There is none, or it was begun after it, or has nothing but what is in memory.
+    /// The file does not exist, was started after the erasure, or holds only keys that are still in
+    /// memory.
     Younger,
-    /// It may have them, and a restart leaves them out.
+    /// The file may hold the erased keys, but a restart would not load them.
     Idle,
-    /// It may have them.
+    /// The file may hold the erased keys.
     Older,
     Unknown,
 }
 
-/// What is left of who was erased, as far as the server tells. `synced`: the append-only file is on the disk before a
-/// command is answered.
+/// Determines where erased keys may remain, as far as the server reports. `fsync_always` means that
+/// the AOF is flushed before each reply.
 #[must_use]
 pub fn left(server: &Server, mark: Option<&Mark>, synced: bool) -> Left {
     if server.hides_copies {
@@ -148,7 +150,7 @@ pub fn left(server: &Server, mark: Option<&Mark>, synced: bool) -> Left {
     let later = since.clamp(FIRST_LOOK, LONG);
     let (snapshot, log) = (snapshot(server, &mark.counted), log(server, &mark.counted));
     if server.log.on {
-        // It is read after a restart, and the snapshot isn't.
+        // A restart loads the AOF, not the snapshot.
         if log == File::Older && (server.log.unwritten || !synced && since < ON_DISK) {
             let again = ON_DISK.saturating_sub(since).max(Duration::from_secs(1));
             return Left::Returning {
@@ -159,7 +161,8 @@ pub fn left(server: &Server, mark: Option<&Mark>, synced: bool) -> Left {
     } else {
         match snapshot {
             File::Younger | File::Idle => {}
-            // Most of these servers never write one, and it would be waited for in vain.
+            // The snapshot is only assumed to exist. Most such servers never write one, so stop
+            // waiting.
             _ if server.snapshot.guessed && since >= LONG => {}
             File::Unknown => return Left::Unknown,
             File::Older => {
@@ -183,7 +186,8 @@ pub fn left(server: &Server, mark: Option<&Mark>, synced: bool) -> Left {
     }
 }
 
-/// The same of a server that doesn't tell: its replicas follow at once, and what it writes is on a disk soon.
+/// Assesses a managed server that reports neither files nor replicas. Assumes that replicas apply
+/// writes at once and that writes reach the disk soon.
 fn hidden(server: &Server, mark: Option<&Mark>) -> Left {
     let Some(mark) = mark else {
         return Left::Unknown;
@@ -199,7 +203,7 @@ fn hidden(server: &Server, mark: Option<&Mark>) -> Left {
     }
 }
 
-/// What is on the server's disk, in words for the proof.
+/// Describes the state of the server's persistence files for the evidence.
 #[must_use]
 pub fn disk(server: &Server, mark: &Mark) -> &'static str {
     if server.hides_copies {
@@ -218,7 +222,7 @@ pub fn disk(server: &Server, mark: &Mark) -> &'static str {
     }
 }
 
-/// Replicas that don't have the erasure, or were there and aren't.
+/// Returns the number of replicas that lack the erasure or have disconnected.
 #[must_use]
 pub fn behind(server: &Server, mark: &Mark) -> usize {
     let known = server.replicas.len().max(mark.replicas);
@@ -228,7 +232,8 @@ pub fn behind(server: &Server, mark: &Mark) -> usize {
 
 fn snapshot(server: &Server, then: &Counted) -> File {
     match compared(server, then) {
-        // Nobody who isn't in memory would be read from it. A server without changes writes no other, either.
+        // A restart would load no key that is not in memory. A server without changes also writes
+        // no new snapshot.
         File::Older | File::Unknown if !server.snapshot.outdated => File::Idle,
         file => file,
     }
@@ -236,7 +241,7 @@ fn snapshot(server: &Server, then: &Counted) -> File {
 
 fn compared(server: &Server, then: &Counted) -> File {
     let now = &server.snapshot;
-    // Where there is a log, memory was read from that, and the snapshot may be from long before.
+    // With an AOF, the dataset was loaded from that file, and the snapshot may be much older.
     let same = !server.log.there && !now.outdated && !now.has_expired;
     if !now.there || same {
         return File::Younger;
@@ -249,7 +254,8 @@ fn compared(server: &Server, then: &Counted) -> File {
                 File::Older
             }
         }
-        // Nobody counts, or began to count anew. What is done after an erasure may have been begun before it.
+        // The counter is missing or was reset. A snapshot that finished after the erasure may have
+        // started before it.
         _ if then.snapshot_running && now.running => File::Older,
         _ if then.snapshot_running => File::Unknown,
         _ if now.done > then.snapshot_done => File::Younger,
@@ -272,7 +278,7 @@ fn log(server: &Server, then: &Counted) -> File {
     }
 }
 
-/// Whether the last file that is done was begun when there had been more than so many `before`.
+/// Returns whether the last completed file was started after the counter had the value `before`.
 fn is_younger(count: u64, before: u64, running: bool, failed: bool) -> bool {
     !failed && count.saturating_sub(u64::from(running)) > before
 }

@@ -1,7 +1,7 @@
-//! Handing on what a server has of a person.
+//! Exports a data subject's Redis keys over a dedicated connection to the primary.
 //!
-//! Owns the way of a value from its key to the writer, by a connection of its own. Never: asks a replica; has more of a value in
-//! memory than a part of it, but for a single element that is larger.
+//! Values are read in chunks. At most one chunk is held in memory, unless a single element is
+//! larger.
 
 use std::collections::HashSet;
 
@@ -21,15 +21,16 @@ use domicile_erasure::plain::{PIECE, in_file, text_or_bytes};
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::Evidence;
 
-/// How records name where they are from.
+/// The collection name of exported records.
 const KEYS: &str = "keys";
 const DOING: &str = "read a key";
 
-/// An export that is under way.
+/// The state of one export.
 struct Export<'e> {
     connection: MultiplexedConnection,
     to: &'e mut dyn ExportWriter,
-    /// Keys that were handed on. A walk brings some twice, and so may several templates.
+    /// The keys exported so far. `SCAN` can return a key twice, and several templates can match the
+    /// same key.
     seen: HashSet<Vec<u8>>,
 }
 
@@ -97,7 +98,8 @@ impl Redis {
 }
 
 impl Export<'_> {
-    /// Hands on a key, if it is there and wasn't handed on before. How many keys that were.
+    /// Exports a key unless it is missing or was already exported. Returns the number of keys
+    /// exported, 0 or 1.
     async fn key(&mut self, key: &[u8]) -> Result<u64, Failure> {
         if self.seen.contains(key) {
             return Ok(0);
@@ -168,7 +170,8 @@ impl Export<'_> {
         piece.map_err(|e| failure(&e, DOING))
     }
 
-    /// In one record, or in several if it is long. Whether there was anything.
+    /// Exports a collection as one record, or as several if it is large. Returns whether it had any
+    /// elements.
     async fn collection(
         &mut self,
         key: &[u8],
@@ -190,7 +193,8 @@ impl Export<'_> {
         Ok(some)
     }
 
-    /// The next elements, and the server's cursor if it has one.
+    /// Reads the next page of elements. Also returns the server's cursor for the types that have
+    /// one.
     async fn elements(
         &mut self,
         key: &[u8],

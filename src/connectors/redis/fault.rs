@@ -1,6 +1,6 @@
-//! What an error of a server means.
+//! Classifies Redis errors.
 //!
-//! Owns the words. Never: passes on an error's text, which may quote a key.
+//! The server's error text is never forwarded, because it may quote a key.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use redis::{ErrorKind, RedisError, ServerErrorKind};
 use domicile_buckets::tls::{BESIDE_URL, tls_failure};
 use domicile_ledger::failure::{Failure, Reason};
 
-/// What an error means.
+/// Converts a Redis error to a failure with the message "failed to `operation`: ...".
 pub fn failure(error: &RedisError, doing: &str) -> Failure {
     use ServerErrorKind as Kind;
     if let Some(failure) = tls_failure(error, BESIDE_URL) {
@@ -75,7 +75,6 @@ pub fn failure(error: &RedisError, doing: &str) -> Failure {
     Failure::new(reason, format!("failed to {doing}: {words}"))
 }
 
-/// Nobody answers.
 pub fn silence(timeout: Duration) -> Failure {
     let seconds = timeout.as_secs_f32();
     Failure::new(

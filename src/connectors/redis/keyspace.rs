@@ -1,8 +1,8 @@
-//! Removing and counting people's keys.
+//! Deletes or counts the keys of a batch of data subjects.
 //!
-//! Owns which commands a batch needs: keys by name, and walks through the keyspace for the others. Every key that a walk
-//! brings is compared here again before it is removed: what is a person's isn't left to how a server reads a glob.
-//! Never: removes a key that nobody in the batch has.
+//! Keys without wildcards are addressed by name, and the others are found with `SCAN`. Every
+//! scanned key is matched again locally before it is deleted, so ownership never depends on how the
+//! server interprets a glob. Only keys of data subjects in the batch are deleted.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -15,35 +15,33 @@ use super::fault::failure;
 use crate::templates::{Index, Pattern};
 use domicile_ledger::failure::{Failure, Reason};
 
-/// Keys that the server looks at per step of a walk. It serves nobody else meanwhile.
+/// The `COUNT` of one `SCAN` call. The server serves no other client during the call.
 const STEP: usize = 1000;
-/// Commands per pipeline, and keys per command.
+/// Maximum number of commands per pipeline, and of keys per command.
 const MANY: usize = 500;
-/// Up to so many patterns, each is looked for by itself: only its keys come over the network. Beyond, one walk per
-/// template brings everybody's keys, and they are sorted here.
+/// Up to this many patterns are scanned individually, which transfers only their keys. Above it,
+/// one scan per template returns the keys of all data subjects, and they are matched locally.
 const FEW: usize = 4;
 
-/// A person's keys.
+/// The key patterns of one data subject.
 pub struct Person {
-    /// Whose, in the batch.
+    /// Position of the data subject in the batch.
     pub place: usize,
-    /// Each with the number of its template.
+    /// Each pattern with the index of its template.
     pub patterns: Vec<(usize, Pattern)>,
 }
 
-/// What is done with keys that were found.
+/// The operation to apply to matching keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Doing {
-    /// They are removed.
     Erasing,
-    /// They are counted.
     Reading,
 }
 
-/// Per person: by template how many keys, or why not.
+/// For each data subject, the number of keys per template or a failure.
 pub type Counts = Vec<Result<Vec<u64>, Failure>>;
 
-/// One walk through the keyspace.
+/// One full scan of the keyspace.
 struct Walk<'p> {
     glob: Vec<u8>,
     index: Index<'p>,
@@ -52,7 +50,7 @@ struct Walk<'p> {
 }
 
 impl Redis {
-    /// Erases or counts the keys of these people.
+    /// Deletes or counts the keys of these data subjects.
     pub(super) async fn go(
         &self,
         connection: &mut MultiplexedConnection,
@@ -61,7 +59,7 @@ impl Redis {
     ) -> Result<Counts, Failure> {
         let mut counts: Counts = vec![Ok(vec![0; self.templates.len()]); people.len()];
         let mut named = Vec::new();
-        // By template: whose, and which.
+        // Wildcard patterns and their owners, by template.
         let mut open: BTreeMap<usize, Vec<(usize, &Pattern)>> = BTreeMap::new();
         for (who, person) in people.iter().enumerate() {
             for (template, pattern) in &person.patterns {
@@ -71,7 +69,7 @@ impl Redis {
                 }
             }
         }
-        // A server reads one question for all keys in a fraction of the time that one for each person takes.
+        // One EXISTS for all keys is much faster than one per data subject.
         if doing == Doing::Erasing || !none_there(connection, &named).await? {
             self.act(connection, &named, doing, &mut counts).await?;
         }
@@ -104,7 +102,7 @@ impl Redis {
         Ok(counts)
     }
 
-    /// Goes through the keyspace once.
+    /// Scans the whole keyspace once and applies the operation to the matching keys.
     async fn walk(
         &self,
         connection: &mut MultiplexedConnection,
@@ -119,7 +117,7 @@ impl Redis {
             for key in keys {
                 for who in walk.index.whose(&key) {
                     let keys = found.entry(who).or_default();
-                    // Two spellings may have the same key.
+                    // Two spellings of an identifier may match the same key.
                     if keys.last() != Some(&key) {
                         keys.push(key.clone());
                     }
@@ -148,7 +146,8 @@ impl Redis {
         }
     }
 
-    /// Removes keys, or counts those that exist.
+    /// Deletes keys or counts the existing ones. Each group holds an owner, a template index and
+    /// the keys.
     async fn act(
         &self,
         connection: &mut MultiplexedConnection,
@@ -162,7 +161,7 @@ impl Redis {
         };
         for some in named.chunks(MANY) {
             let mut pipeline = redis::pipe();
-            // One person's error isn't everybody's.
+            // An error for one data subject must not fail the others.
             pipeline.ignore_errors();
             for (_, _, keys) in some {
                 let command = pipeline.cmd(command);
@@ -192,7 +191,8 @@ impl Redis {
     }
 }
 
-/// Whether the server says that none of these keys exists. What is refused, it may not refuse for each of them.
+/// Returns whether the server confirms that none of these keys exists. A rejected command returns
+/// `false`, because the rejection may apply to only some keys.
 async fn none_there(
     connection: &mut MultiplexedConnection,
     named: &[(usize, usize, Vec<Vec<u8>>)],
@@ -213,7 +213,8 @@ async fn none_there(
     Ok(true)
 }
 
-/// One step of a walk: where the next one begins, or 0, and keys of the glob, some of them twice.
+/// Runs one `SCAN` call. Returns the next cursor, which is 0 at the end, and the matching keys,
+/// possibly with duplicates.
 pub async fn scan(
     connection: &mut MultiplexedConnection,
     glob: &[u8],
@@ -225,7 +226,8 @@ pub async fn scan(
     answer.map_err(|e| failure(&e, "scan the keyspace"))
 }
 
-/// Adds one answer to a person's. What was removed beside a failure won't be there the next time.
+/// Adds one reply to a data subject's counts. A failure is marked as possibly applied if other keys
+/// were deleted, because a retry will not find them.
 fn take(count: &mut Result<Vec<u64>, Failure>, template: usize, answer: Result<u64, Failure>) {
     match (&mut *count, answer) {
         (Ok(by_template), Ok(n)) => {

@@ -1,8 +1,8 @@
-//! Redis and Valkey: keys by name, and keys that are found by walking through the keyspace.
+//! Connector for Redis and Valkey. Addresses keys by name, or finds them by scanning the keyspace.
 //!
-//! Owns what an erasure and a probe answer. A key that is gone from memory may come back from a file or a replica, so a
-//! probe goes by what the server says of its copies ([`copies`]). Never: asks a replica; has a server write a file anew that
-//! does so by itself.
+//! A key that was deleted from memory can reappear from a persistence file or a replica, so a probe
+//! also evaluates the server's `INFO` (see [`remnants`]). The connector only talks to the primary,
+//! and leaves file rewrites to a server that performs them by itself.
 
 mod connection;
 mod copies;
@@ -37,14 +37,14 @@ use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
 
-/// How evidence names the server's process.
+/// The evidence key that holds the server's `run_id`.
 const SERVER: &str = "server";
-/// Between two questions how far replicas are. They say it once a second, or when somebody waits for them.
+/// Replicas report their offset once per second, or on demand during `WAIT`.
 const ASK_REPLICAS: Duration = Duration::from_millis(100);
 
-/// A Redis or Valkey server.
+/// The connector for one Redis or Valkey server.
 pub struct Redis {
-    /// A directory with `url`, and maybe `ca.crt`.
+    /// The directory that holds `url` and optionally `ca.crt`.
     credentials: PathBuf,
     templates: Vec<Template>,
     guard: Guard,
@@ -52,15 +52,12 @@ pub struct Redis {
     limits: Limits,
     eraser: Mutex<Option<Connection>>,
     prober: Mutex<Option<Connection>>,
-    /// When it was asked for a snapshot.
+    /// When `BGSAVE` was last requested.
     snapshot_asked: Mutex<Option<Instant>>,
 }
 
 impl Redis {
-    /// A connector that hasn't connected yet.
-    ///
-    /// # Errors
-    /// If a key isn't understood.
+    /// Creates the connector without connecting. Fails if a key template is invalid.
     pub fn new(
         target: &Target,
         keys: &[String],
@@ -83,7 +80,8 @@ impl Redis {
         })
     }
 
-    /// Sorts out who lacks an identifier, or has one that can't be used.
+    /// Expands the templates for the data subjects with usable identifiers. Also returns one
+    /// optional failure per input subject.
     fn people(&self, subjects: &[Subject<'_>]) -> (Vec<Person>, Vec<Option<Failure>>) {
         let mut people = Vec::with_capacity(subjects.len());
         let mut failures = Vec::with_capacity(subjects.len());
@@ -104,7 +102,7 @@ impl Redis {
         let mut slot = self.eraser.lock().await;
         let (mut connection, _) = self.server(&mut slot).await?;
         let erased = self.erase_keys(&mut connection, &people).await;
-        // Some keys may be gone, whatever failed then.
+        // Some keys may have been deleted before the failure.
         let (counts, server, followers) = erased.map_err(|failure| {
             if people.is_empty() {
                 failure
@@ -118,7 +116,8 @@ impl Redis {
         Ok(in_order(failures, evidence))
     }
 
-    /// Removes the keys. Also says what the server was afterwards, and how many replicas have followed.
+    /// Deletes the keys. Also returns the server's info after the erasure and the number of
+    /// replicas that have applied it.
     async fn erase_keys(
         &self,
         connection: &mut Connection,
@@ -137,7 +136,8 @@ impl Redis {
         Ok((counts, server, followers))
     }
 
-    /// Waits until the replicas have all that `server` had written, and says how many do.
+    /// Waits until the replicas reach the replication offset in `server`. Returns how many did
+    /// before the timeout.
     async fn await_replicas(
         &self,
         connection: &mut Connection,
@@ -148,8 +148,9 @@ impl Redis {
         let limit = self.limits.standbys.min(self.limits.answer / 2);
         let mut followers = server.followers(server.written);
         if followers < all {
-            // It has them answer at once, but only where this connection wrote something. Its own answer is of no use: for
-            // what another connection erased, it says that they all have it.
+            // WAIT makes the replicas report their offsets at once, but only if this connection has
+            // written something. Its result is ignored, because it counts every replica as caught
+            // up if another connection deleted the keys.
             let mut wait = redis::cmd("WAIT");
             wait.arg(all)
                 .arg(u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).max(1));
@@ -213,7 +214,8 @@ impl Redis {
         Ok(seen)
     }
 
-    /// What is said of somebody who isn't in memory, and whether a snapshot is overdue that would have done with them.
+    /// Returns the probe result for a data subject without keys in memory, and whether the snapshot
+    /// that would remove the keys from disk is overdue.
     fn absent(
         &self,
         server: &Server,
@@ -227,8 +229,9 @@ impl Redis {
         };
         let process = erased.and_then(|e| e.0.get(SERVER)?.as_str());
         if process.is_some_and(|run_id| run_id != server.run_id) {
-            // It may have read an older snapshot, or be a replica that was promoted without the last commands: what is
-            // absent here now may come back from where it was erased.
+            // The server may have loaded an older snapshot, or be a replica that was promoted
+            // without the latest commands. Keys that are missing here may still reappear from the
+            // server on which they were erased.
             return again("the Redis server has restarted or failed over since the erasure");
         }
         let mark = erased.and_then(Mark::read);
@@ -262,8 +265,9 @@ impl Redis {
         Ok((Presence::Absent { evidence, bounded }, false))
     }
 
-    /// Has the server write a snapshot, since it hasn't for long: once in a while, as that copies the whole process, and only
-    /// for a user whose rights somebody chose. Whether it does shows in the next look.
+    /// Requests an overdue snapshot with `BGSAVE`. Requests are rate limited because they fork the
+    /// server, and are sent only as a dedicated ACL user. The next probe shows whether the snapshot
+    /// was written.
     async fn ask_for_snapshot(&self, connection: &mut Connection) {
         let mut asked = self.snapshot_asked.lock().await;
         if connection.chosen_user && asked.is_none_or(|asked| asked.elapsed() >= copies::LONG) {

@@ -1,7 +1,7 @@
-//! What is wrong with a target before anybody is erased from it.
+//! Checks a Redis target's configuration: the user's ACL permissions, and the server's persistence
+//! and replication.
 //!
-//! Owns what is looked at: the rights of the URL's user, and how the server keeps its copies. Never: touches a key that is
-//! there.
+//! The checks never touch an existing key.
 
 use redis::{ErrorKind, RedisResult, ServerErrorKind, Value};
 
@@ -14,7 +14,8 @@ use domicile_erasure::connector::ASSUMED_DAYS;
 use domicile_ledger::failure::Failure;
 use domicile_ledger::model::{Finding, Weight};
 
-/// What reads values of every type, for those who ask for their data; and what each takes behind a key.
+/// The commands that access requests need to read each value type, with the arguments that follow
+/// the key.
 const READING: [(&str, &[&str]); 7] = [
     ("TYPE", &[]),
     ("GETRANGE", &["0", "0"]),
@@ -26,7 +27,7 @@ const READING: [(&str, &[&str]); 7] = [
 ];
 
 impl Redis {
-    /// Looks at the server, by a connection of its own: a long walk holds up the others.
+    /// Runs all checks on a dedicated connection, because a long scan blocks the shared ones.
     pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, Failure> {
         let mut connection = self.connect().await?;
         let server = connection.about().await;
@@ -42,7 +43,7 @@ impl Redis {
         Ok(findings)
     }
 
-    /// Tries each command on keys that nobody has.
+    /// Tries each command that an erasure needs, on keys with a random identifier.
     async fn look_at_rights(
         &self,
         connection: &mut Connection,
@@ -97,7 +98,7 @@ impl Redis {
         Ok(findings)
     }
 
-    /// Tries what only an access request needs, on a key that nobody has.
+    /// Tries the commands that only access requests need, on a key with a random identifier.
     async fn look_at_reading(
         &self,
         connection: &mut Connection,
@@ -131,7 +132,8 @@ impl Redis {
     }
 }
 
-/// What the server's way of keeping copies means for those who are erased. `said`: the target says how long copies live.
+/// Reports persistence and replication states that retain erased keys. `has_residue_days` is
+/// whether the target sets `residueDays`.
 fn look_at_copies(server: &Server, said: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     let (snapshot, log) = (&server.snapshot, &server.log);

@@ -1,81 +1,75 @@
-//! What a server says of itself, in the text that INFO answers with.
+//! Parses the output of Redis's `INFO`: the server's role, persistence files and replicas.
 //!
-//! Owns whether it may be asked at all, and which copies of its data it tells of: files on its disk, replicas. Pure.
-//! Never: takes what a server doesn't say for "none".
+//! A missing field is never taken to mean that a file or replica does not exist.
 
 use jiff::Timestamp;
 
 use domicile_ledger::failure::{Failure, Reason};
 
-/// A primary.
+/// The state of a Redis primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// Names the process: another one may have begun with older data.
+    /// Identifies the server process. Another process may have started with older data.
     pub run_id: String,
-    /// Its own time.
+    /// The server's clock.
     pub at: Timestamp,
-    /// How many bytes of commands it has written for replicas.
+    /// The replication offset, in bytes.
     pub written: u64,
-    /// How far each replica that is connected is; none: it doesn't say, or is only being filled.
+    /// The offset of each connected replica. `None` if it is not reported or the replica is still
+    /// in its initial sync.
     pub replicas: Vec<Option<u64>>,
-    /// It has written for replicas within the last hour or so, and none is connected.
+    /// Whether a replica was connected within about the last hour, and none is now.
     pub replica_away: bool,
-    /// The snapshot on its disk.
     pub snapshot: Snapshot,
-    /// The append-only file.
     pub log: Log,
-    /// What answers stands before servers of which it doesn't tell, as hosted ones do: it speaks of no replicas and files, and there
-    /// are some.
+    /// Whether the endpoint is a managed service that has replicas and persistence files but does
+    /// not report them.
     pub hides_copies: bool,
 }
 
-/// The snapshot on a server's disk: the file of RDB.
+/// The state of the RDB snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// There may be one with somebody in it.
+    /// Whether a snapshot with keys may exist.
     pub there: bool,
-    /// Nobody says so: it wrote none since it was started, and doesn't tell whether there was one. Versions before 7.0 never
-    /// do, and others don't where they have an append-only file.
+    /// Whether the snapshot is only assumed to exist: the server has written none since it started
+    /// and does not report whether it found one. This is the case before Redis 7.0, and with an
+    /// append-only file.
     pub guessed: bool,
-    /// One is being written.
     pub running: bool,
-    /// The last one came to nothing.
     pub failed: bool,
-    /// When the last one was done.
+    /// Unix time, in seconds, at which the last snapshot finished.
     pub done: i64,
-    /// How many were begun. Before version 7.0 nobody counts.
+    /// Number of snapshots started. Not reported before Redis 7.0.
     pub begun: Option<u64>,
-    /// The last one may have keys that were removed since, and that a restart would bring back.
+    /// Whether the snapshot may hold keys that were removed since, and that a restart would
+    /// restore.
     pub outdated: bool,
-    /// It may have keys that have expired since. They are in the file, and a restart leaves them out.
+    /// Whether the snapshot may hold keys that have expired since. A restart does not load them.
     pub has_expired: bool,
 }
 
-/// The append-only file.
+/// The state of the append-only file (AOF).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Log {
-    /// It is written, and read after a restart.
+    /// Whether the AOF is written, and loaded after a restart.
     pub on: bool,
-    /// There is one, though it may have been switched off since.
+    /// Whether the file exists, even if the AOF has since been disabled.
     pub there: bool,
-    /// It is being written anew.
     pub running: bool,
-    /// To write it anew came to nothing the last time.
     pub failed: bool,
-    /// To write into it did.
     pub unwritten: bool,
-    /// How often it was begun anew. Before version 7.0 nobody counts.
+    /// Number of rewrites started. Not reported before Redis 7.0.
     pub begun: Option<u64>,
 }
 
-/// A save this soon after the start is the start itself, which counts as one.
+/// Redis initializes the last save time at startup, so a save time this close to the start is not a
+/// real snapshot.
 const START: i64 = 2;
 
 impl Server {
-    /// Understands an answer to INFO that came at `now`.
-    ///
-    /// # Errors
-    /// If it is no primary that may be asked.
+    /// Parses an `INFO` reply that was received at `now`. Fails if the server is a replica, runs in
+    /// cluster mode, or does not report its role.
     pub fn understand(info: &str, now: Timestamp) -> Result<Self, Failure> {
         let field = |name: &str| {
             info.lines()
@@ -115,13 +109,14 @@ impl Server {
         let up = number("uptime_in_seconds").and_then(|s| i64::try_from(s).ok());
         let started = at.as_second() - up.unwrap_or(0);
         let written = running || begun.is_some_and(|n| n > 0) || done > started + START;
-        // How many keys it read from one when it was started.
+        // The number of keys that the server read from a snapshot at startup.
         let read = ["rdb_last_load_keys_loaded", "rdb_last_load_keys_expired"].map(number);
         let on = !is("aof_enabled", "0");
         let rewritten = !is("aof_last_rewrite_time_sec", "-1");
-        // With an append-only file it reads that, and says nothing of a snapshot that an earlier process may have left.
+        // With an AOF, the server loads that file and reports nothing about a snapshot that an
+        // earlier process may have left.
         let logs = on || rewritten;
-        // Redis Software and Redis Cloud have a build whose name is nothing but noughts, and fewer fields.
+        // Redis Software and Redis Cloud report an all-zero build ID and fewer fields.
         let build = field("redis_build_id").unwrap_or_default();
         let hosted = build.len() > 1 && build.bytes().all(|b| b == b'0');
         let untold = read == [None, None] || logs && read == [Some(0), Some(0)];
@@ -132,14 +127,15 @@ impl Server {
             replica_away: replicas.is_empty() && is("repl_backlog_active", "1"),
             replicas,
             snapshot: Snapshot {
-                // If it has neither written nor read one, what lies on its disk has nobody in it.
+                // If the server has neither written nor loaded a snapshot, any file on its disk
+                // holds no keys.
                 there: written || logs || read != [Some(0), Some(0)],
                 guessed: !written && untold,
                 running,
                 failed: !is("rdb_last_bgsave_status", "ok"),
                 done,
                 begun,
-                // Keys that were evicted don't count as changes.
+                // Evicted keys do not count as changes.
                 outdated: !is("rdb_changes_since_last_save", "0") || !is("evicted_keys", "0"),
                 has_expired: !is("expired_keys", "0") || !is("rdb_last_load_keys_expired", "0"),
             },
@@ -155,7 +151,7 @@ impl Server {
         })
     }
 
-    /// How many replicas have everything that was written up to there.
+    /// Returns the number of replicas that have reached `offset`.
     #[must_use]
     pub fn followers(&self, written: u64) -> usize {
         let have = |at: &&Option<u64>| at.is_some_and(|at| at >= written);
@@ -163,7 +159,9 @@ impl Server {
     }
 }
 
-/// How far a replica is, if the line is about one: `slave0:ip=…,port=…,state=online,offset=12,lag=0`.
+/// Parses a replica line, such as
+/// `slave0:ip=…,port=…,state=online,offset=12,lag=0`. Returns `None` for other lines, and `Some(None)`
+/// if the replica is not online or has no offset.
 fn replica(line: &str) -> Option<Option<u64>> {
     let (name, of) = line.split_once(':')?;
     let number = name.strip_prefix("slave")?;

@@ -1,36 +1,31 @@
-//! What a key holds, in parts that fit into memory.
+//! Reads Redis collections page by page and converts the pages to JSON.
 //!
-//! Owns which command reads the next part of a value of each type, and how a part looks in a record. Pure.
-//! Never: reads a whole collection with one command.
+//! No command reads a whole collection at once, which bounds memory use.
 
 use redis::Cmd;
 use serde_json::{Value, json};
 
 use domicile_erasure::plain::{PIECE, named, of_json, text_or_bytes};
 
-/// Elements that are asked for at first, and at most.
+/// Page sizes are numbers of elements.
 const FIRST: usize = 10;
 const MOST: usize = 1000;
 
-/// Types of collections.
+/// The Redis types that hold several elements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Collection {
-    /// Fields with values.
     Hash,
-    /// Values in an order.
     List,
-    /// Members.
     Set,
-    /// Members with scores.
     SortedSet,
-    /// Entries, each with fields.
     Stream,
 }
 
-/// A value, or what belongs together: a field and its value, a member and its score, an entry's name and its fields.
+/// The strings of one element: a value, a field and its value, a member and its score, or a stream
+/// entry's ID and fields.
 pub type Element = Vec<Vec<u8>>;
 
-/// Where the next part of a collection begins.
+/// The start and size of the next page of a collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NextPart {
     at: String,
@@ -47,7 +42,7 @@ impl Default for NextPart {
 }
 
 impl Collection {
-    /// By what TYPE answers.
+    /// Parses the reply to `TYPE`.
     #[must_use]
     pub fn of(name: &str) -> Option<Self> {
         Some(match name {
@@ -60,7 +55,7 @@ impl Collection {
         })
     }
 
-    /// What reads the next part.
+    /// Returns the command that reads the page at `position`.
     #[must_use]
     pub fn read(self, key: &[u8], from: &NextPart) -> Cmd {
         let mut command = redis::cmd(match self {
@@ -82,7 +77,7 @@ impl Collection {
         command
     }
 
-    /// How many strings of an answer make an element.
+    /// Returns how many strings of a reply form one element.
     #[must_use]
     pub fn width(self) -> usize {
         match self {
@@ -91,7 +86,8 @@ impl Collection {
         }
     }
 
-    /// Where the part after these elements begins; none: there is none. `cursor` is the server's, where it has one.
+    /// Returns the position of the page after `elements`, or `None` at the end. `cursor` is the
+    /// server's cursor for the types that have one.
     #[must_use]
     pub fn next(
         self,
@@ -109,7 +105,7 @@ impl Collection {
             }
             (_, None) => (from.at.parse::<usize>().ok()? + elements.len()).to_string(),
         };
-        // As many as make a piece, if they are like these.
+        // Size the next page to fill one chunk, assuming elements of similar size.
         let count = from.count * PIECE / size(elements).max(1);
         Some(NextPart {
             at,
@@ -117,7 +113,7 @@ impl Collection {
         })
     }
 
-    /// A part as a record has it.
+    /// Converts a page to the JSON value of an export record.
     #[must_use]
     pub fn value(self, elements: &[Element]) -> Value {
         let at = |element: &Element, n: usize| element.get(n).cloned().unwrap_or_default();
@@ -143,7 +139,7 @@ impl Collection {
     }
 }
 
-/// The bytes of these elements.
+/// Returns the total size of the elements in bytes.
 #[must_use]
 pub fn size(elements: &[Element]) -> usize {
     elements.iter().flatten().map(Vec::len).sum()
@@ -157,7 +153,7 @@ fn fields(of: &[Vec<u8>]) -> Value {
     named(&pairs.collect::<Vec<_>>())
 }
 
-/// The first name that an entry behind this one can have.
+/// Returns the smallest stream ID that is greater than `entry_id`.
 fn after(entry: &str) -> Option<String> {
     let (time, number) = entry.split_once('-')?;
     let (time, number): (u64, u64) = (time.parse().ok()?, number.parse().ok()?);

@@ -1,6 +1,6 @@
-//! Connecting to the bucket, by the credentials of now.
+//! Opens the target's bucket with the current credentials.
 //!
-//! Owns when a client with its connections is used again: as long as the authorities are the same.
+//! The HTTP client and its connections are reused until the CA bundle changes.
 
 use std::path::Path;
 
@@ -13,10 +13,10 @@ use domicile_ledger::failure::Failure;
 use domicile_ledger::workflow_file::ObjectStore;
 use tokio::sync::Mutex;
 
-/// A client, and the authorities that it was made with.
+/// An HTTP client and the CA bundle with which it was built.
 pub type Kept = Mutex<Option<(Option<Vec<u8>>, Http)>>;
 
-/// Reads the credentials. `kept` is the client of the last time.
+/// Reads the credentials and returns a bucket client for one batch.
 pub async fn open(
     place: &ObjectStore,
     credentials: &Path,

@@ -1,7 +1,7 @@
-//! Whether people's objects were copied to other buckets, by rules that may be there no more.
+//! Determines whether a data subject's object versions were replicated to other buckets.
 //!
-//! Owns how many versions are asked about. What a rule has copied stays when the rule goes, and only the versions themselves tell
-//! of it: so they are asked before they are deleted.
+//! Replicas outlive the replication rule that created them, and only the status of each version
+//! reveals them. The status is therefore read before the version is deleted.
 
 use std::collections::BTreeMap;
 
@@ -14,20 +14,19 @@ use domicile_buckets::Store;
 use domicile_ledger::failure::Failure;
 use domicile_ledger::model::Evidence;
 
-/// Versions of one person that are asked about at a time: each takes a question.
+/// Maximum number of versions per data subject whose status is read in one call. Each takes one
+/// request.
 const MOST: usize = 100;
-/// How evidence says it.
 const COPIED: &str = "copiedToOthers";
 
-/// What is known of a person's copies, the worst last.
+/// Whether a data subject's objects were replicated, ordered from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Copied {
-    /// There are none.
     #[default]
     No,
-    /// Nobody says so.
+    /// The status of some versions was not read.
     Untold,
-    /// There are some, or were.
+    /// Replicas exist or have existed.
     Yes,
 }
 
@@ -42,7 +41,7 @@ impl From<Option<bool>> for Copied {
 }
 
 impl Copied {
-    /// As evidence has it.
+    /// Returns the key and value to store in the evidence.
     pub fn evidence(self) -> (String, Value) {
         let said = match self {
             Self::No => json!(false),
@@ -54,13 +53,14 @@ impl Copied {
         (COPIED.to_owned(), said)
     }
 
-    /// What an erasure said. An earlier release said nothing.
+    /// Reads the status from an erasure's evidence. Evidence from an earlier release yields
+    /// `Unknown`.
     pub fn read(erased: Option<&Evidence>) -> Self {
         erased.and_then(|e| e.0.get(COPIED)?.as_bool()).into()
     }
 }
 
-/// Notes for each person whether any of these versions was copied.
+/// Reads the replication status of these versions and records the worst one for each data subject.
 pub async fn note(store: &Store, found: &[Found], answers: &mut Answers) -> Result<(), Failure> {
     let mut asked: BTreeMap<usize, usize> = BTreeMap::new();
     let mut worse = |who: usize, copied: Copied| {
@@ -101,7 +101,7 @@ mod tests {
     use domicile_buckets::{Entry, Version};
     use domicile_ledger::workflow_file::ObjectStore;
 
-    /// A bucket with versions, whose objects say of themselves what their names say.
+    /// Starts a mock versioned bucket in which an object's name determines its replication status.
     async fn bucket() -> Store {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());

@@ -1,7 +1,8 @@
-//! What is said of somebody who was erased.
+//! Computes the probe result for an erased data subject, including the time until which bytes may
+//! remain.
 //!
-//! Owns when bytes have left: a store tells of its locks and of copies in other buckets, and none but Amazon's is known to keep
-//! nothing else of what was deleted. Pure.
+//! An object store reports its locks and its replication to other buckets. Only Amazon S3 is known
+//! to retain nothing else of a deleted object.
 
 use std::time::Duration;
 
@@ -15,29 +16,28 @@ use domicile_erasure::connector::{Presence, Residue, residue_or_assumed};
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::Evidence;
 
-/// A lock that ends sooner is waited for. Then the person is erased, and nobody has to see to it.
+/// A retention period that ends within this many days is waited out, so that the erasure completes
+/// without intervention.
 pub const PATIENCE_DAYS: u32 = 14;
-/// How often it is looked whether it still holds.
+/// Maximum delay between two probes of a locked object.
 const DAY: Duration = Duration::from_secs(86_400);
-/// Stores follow their lifecycle rules once a day, and take their time.
+/// Object stores apply lifecycle rules once a day, and not immediately.
 const LIFECYCLE_DAYS: u32 = 2;
 
-/// What is known of a store.
+/// The bucket's properties at the time of a probe.
 pub struct Known {
-    /// When it was read.
     pub at: Timestamp,
-    /// It is Amazon's.
     pub amazon: bool,
-    /// Copies in other buckets.
     pub replicas: Replicas,
-    /// After how many days it removes old versions by itself.
+    /// Days after which a lifecycle rule deletes noncurrent versions.
     pub removes_old: Option<u32>,
-    /// What the target says of copies.
+    /// The target's `residueDays`.
     pub residue: Option<Residue>,
 }
 
 impl Known {
-    /// What is said of somebody of whom only `locked` is left. `copied`: what their versions said before they went.
+    /// Returns the probe result for a data subject of whom only `locked` remains. `status` is the
+    /// replication status that the erasure recorded.
     pub fn ending(&self, locked: Locked, copied: Copied) -> Result<Presence, Failure> {
         let mut said = Map::new();
         said.insert("readAt".into(), json!(self.at));
@@ -73,7 +73,8 @@ impl Known {
         let removed = self
             .removes_old
             .map(|days| after(LIFECYCLE_DAYS, until.max(after(days, self.at))));
-        // Who says how long copies live sees to it that they don't live longer.
+        // A target that sets residueDays takes responsibility for removing the data within that
+        // period.
         let stated = self.residue.and(residue).filter(|stated| *stated >= until);
         if let Some(removed) = removed.or(stated) {
             let evidence = Evidence(said);

@@ -1,7 +1,7 @@
-//! Deleting people's objects.
+//! Deletes the object versions and incomplete multipart uploads of a batch of data subjects.
 //!
-//! Owns the order: an object's delete marker goes last, or older versions would show again; and what is locked gets one, so
-//! that only who asks for old versions finds it.
+//! An object's current delete marker is deleted last, because older versions would otherwise become
+//! visible again. A locked object gets a delete marker, so that it can only be read by version ID.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
@@ -12,23 +12,22 @@ use super::walking::{Found, Person, Walk, fail};
 use domicile_buckets::{Store, Version, is_busy, is_gone};
 use domicile_ledger::failure::{Failure, Reason};
 
-/// What was done of one person.
+/// The result of erasing one data subject.
 #[derive(Clone, Debug)]
 pub struct Erased {
-    /// How many versions and delete markers, by name.
+    /// Number of deleted versions and delete markers, per template.
     pub versions: Vec<u64>,
-    /// How many unfinished uploads.
+    /// Number of aborted multipart uploads.
     pub uploads: u64,
-    /// How many versions stay until their locks end.
+    /// Number of versions that remain until their retention period ends.
     pub locked: u64,
-    /// Whether there are copies in other buckets.
     pub copied: Copied,
 }
 
-/// One answer per person.
+/// One result per data subject.
 pub type Answers = Vec<Result<Erased, Failure>>;
 
-/// Erases everything at the places of these people, of which there are `names` kinds.
+/// Deletes everything at the locations of these data subjects.
 pub async fn erase(
     store: &Store,
     people: &[Person],
@@ -44,7 +43,7 @@ pub async fn erase(
     let mut answers = vec![Ok(nothing); people.len()];
     let mut walk = Walk::new(people, whole);
     let mut markers: Vec<Found> = Vec::new();
-    // Objects that keep a version, and so their markers.
+    // Objects that retain a version, and therefore also their delete marker.
     let mut kept: HashSet<String> = HashSet::new();
     while let Some(found) = walk.step(store, &mut answers).await? {
         let (latest, versions): (Vec<_>, Vec<_>) = found
@@ -98,8 +97,8 @@ fn object(found: &Found) -> &str {
     &found.entry.version.object
 }
 
-/// Deletes what was found. Objects of which something stays are added to `kept`; those that are locked for the first time are
-/// returned.
+/// Deletes these versions. Adds objects that retain a version to `retained`, and returns the locked
+/// ones that were not in it yet.
 async fn remove(
     store: &Store,
     found: &[Found],

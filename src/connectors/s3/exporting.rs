@@ -1,7 +1,8 @@
-//! Handing on what a person's objects hold.
+//! Exports the contents of a data subject's objects.
 //!
-//! Owns what the files are called: an object's current version as the store calls it, older ones by their age. Delete markers
-//! hold nothing, and parts of unfinished uploads can't be read. Never: has more of an object in memory than came last.
+//! The current version of an object keeps its key as the file name, and older versions are numbered
+//! from newest to oldest. Delete markers have no content, and the parts of incomplete uploads
+//! cannot be read. Contents are streamed one chunk at a time.
 
 use super::names::OwnObjects;
 use domicile_buckets::http::Stream;
@@ -9,15 +10,14 @@ use domicile_buckets::{Entry, Method, Question, Store, Version};
 use domicile_erasure::export::ExportWriter;
 use domicile_ledger::failure::Failure;
 
-/// How much was handed on.
 pub struct Exported {
-    /// How many versions, by name.
+    /// Number of exported versions per template.
     pub versions: Vec<u64>,
-    /// What they hold.
+    /// Total size of the exported versions.
     pub bytes: u64,
 }
 
-/// Reads everything at a person's places, of which there are `names` kinds.
+/// Exports every object version at the data subject's locations.
 pub async fn export(
     store: &Store,
     places: &[OwnObjects],
@@ -40,7 +40,7 @@ pub async fn export(
                     continue;
                 }
                 let name = names.of(entry);
-                // Somebody may have deleted it since it was listed.
+                // The version may have been deleted since it was listed.
                 let Some(mut content) = content(store, &entry.version).await? else {
                     continue;
                 };
@@ -62,7 +62,7 @@ pub async fn export(
     Ok(exported)
 }
 
-/// What a version holds; none: it isn't there any more.
+/// Opens the content of a version. Returns `None` if the version no longer exists.
 async fn content(store: &Store, version: &Version) -> Result<Option<Stream>, Failure> {
     let id = version.id.as_deref();
     let query: Vec<(&str, &str)> = id.map(|id| ("versionId", id)).into_iter().collect();
@@ -79,7 +79,8 @@ async fn content(store: &Store, version: &Version) -> Result<Option<Stream>, Fai
     }
 }
 
-/// Names files. A store lists the versions of an object one after the other, the latest first.
+/// Assigns file names. Relies on the object store listing each object's versions consecutively,
+/// newest first.
 #[derive(Default)]
 struct Names {
     object: String,
@@ -99,7 +100,7 @@ impl Names {
             return object.clone();
         }
         self.older += 1;
-        // A file's ending says which program opens it.
+        // Keep the extension last, because it determines which application opens the file.
         let folder = object.rfind('/').map_or(0, |at| at + 1);
         let ending = object.rfind('.').filter(|dot| *dot > folder);
         let (stem, ending) = object.split_at(ending.unwrap_or(object.len()));
@@ -130,7 +131,7 @@ mod tests {
             let older = format!("a/b.c/photo (older version {n}).png");
             assert_eq!(name("a/b.c/photo.png", false), older);
         }
-        // Deleted since, so that it has no current one.
+        // A deleted object has no current version.
         assert_eq!(
             name("a/b.c/.notes", false),
             "a/b.c/.notes (older version 1)"

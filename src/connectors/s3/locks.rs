@@ -1,6 +1,4 @@
-//! Locks on versions.
-//!
-//! Owns how they are asked for. Never: goes round one.
+//! Reads the S3 Object Lock status of object versions. The connector never bypasses a lock.
 
 use futures::future::join_all;
 use jiff::Timestamp;
@@ -9,24 +7,23 @@ use super::walking::AT_ONCE;
 use domicile_buckets::{Element, Fault, Method, Question, Store, Version};
 use domicile_ledger::failure::{Failure, Reason};
 
-/// What keeps a version from being deleted.
+/// The Object Lock status of a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lock {
-    /// Nothing.
     Free,
-    /// It ends by itself.
+    /// A retention period that ends at this time.
     Until(Timestamp),
-    /// Somebody has to end it: a legal hold.
+    /// A legal hold, which must be removed explicitly.
     Held,
 }
 
-/// Whose version is held.
+/// Returns the failure for a data subject with a version under legal hold.
 pub fn held() -> Failure {
     let words = "the data subject's objects are under an Object Lock legal hold and cannot be erased until the hold is removed";
     Failure::new(Reason::Refused, words)
 }
 
-/// The lock of each version.
+/// Returns the lock status of each version, in order.
 pub async fn locks(store: &Store, versions: &[&Version]) -> Result<Vec<Lock>, Failure> {
     let mut locks = Vec::with_capacity(versions.len());
     for some in versions.chunks(AT_ONCE) {
@@ -65,7 +62,7 @@ async fn setting(
         doing,
     };
     match store.ask(question).await {
-        // There is none, which each store calls otherwise.
+        // The version has no such setting. The error code for this differs between object stores.
         Err(fault) if fault.failure.reason == Reason::Refused && fault.code != "AccessDenied" => {
             Ok(Element::default())
         }

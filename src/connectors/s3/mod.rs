@@ -1,6 +1,8 @@
-//! S3-compatible object stores: every version of a person's objects, and what was uploaded of them.
+//! Connector for S3-compatible object stores. Covers every version and incomplete upload of a data
+//! subject's objects.
 //!
-//! Owns what an erasure and a probe answer. Only what a list has shown as the person's is deleted. Never: goes round a lock.
+//! Only objects that a listing has shown to belong to the data subject are deleted. The connector
+//! never bypasses Object Lock.
 
 mod connection;
 mod copies;
@@ -39,10 +41,10 @@ use domicile_ledger::failure::Failure;
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::{ObjectStore, Target};
 
-/// A bucket of an object store.
+/// The connector for one bucket.
 pub struct S3 {
     place: ObjectStore,
-    /// A directory with `access-key-id` and `secret-access-key`, and maybe `ca.crt`.
+    /// The directory that holds `access-key-id`, `secret-access-key` and optionally `ca.crt`.
     credentials: PathBuf,
     names: Vec<Name>,
     residue: Option<Residue>,
@@ -52,10 +54,7 @@ pub struct S3 {
 }
 
 impl S3 {
-    /// A connector that hasn't connected yet.
-    ///
-    /// # Errors
-    /// If a prefix or name isn't understood.
+    /// Creates the connector without connecting. Fails if a prefix or object template is invalid.
     pub fn new(
         target: &Target,
         place: &ObjectStore,
@@ -79,7 +78,8 @@ impl S3 {
         open(&self.place, &self.credentials, kept, &self.limits).await
     }
 
-    /// Sorts out who lacks an identifier, or has one that can't be used.
+    /// Expands the templates for the data subjects with usable identifiers. Also returns one
+    /// optional failure per input subject.
     fn people(&self, subjects: &[Subject<'_>]) -> (Vec<Person>, Vec<Option<Failure>>) {
         let mut people = Vec::with_capacity(subjects.len());
         let mut failures = Vec::with_capacity(subjects.len());
@@ -101,13 +101,14 @@ impl S3 {
             return Ok(in_order(failures, []));
         }
         let store = self.store(&self.eraser).await?;
-        // Some objects may be gone, whatever failed then.
+        // Some objects may have been deleted before the failure.
         let erased = erase(&store, &people, self.names.len(), self.limits.whole).await;
         let erased = erased.map_err(Failure::perhaps_done)?;
         let answers = erased.into_iter().map(|erased| {
             let erased = erased?;
             let mut evidence = self.evidence(&erased);
-            // Of no other store is it known that nothing else is left.
+            // Only Amazon S3 is known to retain nothing else, so the replication status matters
+            // only there.
             if store.amazon {
                 evidence.0.extend([erased.copied.evidence()]);
             }

@@ -1,8 +1,8 @@
-//! Which objects are a person's.
+//! Parses S3 prefix and object key templates, such as `uploads/{customerId}/`, and expands them for
+//! one data subject.
 //!
-//! Owns prefixes and names with placeholders (`uploads/{customerId}/`), what becomes of them with a person's identifiers,
-//! and which identifiers could reach another person's objects. Nothing but a placeholder is special in them. Pure.
-//! Never: shows a name.
+//! Only placeholders are special in these templates. An identifier that could match another data
+//! subject's objects is rejected. Errors and `Debug` output never contain an expanded key.
 
 use std::collections::BTreeSet;
 
@@ -13,33 +13,28 @@ use domicile_buckets::ObjectPath;
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::Identifiers;
 
-/// A prefix or a whole name, as the workflow has it.
+/// A template for a key prefix or a complete object key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Name {
-    /// As it is written.
+    /// The template as written in the workflow.
     pub text: String,
-    /// What is before the first placeholder.
+    /// The literal text before the first placeholder.
     pub head: String,
-    /// Each placeholder's identifier, and the text behind it.
+    /// Each placeholder's identifier name and the literal text that follows it.
     parts: Vec<(String, String)>,
-    /// It is a prefix: whatever begins so.
+    /// Whether the template matches every key that starts with it.
     pub below: bool,
 }
 
-/// A person's objects of one name.
+/// The objects that one template matches for one data subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnObjects {
-    /// Number of the name.
     pub name: usize,
-    /// Where they are.
     pub at: ObjectPath,
 }
 
 impl Name {
-    /// Understands one.
-    ///
-    /// # Errors
-    /// If it has no placeholder, or something that the API's rules refuse.
+    /// Parses a template. Fails if it has no placeholder or violates the CRD's validation rules.
     pub fn parse(text: &str, below: bool) -> anyhow::Result<Self> {
         let mut pieces = text.split('{');
         let head = pieces.next().unwrap_or_default().to_owned();
@@ -74,7 +69,7 @@ impl Name {
         })
     }
 
-    /// The name with these values.
+    /// Substitutes a value for each placeholder.
     fn with<'v>(&self, value: impl Fn(&str) -> &'v str) -> String {
         let parts = self
             .parts
@@ -83,21 +78,22 @@ impl Name {
         std::iter::once(self.head.as_str()).chain(parts).collect()
     }
 
-    /// What a prefix may be of others, in words.
+    /// Returns a warning if this prefix may also match other data subjects' objects.
     #[must_use]
     pub fn takes_along(&self) -> Option<String> {
         let (identifier, after) = self.parts.last().filter(|_| self.below)?;
         goes_on("prefix", &self.text, identifier, after)
     }
 
-    /// Of somebody with this identifier.
+    /// Returns the key or prefix in which every placeholder is `identifier`.
     #[must_use]
     pub fn example(&self, identifier: &str) -> String {
         self.with(|_| identifier)
     }
 
-    /// Whom a path would be taken for that has this name's form: an identifier ends where the text behind it begins. `below`:
-    /// the path goes on, and so may the last identifier of a whole name.
+    /// Extracts the identifiers from a path that has this template's form. Each identifier ends
+    /// where the following literal begins. If `is_prefix` is set, the path continues, so the last
+    /// identifier of an object template is incomplete and is omitted.
     fn read<'p>(&self, path: &'p str, below: bool) -> Option<Vec<&'p str>> {
         let mut rest = path.strip_prefix(self.head.as_str())?;
         let mut values = Vec::with_capacity(self.parts.len());
@@ -118,10 +114,8 @@ impl Name {
     }
 }
 
-/// A person's objects.
-///
-/// # Errors
-/// If the person lacks an identifier, or one could reach another person's objects.
+/// Returns the locations of a data subject's objects. Fails if an identifier is missing or could
+/// match another data subject's objects.
 pub fn fill(names: &[Name], identifiers: &Identifiers) -> Result<Vec<OwnObjects>, Failure> {
     let mut places = Vec::new();
     for (number, name) in names.iter().enumerate() {
@@ -154,15 +148,16 @@ pub fn fill(names: &[Name], identifiers: &Identifiers) -> Result<Vec<OwnObjects>
     Ok(places)
 }
 
-/// Whether no value is a way through folders: stores that keep objects as files, and URLs, would follow it.
+/// Returns whether no value has an empty, `.` or `..` path segment. URLs and file-backed object
+/// stores would resolve such segments.
 fn is_plain(values: &BTreeSet<&str>) -> bool {
     let bad = |part: &str| matches!(part, "" | "." | "..");
     !values.iter().any(|value| value.split('/').any(bad))
 }
 
-/// Whether this path could be somebody else's, or have somebody else's objects below it.
+/// Returns whether this path could belong to another data subject, or be a prefix of their objects.
 fn reaches_others(names: &[Name], path: &str, below: bool, own: &BTreeSet<&str>) -> bool {
-    // A UUID has hyphens, and nobody is the beginning of a UUID.
+    // Hyphens in a UUID are safe, because no other identifier is a prefix of a UUID.
     let is_own = |value: &str| {
         own.contains(value)
             || own.iter().any(|own| {
@@ -216,7 +211,7 @@ mod tests {
             assert!(!places[0].at.has(other), "{other}");
         }
         assert!(places[1].at.has("a/12.png") && !places[1].at.has("a/12.png2"));
-        // Wildcards of others are nothing here.
+        // Glob characters are literal.
         assert_eq!(filled(&names, "*?[a]").unwrap()[0].at.path, "u/*?[a]/");
     }
 
@@ -261,7 +256,7 @@ mod tests {
             assert!(refused(&["u-{id}-"], &[], way), "{way}");
         }
         assert!(refused(&["u/{id}/"], &[], ""));
-        // Where nothing ends an identifier, it may have any character.
+        // Without a separator after the placeholder, an identifier may contain any character.
         assert!(!refused(&["u/{id}/"], &["a/{id}.png"], "12.png"));
         assert!(!refused(&[], &["a/{id}"], "urn/x/12"));
         assert!(!refused(&["u/{id}/", "v/{id}/"], &["u/{id}"], "1-2.3"));
@@ -284,7 +279,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 3000, ..ProptestConfig::default() })]
 
-        /// Whatever the identifier is, objects of people with another ordinary identifier aren't its.
+        /// No identifier matches the objects of a data subject with a different, ordinary
+        /// identifier.
         #[test]
         fn nobody_elses_objects(
             which in prop::sample::subsequence(vec!["s/{id}/", "p/{id}", "p/{id}.x", "p/q/{id}", "p/q/{id}/", "a-{id}-", "{id}/z/"], 1..5),
@@ -292,7 +288,7 @@ mod tests {
             other in "[a-z0-9@*]{1,4}",
             more in "[a-z0-9/]{0,4}",
         ) {
-            // What begins another kind of name isn't an ordinary identifier.
+            // Skip identifiers that start like the literal part of another template.
             if other == value || ["q", "s", "p", "a"].iter().any(|b| other.starts_with(b)) { return Ok(()) }
             let names: Vec<Name> = which.iter().map(|n| Name::parse(n, n.ends_with(['/', '-'])).unwrap()).collect();
             let Ok(places) = fill(&names, &Identifiers::from_iter([("id", value.as_str())])) else { return Ok(()) };

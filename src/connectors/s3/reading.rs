@@ -1,7 +1,8 @@
-//! Reading whether anything of people is there.
+//! Probes a bucket for the remaining objects of a batch of data subjects.
 //!
-//! Owns what counts as nothing: no version, no delete marker (its name may be the person's), no unfinished upload. What is
-//! locked and hidden by a delete marker counts by itself.
+//! A data subject is absent only if they have no version, no incomplete upload and no delete
+//! marker, whose key may itself be personal data. Locked versions that are hidden by a delete
+//! marker are counted separately.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -13,21 +14,21 @@ use super::walking::{Found, Person, Walk, fail};
 use domicile_buckets::{Store, Version};
 use domicile_ledger::failure::Failure;
 
-/// What stays of a person after an erasure.
+/// The versions of a data subject that remain after an erasure because of Object Lock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Locked {
-    /// How many versions; readers get them only by these versions' names.
+    /// Number of locked versions. They can only be read by version ID.
     pub versions: u64,
-    /// When the last of their locks ends; none: there are none.
+    /// When the last retention period ends. `None` if no version is locked.
     pub until: Option<Timestamp>,
 }
 
-/// Why a person isn't looked for any more.
+/// Why the probe of a data subject ended early.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// They are there.
+    /// The data subject still has objects.
     There,
-    /// They can't be read.
+    /// The data subject's objects could not be checked.
     Failed(Failure),
 }
 
@@ -37,7 +38,7 @@ impl From<Failure> for Stop {
     }
 }
 
-/// Looks for these people.
+/// Lists the objects of these data subjects and returns what remains of each.
 pub async fn read(
     store: &Store,
     people: &[Person],
@@ -72,7 +73,7 @@ pub async fn read(
                 }
             }
         }
-        // A delete marker that hides nothing can go.
+        // A delete marker that hides no locked version still has to be deleted.
         markers.retain(|marker| {
             let object = marker.entry.version.object.as_str();
             let hides = locked.contains(object);

@@ -1,6 +1,6 @@
-//! What is wrong with a target before anybody is erased from it.
+//! Checks an S3 target's configuration: the access key's permissions and the bucket's settings.
 //!
-//! Owns what is looked at: the access key's rights, and the bucket's own settings. Never: touches an object that is there.
+//! The checks never touch an existing object.
 
 use futures::future::join_all;
 
@@ -14,12 +14,12 @@ use domicile_erasure::connector::ASSUMED_DAYS;
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Finding, Weight};
 
-/// What a rule has to have for old versions to go.
+/// The lifecycle rule that findings recommend for deleting noncurrent versions.
 const RULE: &str =
     "a lifecycle rule with NoncurrentVersionExpiration and ExpiredObjectDeleteMarker";
 
 impl S3 {
-    /// Looks at the bucket.
+    /// Checks the permissions and, if they are sufficient, the bucket's settings.
     pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, Failure> {
         let store = self.store(&self.prober).await?;
         let mut findings = self.look_at_rights(&store).await?;
@@ -29,7 +29,7 @@ impl S3 {
         Ok(findings)
     }
 
-    /// Tries each permission on objects that nobody has.
+    /// Tries each required operation on keys with a random identifier.
     async fn look_at_rights(&self, store: &Store) -> Result<Vec<Finding>, Failure> {
         let nobody = rand::random::<u128>().to_string();
         let mut findings = Vec::new();
@@ -69,7 +69,7 @@ impl S3 {
                     "read the bucket configuration",
                 ))
                 .await;
-            // Who may not ask, or asks for what isn't there, knows as much as before.
+            // Treat a setting that is missing or may not be read as unset.
             match answer {
                 Err(fault) if fault.failure.reason == Reason::Refused => Ok(Element::default()),
                 answer => answer,
@@ -141,7 +141,8 @@ fn replicated_bucket(bucket: &str) -> Finding {
         .legacy_detail(legacy_text::replicated_bucket(bucket))
 }
 
-/// What locks mean where nobody removes what they held.
+/// Reports Object Lock on a bucket that has no lifecycle rule to delete versions after their
+/// retention period.
 fn locks(lock: &Element) -> Finding {
     let by_default = lock
         .child("Rule")
@@ -165,7 +166,7 @@ fn locks(lock: &Element) -> Finding {
     Finding::new(Weight::Advice, words)
 }
 
-/// What the store refuses is a finding; that it doesn't answer is a failure.
+/// Records a rejected request as a finding. Other errors, such as timeouts, are returned.
 fn note<T>(findings: &mut Vec<Finding>, answer: Result<T, Fault>) -> Result<Option<T>, Failure> {
     match answer {
         Ok(answer) => Ok(Some(answer)),

@@ -1,23 +1,23 @@
-//! What a bucket's own settings say of copies, and of what becomes of old versions.
+//! Reads a bucket's replication and lifecycle configuration.
 //!
-//! Owns how they are read. Never: takes what the store doesn't tell for "none".
+//! A replication configuration that cannot be read is reported as unknown, never as absent.
 
 use super::names::Name;
 use domicile_buckets::{Element, Fault, Question, Store};
 use domicile_ledger::failure::Reason;
 
-/// Whether the store copies the bucket's objects to others.
+/// Where the object store replicates the bucket's objects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Replicas {
-    /// It doesn't.
     Nowhere,
-    /// To these buckets, or it did so before the rule was switched off. What is deleted here by its version stays there.
+    /// The destination buckets of enabled and disabled rules. Deleting a version by ID does not
+    /// delete its replicas.
     In(Vec<String>),
-    /// The access key may not ask.
+    /// The configuration could not be read.
     Untold,
 }
 
-/// Where objects of these names are copied to.
+/// Returns where objects that match these templates are replicated.
 pub async fn replicas(store: &Store, names: &[Name]) -> Result<Replicas, Fault> {
     let doing = "read the replication configuration (s3:GetReplicationConfiguration)";
     match store
@@ -29,18 +29,19 @@ pub async fn replicas(store: &Store, names: &[Name]) -> Result<Replicas, Fault> 
         Err(fault) if fault.code == "ReplicationConfigurationNotFoundError" => {
             Ok(Replicas::Nowhere)
         }
-        // The bucket's other names don't answer this question.
+        // Amazon S3 rejects this request when the bucket is addressed by an alias.
         Err(fault) if store.amazon && fault.failure.reason == Reason::Refused => {
             Ok(Replicas::Untold)
         }
-        // The store knows of no such thing.
+        // The object store does not support replication.
         Err(fault) if fault.failure.reason == Reason::Refused => Ok(Replicas::Nowhere),
         Err(fault) => Err(fault),
     }
 }
 
-/// After how many days the store removes old versions of objects of these names by itself, and then their delete markers;
-/// none: it doesn't, or the access key may not ask.
+/// Returns the days after which lifecycle rules delete the noncurrent versions of all matching
+/// objects, and then their delete markers. Returns `None` if they do not, or if the access key may
+/// not read the rules.
 pub async fn removes_old(store: &Store, names: &[Name]) -> Result<Option<u32>, Fault> {
     let doing = "read the lifecycle configuration (s3:GetLifecycleConfiguration)";
     match store.ask(Question::get(&[("lifecycle", "")], doing)).await {
@@ -52,7 +53,7 @@ pub async fn removes_old(store: &Store, names: &[Name]) -> Result<Option<u32>, F
 
 fn destinations(rules: &Element, names: &[Name]) -> Replicas {
     let mut buckets = Vec::new();
-    // Also those that were switched off: what they have copied stays.
+    // Include disabled rules, because the replicas that they created remain.
     for rule in rules.all("Rule") {
         let prefix = prefix(rule).unwrap_or_default();
         let touches = |name: &Name| name.head.starts_with(prefix) || prefix.starts_with(&name.head);
@@ -102,7 +103,7 @@ fn days_of_old(rules: &Element, names: &[Name]) -> Option<u32> {
         });
         versions.min().filter(|_| markers)
     });
-    // The last of them, if there is one for each.
+    // The longest period, provided that every template is covered.
     let days: Option<Vec<u32>> = days.collect();
     days?.into_iter().max()
 }
@@ -113,7 +114,7 @@ fn enabled(rules: &Element) -> impl Iterator<Item = &Element> {
         .filter(|rule| rule.text_of("Status") == "Enabled")
 }
 
-/// What names of objects begin with that a rule is for; none: it also goes by something else.
+/// Returns the key prefix to which a rule applies, or `None` if it also filters on something else.
 fn prefix(rule: &Element) -> Option<&str> {
     match rule.child("Filter") {
         None => Some(rule.text_of("Prefix")),
@@ -191,7 +192,7 @@ mod tests {
         assert_eq!(found(&rule(&old(3))), None);
         assert_eq!(found(&rule(markers)), None);
         assert_eq!(found(""), None);
-        // Only of some.
+        // The rule covers only one of the templates.
         let filter = "<Filter><Prefix>u/</Prefix></Filter>";
         assert_eq!(found(&rule(&(old(3) + markers + filter))), None);
         let newest = "<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays><NewerNoncurrentVersions>2</NewerNoncurrentVersions></NoncurrentVersionExpiration>";

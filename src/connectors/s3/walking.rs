@@ -1,6 +1,6 @@
-//! Going through people's objects, some pages at a time.
+//! Lists the object versions of a batch of data subjects, several pages at a time.
 //!
-//! Owns how many lists are read at once, and for how long. Never: holds more than a page of each of them.
+//! Concurrency and total time are bounded, and at most one page of each listing is held in memory.
 
 use std::collections::{HashSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -11,22 +11,19 @@ use super::names::OwnObjects;
 use domicile_buckets::{Entry, Next, Store, Upload};
 use domicile_ledger::failure::{Failure, Reason};
 
-/// Questions that a store has to answer at once.
 pub const AT_ONCE: usize = 16;
 
-/// A person's places.
+/// The locations of one data subject's objects.
 pub struct Person {
-    /// Where their objects are.
     pub places: Vec<OwnObjects>,
 }
 
-/// An entry, and whose it is.
+/// A listed version or delete marker and its owner.
 pub struct Found {
-    /// Number of the person.
+    /// Position of the data subject in the batch.
     pub who: usize,
-    /// Number of the name by which it is theirs.
+    /// Index of the template that matched.
     pub name: usize,
-    /// What was found.
     pub entry: Entry,
 }
 
@@ -36,18 +33,18 @@ struct Cursor<'p> {
     next: Option<Next>,
 }
 
-/// A way through all places of a batch.
+/// Pages through all locations of a batch.
 pub struct Walk<'p> {
     people: &'p [Person],
     cursors: VecDeque<Cursor<'p>>,
     begun: Instant,
     whole: Duration,
-    /// Objects whose versions may go on with the next step.
+    /// Objects whose versions may continue on the next page.
     pub unfinished: HashSet<String>,
 }
 
 impl<'p> Walk<'p> {
-    /// One that takes no longer than `whole`.
+    /// Creates a lister that gives up after `timeout`.
     pub fn new(people: &'p [Person], whole: Duration) -> Self {
         let places = people.iter().enumerate().flat_map(|(who, person)| {
             let places = person.places.iter();
@@ -66,13 +63,14 @@ impl<'p> Walk<'p> {
         }
     }
 
-    /// Looks no more for those whose answer is known.
+    /// Stops listing for the data subjects whose result is already an error.
     pub fn skip_answered<T, E>(&mut self, answers: &[Result<T, E>]) {
         let open = |cursor: &Cursor<'_>| answers.get(cursor.who).is_some_and(Result::is_ok);
         self.cursors.retain(open);
     }
 
-    /// The next entries; none: all was read. Who can't be read gets a failure in `answers`.
+    /// Returns the entries of the next pages, or `None` at the end. A data subject whose listing is
+    /// rejected or times out gets a failure in `results`.
     pub async fn step<T, E: From<Failure>>(
         &mut self,
         store: &Store,
@@ -104,7 +102,8 @@ impl<'p> Walk<'p> {
         for (cursor, page) in some.into_iter().zip(pages) {
             let page = match page {
                 Ok(page) => page,
-                // Their name may be too long, or only some prefixes allowed.
+                // The failure may be specific to this data subject: the key is too long, or the
+                // policy allows only some prefixes.
                 Err(fault) if fault.failure.reason == Reason::Refused => {
                     fail(answers, cursor.who, fault.failure);
                     continue;
@@ -127,7 +126,7 @@ impl<'p> Walk<'p> {
         Ok(Some(all))
     }
 
-    /// People's unfinished uploads.
+    /// Returns the incomplete multipart uploads of the batch, each with its owner.
     pub async fn uploads(&self, store: &Store) -> Result<Vec<(usize, Upload)>, Failure> {
         let mut found = Vec::new();
         let mut next = None;
@@ -155,7 +154,7 @@ impl<'p> Walk<'p> {
     }
 }
 
-/// Notes why a person isn't worked on any more; the first reason counts.
+/// Records an error for a data subject, unless there already is one.
 pub fn fail<T, E>(answers: &mut [Result<T, E>], who: usize, why: impl Into<E>) {
     if let Some(answer) = answers.get_mut(who)
         && answer.is_ok()

@@ -1,18 +1,23 @@
-//! Whom a template could take along with the person, though each identifier in it is theirs.
+//! Warns about templates that may match other data subjects' keys even with a valid identifier.
 //!
-//! Owns the words by which it is said when a rule is applied. Pure. Never: looks at keys: what their names mean is known to whoever
-//! writes them.
+//! The warnings are derived from the template alone. Stored keys are never inspected, because only
+//! the application knows what their names mean.
 
 use super::{Piece, Template};
 
-/// What names and addresses have in them, so that one may be the beginning of another.
+/// Characters that occur in usernames and email addresses, so that one value can be a prefix of
+/// another.
 const IN_NAMES: [&str; 4] = [".", "-", "_", "+"];
-/// What identifiers are called that may have these characters. Numbers and UUIDs are nobody else's beginning.
+/// Substrings of the names of identifiers that may contain those characters. Numbers and UUIDs
+/// cannot.
 const NAMES: [&str; 4] = ["mail", "name", "login", "handle"];
 
 impl Template {
-    /// What its keys (`noun`) may be of others. `ranked`: their first word says what they are about, whatever follows, as that of a
-    /// subject does; of a key it may be the application.
+    /// Returns warnings about keys of other data subjects that the template may match. `noun` is
+    /// the target's word for a key.
+    ///
+    /// Set `hierarchical` if the first word determines the entity type, as in a NATS subject. In a
+    /// Redis key it may be just the application's name.
     #[must_use]
     pub fn takes_along(&self, noun: &str, ranked: bool) -> Vec<String> {
         let text = &self.text;
@@ -41,7 +46,8 @@ impl Template {
     }
 }
 
-/// What is said if another person's identifier could go on where this one ends, and `after` it whatever follows is the person's.
+/// Returns a warning if `separator`, which is followed by arbitrary text, can also occur inside
+/// another data subject's identifier.
 #[must_use]
 pub fn goes_on(noun: &str, text: &str, identifier: &str, after: &str) -> Option<String> {
     let lower = identifier.to_lowercase();
@@ -83,7 +89,7 @@ mod tests {
         ] {
             assert_eq!(told(text), 0, "{text}");
         }
-        // Orders, and what became of them.
+        // The first token names the entity type, and the wildcard stands for an event.
         assert!(along("orders.*.{customerId}", true).is_empty());
         assert_eq!(along("*.{customerId}", true).len(), 1);
         let words = along("avatar:{userName}.*", false);

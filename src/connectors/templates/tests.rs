@@ -1,3 +1,5 @@
+//! Tests for parsing, expanding and matching key templates.
+
 use super::*;
 use proptest::prelude::*;
 
@@ -43,7 +45,7 @@ fn every_spelling_of_every_value_is_looked_for() {
         format!("p:{simple}"),
     ];
     assert_eq!(keys("p:{id}", &[("id", uuid)]), all);
-    // One key has one spelling, however often it names the person.
+    // A repeated placeholder uses the same spelling throughout one key.
     assert_eq!(
         keys("{id}:{id}", &[("id", "a "), ("id", "b")]),
         ["a:a", "a :a ", "b:b"]
@@ -62,7 +64,7 @@ fn combinations_have_a_bound() {
     assert!(failure.detail.contains("a and b"), "{failure}");
 }
 
-/// What Redis documents of its globs.
+/// A reference implementation of Redis's documented glob matching.
 fn redis_matches(glob: &[u8], key: &[u8]) -> bool {
     match (glob, key) {
         ([], []) => true,
@@ -73,7 +75,7 @@ fn redis_matches(glob: &[u8], key: &[u8]) -> bool {
                     .is_some_and(|(_, k)| redis_matches(glob, k))
         }
         ([b'?', g @ ..], [_, k @ ..]) => redis_matches(g, k),
-        ([b'[', ..], [_, ..]) => panic!("a class in a glob of ours"),
+        ([b'[', ..], [_, ..]) => panic!("unexpected character class in a generated glob"),
         ([b'\\', c, g @ ..], [k, key @ ..]) => c == k && redis_matches(g, key),
         ([c, g @ ..], [k, key @ ..]) => c == k && redis_matches(g, key),
         _ => false,
@@ -134,7 +136,7 @@ fn a_brace_is_written_twice() {
         (json.example("7").as_str(), json.placeholders()),
         ("{\"id\":7,\"of\":[7]}", 2)
     );
-    // The person behind a brace is somebody else.
+    // A brace in the identifier would match another data subject's keys.
     assert!(filled(&["{{{id}}}*"], "1}2").is_err());
 }
 
@@ -152,7 +154,7 @@ fn an_identifier_that_reaches_others_is_refused() {
     assert!(refused(&["a:{id}:x", "a:b:{id}"], "b"));
     assert!(!refused(&["a:{id}", "a:b:{id}"], "b"));
     assert!(refused(&["p:{id}"], ""));
-    // Where nothing ends an identifier, it may have any character.
+    // Without a separator after the placeholder, an identifier may contain any character.
     assert!(!refused(&["p:{id}"], "urn:x:12"));
     assert!(!refused(&["p:{id}", "q:{id}"], "12:34"));
     assert!(!refused(
@@ -199,7 +201,7 @@ fn template() -> impl Strategy<Value = &'static str> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 3000, ..ProptestConfig::default() })]
 
-    /// What Redis finds by our glob is what we take for the person's.
+    /// Redis's glob matching and `KeyPattern::matches` accept the same keys.
     #[test]
     fn redis_and_we_agree(template in template(), value in hostile(), key in "[*?\\[\\]\\\\:sap1q.-]{0,10}", own in any::<bool>()) {
         let Ok(patterns) = filled(&[template], &value) else { return Ok(()) };
@@ -215,7 +217,7 @@ proptest! {
         }
     }
 
-    /// Whatever the identifier is, keys of people with another ordinary identifier aren't its.
+    /// No identifier matches the keys of a data subject with a different, ordinary identifier.
     #[test]
     fn nobody_elses_keys(
         templates in prop::sample::subsequence(vec!["s:{id}:*", "p:{id}", "p:{id}:x", "p:q:{id}", "a-{id}", "a-{id}-*"], 1..4),
@@ -223,7 +225,7 @@ proptest! {
         other in "[a-z0-9@*?\\[\\]]{1,4}",
         fill in "[a-z0-9*?]{0,4}",
     ) {
-        // What begins another kind of key isn't an ordinary identifier.
+        // Skip identifiers that start like the literal part of another template.
         if other == value || other.starts_with('q') { return Ok(()) }
         let Ok(patterns) = filled(&templates, &value) else { return Ok(()) };
         for template in &templates {
@@ -234,7 +236,7 @@ proptest! {
         }
     }
 
-    /// The index finds the same as asking one after the other.
+    /// The index returns the same owners as a linear search.
     #[test]
     fn the_index_forgets_nobody(
         people in prop::collection::vec((template(), "[0-9*]{1,2}"), 1..20),

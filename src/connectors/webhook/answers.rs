@@ -1,7 +1,7 @@
-//! What a service may answer.
+//! Parses and validates the responses of a webhook service.
 //!
-//! Owns how an answer is understood. Pure. Never: takes for an answer what says nothing of somebody, too much, or something of
-//! another message; passes on a text of it, which may quote a person.
+//! A response must have exactly one entry for each ID of the request, and no unknown fields. Its
+//! text is never forwarded, because it may contain personal data.
 
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -9,54 +9,50 @@ use serde::de::DeserializeOwned;
 
 use domicile_ledger::failure::{Failure, Reason};
 
-/// What became of a person whom the service was to erase.
+/// One data subject's entry in an erase response.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Erased {
     id: String,
-    /// In a word.
     pub state: Erasure,
 }
 
-/// The word.
+/// The result of an erasure, as the service reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Erasure {
-    /// There was something of them, and it is deleted.
+    /// The service had data and has deleted it.
     Erased,
-    /// There was nothing.
+    /// The service had no data.
     NotFound,
-    /// It is being deleted, and a probe says when that is done.
+    /// The deletion is in progress. A probe reports when it is complete.
     Started,
-    /// It can't be deleted, or not now.
+    /// The service cannot delete the data, at least for now.
     Refused,
 }
 
-/// Whether a person is gone.
+/// One data subject's entry in a probe response.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Probed {
     id: String,
-    /// In a word.
     pub state: Being,
-    /// Until when copies of the service's own may hold bytes of them.
+    /// The time until which the service's own backups or replicas may retain the data.
     #[serde(default)]
     pub until: Option<Timestamp>,
 }
 
-/// The word.
+/// Whether the service has data about a data subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Being {
-    /// The service has nothing of them.
     Gone,
-    /// It has.
     StillThere,
 }
 
-/// Something that is said of one person.
+/// A response entry that refers to one data subject.
 pub trait OfPerson: Clone + DeserializeOwned {
-    /// The person's id in the message.
+    /// Returns the data subject's ID in the request.
     fn id(&self) -> &str;
 }
 
@@ -78,10 +74,8 @@ struct Answer<S> {
     people: Vec<S>,
 }
 
-/// What is said of each, in the order of their ids.
-///
-/// # Errors
-/// If it isn't said of everybody exactly once, and of nobody else.
+/// Parses a response and returns its entries in the order of `ids`. Fails unless it has exactly one
+/// entry per ID.
 pub fn understand<S: OfPerson>(ids: &[String], body: &[u8]) -> Result<Vec<S>, Failure> {
     let answer: Answer<S> = serde_json::from_slice(body).map_err(|e| {
         let (line, column) = (e.line(), e.column());
@@ -104,7 +98,8 @@ pub fn understand<S: OfPerson>(ids: &[String], body: &[u8]) -> Result<Vec<S>, Fa
     ids.iter().map(of).collect()
 }
 
-/// An answer that is against the contract, maybe for one person only.
+/// Returns the failure for a response that violates the webhook contract. A single data subject may
+/// have caused it.
 pub fn odd(what: &str) -> Failure {
     let words = format!("invalid webhook response: {what} (see docs/targets/webhook.md)");
     Failure::new(Reason::Refused, words).perhaps_done()

@@ -1,7 +1,6 @@
-//! Who asks the service.
+//! Sends signed requests to a webhook service and classifies the HTTP status of its responses.
 //!
-//! Owns how a message is sent, and what the status of an answer means. Never: follows a redirect, nor takes a status without the
-//! expected body for success.
+//! Redirects are not followed, and a success status without the expected body is an error.
 
 use std::path::Path;
 
@@ -21,22 +20,21 @@ use domicile_ledger::failure::{Failure, Reason};
 /// One of the service's URLs.
 #[derive(Clone, Copy)]
 pub struct Endpoint<'a> {
-    /// The workflow's field.
+    /// Name of the workflow field that holds the URL, for error messages.
     pub field: &'a str,
-    /// What it has.
     pub url: &'a str,
 }
 
-/// Connections to the service, and what it hasn't answered.
+/// The connections to a service, and the requests that have not received a valid response.
 #[derive(Default)]
 pub struct Caller {
-    /// With the authorities that it was made with.
+    /// The HTTP client and the CA bundle with which it was built.
     kept: Mutex<Option<(Option<Vec<u8>>, Http)>>,
     unanswered: Unanswered,
 }
 
 impl Caller {
-    /// A signed request. The key is read each time, since it changes.
+    /// Builds a signed request. The signing key is read every time, because it can be rotated.
     async fn write(
         &self,
         credentials: &Path,
@@ -73,7 +71,7 @@ impl Caller {
         Ok((http, request))
     }
 
-    /// What the service says of each of these people.
+    /// Sends one request for these data subjects and returns the service's entry for each.
     pub async fn ask<S: OfPerson>(
         &self,
         credentials: &Path,
@@ -91,7 +89,7 @@ impl Caller {
         Ok(said)
     }
 
-    /// Asks for everything there is of a person.
+    /// Requests the export of one data subject and returns the response stream.
     pub async fn export(
         &self,
         credentials: &Path,
@@ -100,7 +98,7 @@ impl Caller {
         person: &Person<'_>,
     ) -> Result<domicile_buckets::http::Stream, Failure> {
         let (number, asked) = self.unanswered.number(to.url, &[person]);
-        // To read twice does no harm.
+        // An export is safe to repeat, so a retry needs no stable message ID.
         self.unanswered.answered(&asked);
         let message = Message::new(number, &[person]);
         let (http, request) = self.write(credentials, limits, to, &message).await?;
@@ -110,7 +108,7 @@ impl Caller {
     }
 }
 
-/// Whether there is an answer to be read.
+/// Converts an unsuccessful HTTP status to a failure.
 fn understood(status: StatusCode, field: &str) -> Result<(), Failure> {
     let code = status.as_u16();
     let (reason, words) = match status {
@@ -147,7 +145,8 @@ fn understood(status: StatusCode, field: &str) -> Result<(), Failure> {
             Reason::Unreachable,
             format!("the webhook at {field} is overloaded or rate limiting requests (HTTP {code})"),
         ),
-        // It may fail for one person only, who is to be found.
+        // A single data subject may cause the error. This reason lets the worker isolate that data
+        // subject.
         _ if status.is_server_error() => (
             Reason::Refused,
             format!(

@@ -1,6 +1,7 @@
-//! What a service hands on of a person: a record, or a piece of a file, on each line.
+//! Parses a webhook's export response, in which each line of JSON holds a record, a file chunk or
+//! the end marker.
 //!
-//! Owns how the lines are understood. Never: holds more than one of them; takes an answer for whole that doesn't say so itself.
+//! Only one line is held in memory. A response without the end marker is rejected as truncated.
 
 use std::time::{Duration, Instant};
 
@@ -15,10 +16,9 @@ use domicile_erasure::export::ExportWriter;
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::Evidence;
 
-/// The longest line.
 const MOST_BYTES: usize = 1 << 20;
 
-/// A line. Which fields it has says what it is.
+/// One line of an export. The fields that are present determine its type.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line {
@@ -29,10 +29,10 @@ struct Line {
     end: Option<bool>,
 }
 
-/// Lines on their way.
+/// Forwards the lines of an export response to a writer.
 pub struct Lines<'a> {
     to: &'a mut dyn ExportWriter,
-    /// The file that the last line was a piece of.
+    /// The file to which the previous line belonged.
     file: Option<String>,
     records: u64,
     files: u64,
@@ -40,7 +40,6 @@ pub struct Lines<'a> {
 }
 
 impl<'a> Lines<'a> {
-    /// To this writer.
     pub fn new(to: &'a mut dyn ExportWriter) -> Self {
         Self {
             to,
@@ -51,7 +50,7 @@ impl<'a> Lines<'a> {
         }
     }
 
-    /// Hands on everything that comes. `patience`: how long the service may be waited for in all.
+    /// Forwards the whole response. `timeout` limits the total time spent waiting for the service.
     pub async fn all(mut self, mut from: Stream, patience: Duration) -> Result<Evidence, Failure> {
         let (mut rest, mut waited) = (Vec::new(), Duration::ZERO);
         loop {

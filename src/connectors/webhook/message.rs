@@ -1,7 +1,9 @@
-//! What a service is sent: people under ids that hold for one message only, and a signature.
+//! Builds and signs webhook requests, in which each data subject has an ID that is valid for one
+//! message only.
 //!
-//! Owns the form of requests, which is that of Standard Webhooks: the headers `webhook-id`, `webhook-timestamp` and
-//! `webhook-signature`, and an HMAC-SHA-256 over the first two and the body. Does no I/O. Never: keeps an identifier.
+//! Requests follow Standard Webhooks: they have the headers `webhook-id`, `webhook-timestamp` and
+//! `webhook-signature`, and the signature is an HMAC-SHA-256 over the first two and the body. No
+//! identifier is retained after a request.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, PoisonError};
@@ -16,20 +18,19 @@ use uuid::Uuid;
 use domicile_erasure::needs::wanted;
 use domicile_ledger::failure::{Failure, Reason};
 
-/// How a signing key begins.
 const KEY_BEGINS: &str = "whsec_";
-/// Shorter ones could be guessed.
+/// Shorter keys could be guessed.
 const SHORTEST_KEY: usize = 24;
-/// How many messages without an answer are remembered. Of others, a repetition is another message.
+/// Maximum number of remembered messages. A retry of a forgotten message gets a new ID.
 const MOST_UNANSWERED: usize = 256;
 
-/// A person as the service knows them: the identifiers that the workflow lists, each with all of its values.
+/// The identifiers that are sent for one data subject: those that the workflow lists, each with all
+/// its values.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Person<'a>(BTreeMap<&'a str, &'a [String]>);
 
 impl<'a> Person<'a> {
-    /// # Errors
-    /// If they lack one of the identifiers.
+    /// Selects the identifiers in `names`. Fails if one is missing.
     pub fn new(names: &'a [String], identifiers: &'a Identifiers) -> Result<Self, Failure> {
         let all = names.iter().map(|name| {
             wanted(identifiers, name)?;
@@ -50,18 +51,18 @@ struct Entry<'a> {
     identifiers: &'a Person<'a>,
 }
 
-/// A message to a service.
+/// A request to a webhook service.
 pub struct Message {
-    /// The same however often it is sent.
+    /// The `webhook-id`, which stays the same across retries.
     pub id: String,
-    /// Under which ids the people are in it, in their order.
+    /// The ID of each data subject in this message, in order.
     pub ids: Vec<String>,
-    /// JSON.
+    /// The JSON body.
     pub body: Vec<u8>,
 }
 
 impl Message {
-    /// About these people.
+    /// Builds the message for these data subjects.
     #[must_use]
     pub fn new(number: Uuid, people: &[&Person<'_>]) -> Self {
         let number = number.simple();
@@ -75,21 +76,18 @@ impl Message {
         };
         Self {
             id: format!("msg_{number}"),
-            // Texts and lists of texts can always be written.
+            // Serializing strings and lists of strings cannot fail.
             body: serde_json::to_vec(&body).unwrap_or_default(),
             ids,
         }
     }
 }
 
-/// The keys that requests are signed with: one, or several while they are changed.
+/// The keys that sign requests. There are several during a key rotation.
 pub struct Keys(Vec<hmac::Key>);
 
 impl Keys {
-    /// One on each line.
-    ///
-    /// # Errors
-    /// If one isn't understood, or there is none.
+    /// Parses one key per line. Fails if a key is invalid or there is none.
     pub fn parse(text: &str) -> Result<Self, Failure> {
         let lines = text.lines().map(str::trim).filter(|l| !l.is_empty());
         let keys = lines.map(|line| {
@@ -107,7 +105,7 @@ impl Keys {
         }
     }
 
-    /// The header `webhook-signature`.
+    /// Returns the value of the `webhook-signature` header.
     #[must_use]
     pub fn sign(&self, message: &Message, timestamp: &str) -> String {
         let before = format!("{}.{timestamp}.", message.id);
@@ -120,12 +118,13 @@ impl Keys {
     }
 }
 
-/// Messages whose answer never came, by a digest of what they ask. Asked again, they are the same message.
+/// The IDs of messages without a valid response, keyed by a digest of the request, so that a retry
+/// reuses the ID.
 #[derive(Default)]
 pub struct Unanswered(Mutex<HashMap<Vec<u8>, Uuid>>);
 
 impl Unanswered {
-    /// Which message it is to ask this of these people, and how it is remembered.
+    /// Returns the message ID for this request, and the digest under which it is remembered.
     pub fn number(&self, url: &str, people: &[&Person<'_>]) -> (Uuid, Vec<u8>) {
         let asked = serde_json::to_vec(&(url, people)).unwrap_or_default();
         let asked = digest::digest(&digest::SHA256, &asked).as_ref().to_vec();
@@ -137,7 +136,7 @@ impl Unanswered {
         (number, asked)
     }
 
-    /// It was answered: who asks the same once more means it anew.
+    /// Forgets a message, so that an identical request later gets a new ID.
     pub fn answered(&self, asked: &[u8]) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.remove(asked);
@@ -148,7 +147,7 @@ impl Unanswered {
 mod tests {
     use super::*;
 
-    /// As Python's `hmac` has it.
+    /// The expected signature was computed with Python's `hmac`.
     #[test]
     fn signatures_are_those_of_standard_webhooks() {
         let message = Message {

@@ -1,7 +1,8 @@
-//! Webhooks: services that erase by themselves. docs/targets/webhook.md is what they are promised.
+//! Connector for services that erase data themselves. The contract is documented in
+//! docs/targets/webhook.md.
 //!
-//! Owns what an erasure and a probe come to. Nobody is gone unless the service says so of them, under an id that only this message
-//! has. Never: sends an identifier that the workflow doesn't list, or puts one into a URL.
+//! A data subject counts as erased only if the service confirms it under an ID that is unique to
+//! the message. Only the identifiers that the workflow lists are sent, and never in a URL.
 
 mod answers;
 mod caller;
@@ -29,13 +30,12 @@ use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::model::{Evidence, Finding, Weight};
 use domicile_ledger::workflow_file::{Service, Target};
 
-/// People per message.
 const MOST_PEOPLE: usize = 100;
 
-/// A service.
+/// The connector for one webhook service.
 pub struct Webhook {
     service: Service,
-    /// A directory with `signing-key`, and maybe `ca.crt`.
+    /// The directory that holds `signing-key` and optionally `ca.crt`.
     credentials: PathBuf,
     residue: Option<Residue>,
     limits: Limits,
@@ -44,10 +44,7 @@ pub struct Webhook {
 }
 
 impl Webhook {
-    /// A connector that hasn't connected yet.
-    ///
-    /// # Errors
-    /// If nobody could be found by what is sent.
+    /// Creates the connector without connecting. Fails if the target lists no identifiers.
     pub fn new(
         target: &Target,
         service: &Service,
@@ -82,7 +79,8 @@ impl Webhook {
         (&self.prober, Endpoint { field, url })
     }
 
-    /// What the service says of each.
+    /// Calls the endpoint for all data subjects, in as many messages as needed, and returns one
+    /// result per data subject.
     async fn ask<S: OfPerson>(
         &self,
         (caller, endpoint): (&Caller, Endpoint<'_>),
@@ -91,7 +89,7 @@ impl Webhook {
         let names = &self.service.identifiers;
         let people = subjects.iter().map(|s| Person::new(names, s.identifiers));
         let people: Vec<Result<Person<'_>, Failure>> = people.collect();
-        // Whoever is there twice is one person to the service.
+        // Send duplicates only once.
         let different: BTreeSet<&Person<'_>> = people.iter().flatten().collect();
         let different: Vec<&Person<'_>> = different.into_iter().collect();
         let mut said: BTreeMap<&Person<'_>, S> = BTreeMap::new();
@@ -161,7 +159,8 @@ impl Webhook {
         Ok(presences.collect())
     }
 
-    /// Of somebody who is gone by the service's own word. A time that has passed says that no copy is left.
+    /// Returns the probe result for a data subject whom the service reports as gone. An `until` in
+    /// the past means that the service retains no backup.
     fn absent(&self, until: Option<Timestamp>, now: Timestamp) -> Presence {
         let mut said = Map::new();
         said.insert("readAt".into(), json!(now));
@@ -199,7 +198,8 @@ impl Webhook {
         lines.all(asking.await?, self.limits.whole).await
     }
 
-    /// Asks for nobody: whether the service is there, knows the key, and answers as it should.
+    /// Sends empty erase and probe requests to check that the service is reachable, accepts the
+    /// signing key and responds correctly.
     async fn try_out(&self) -> Result<Vec<Finding>, Failure> {
         let (credentials, limits) = (&self.credentials, &self.limits);
         let (eraser, endpoint) = self.eraser();

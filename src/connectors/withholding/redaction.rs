@@ -11,7 +11,7 @@ use domicile_ledger::export_omissions::withheld_marker;
 /// The position of a `withhold` entry during the walk through a record.
 #[derive(Clone, Copy, Debug)]
 pub struct Cursor<'a> {
-    /// The entry as the spec has it.
+    /// The entry as written in the spec.
     pub entry: &'a str,
     /// The names that remain to be matched. If empty, the current value is selected.
     pub rest: &'a [String],
@@ -37,7 +37,7 @@ fn descend<'a>(cursors: &[Cursor<'a>], name: &str) -> Vec<Cursor<'a>> {
     next
 }
 
-/// Whether the value at `field` is selected or may contain a selected field.
+/// Returns whether the value at `field` is selected or may contain a selected field.
 pub fn covers(cursors: Vec<Cursor<'_>>, field: &[&str]) -> bool {
     let remaining = field
         .iter()

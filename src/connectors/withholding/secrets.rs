@@ -47,7 +47,7 @@ fn split_words(name: &str) -> Vec<String> {
     spaced.split_whitespace().map(str::to_owned).collect()
 }
 
-/// Whether the name of a column or field suggests a secret.
+/// Returns whether the name of a column or field suggests a secret.
 pub fn looks_secret(name: &str) -> bool {
     static TERMS: LazyLock<HashSet<&str>> = LazyLock::new(|| SECRET_TERMS.split(' ').collect());
     let words = split_words(name);
@@ -98,7 +98,7 @@ pub fn unwithheld_secrets(catalog: &[TableColumns], selectors: &[Selector<'_>]) 
 pub struct SecretScanner<'a> {
     layout: &'a Layout,
     subject: &'a Identifiers,
-    /// The `withhold` entries that would cover them.
+    /// The `withhold` entries that would cover the possible secrets.
     pub found: BTreeSet<String>,
 }
 
@@ -173,7 +173,8 @@ impl<'a> SecretScanner<'a> {
     }
 }
 
-/// Whether a value has content beyond nulls and flags. The marker of a withheld value is a flag.
+/// Returns whether a value has content beyond nulls and booleans. The marker of a withheld value is
+/// a boolean.
 fn discloses_data(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(_) => false,

@@ -58,7 +58,7 @@ impl Layout {
         }
     }
 
-    /// Whether a selector can match an exported record.
+    /// Returns whether a selector can match an exported record.
     fn accepts(&self, selector: &Selector<'_>, catalog: &[TableColumns]) -> bool {
         let in_any =
             |names: &[String]| names.iter().any(|name| matches(&selector.collection, name));
@@ -114,7 +114,7 @@ pub struct Selector<'a> {
     field: Vec<String>,
 }
 
-/// Whether one name of an entry matches a name in the target.
+/// Returns whether one name of an entry matches a name in the target.
 pub fn matches(pattern: &str, name: &str) -> bool {
     pattern == WILDCARD || pattern == name
 }
@@ -131,7 +131,7 @@ impl Selector<'_> {
             && schemas.is_none_or(|(pattern, schema)| matches(pattern, schema))
     }
 
-    /// Whether the selector names this column or a field in it.
+    /// Returns whether the selector names this column or a field in it.
     pub fn matches_column(&self, table: &TableColumns, column: &str) -> bool {
         self.matches_table(Some(&table.schema), &table.table) && self.starts_with(column)
     }

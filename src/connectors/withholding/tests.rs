@@ -1,3 +1,5 @@
+//! Tests for withholding values from exports and for detecting possible secrets.
+
 use super::secrets::looks_secret;
 use super::*;
 use domicile_ledger::model::Identifiers;

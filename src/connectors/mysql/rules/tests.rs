@@ -1,4 +1,4 @@
-//! What is refused, with which words, and in which order tables are erased from.
+//! Tests rule validation, its error messages and the erasure order.
 
 use super::super::catalogue::ForeignKeyRows;
 use super::*;
@@ -199,7 +199,7 @@ fn rows_that_refer_go_first() {
     };
     let keys = [(1, "parent", 0), (2, "parent", 1), (0, "parent", 3)];
     assert_eq!(order_with(&keys), [vec![2], vec![1], vec![0], vec![3, 4]]);
-    // In a circle: what is followed still goes last.
+    // With a foreign key cycle, the followed table is still erased last.
     let circle = [(2, "parent", 1), (1, "parent", 2)];
     let order = order_with(&circle);
     let at = |place: usize| order.iter().position(|all| all.contains(&place)).unwrap();
@@ -241,7 +241,7 @@ fn keys_are_read_with_their_columns_in_order() {
     let (to, referenced) = key.refers_to.clone().unwrap();
     assert_ne!(to, key.table);
     assert_eq!(referenced, ["w", "v"]);
-    // Another table than was asked for, in a server that doesn't tell them apart.
+    // A case-insensitive server can return a table other than the requested one.
     let other = [vec![
         text("s"),
         text("A"),

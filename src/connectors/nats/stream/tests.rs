@@ -1,8 +1,10 @@
+//! Tests for the interpretation of JetStream stream info.
+
 use serde_json::{Value, json};
 
 use super::*;
 
-/// A stream in memory, with these changes.
+/// Returns the info of a memory stream, with these overrides of its config and top-level fields.
 pub fn stream(config: &Value, more: &Value) -> Stream {
     let mut all = json!({"config": {"name": "S", "subjects": ["s.>"], "storage": "memory", "num_replicas": 1}});
     let merge = |into: &mut Value, from: &Value| {
@@ -92,7 +94,7 @@ fn a_copy_is_known_by_its_origins() {
     assert!(follows.copies("O") && !follows.copies("S"));
     assert_eq!(follows.check_current(), Ok(()));
     assert_eq!(follows.left(None), Left::Nothing);
-    // What its origin still had comes.
+    // Messages from the origin are still in flight.
     assert_eq!(mirror(near.clone(), 1, 9).left(None), Left::Unknown);
     for lost in [-1, 60_000_000_000] {
         let failure = mirror(near.clone(), lost, 0).check_current().unwrap_err();

@@ -1,3 +1,5 @@
+//! Tests for parsing and expanding NATS subject templates.
+
 use super::*;
 
 fn subjects(texts: &[&str]) -> Subjects {
@@ -29,9 +31,9 @@ fn a_persons_subjects_have_their_identifiers() {
         of(&["{shop}.{id}"], &[("id", "1"), ("shop", "2"), ("id", "3")]),
         ["2.1", "2.3"]
     );
-    // Spaces around an identifier are nobody's.
+    // Surrounding whitespace is not part of an identifier.
     assert_eq!(of(&["a.{id}"], &[("id", " 12 ")]), ["a.12"]);
-    // Nothing but what a server takes for a wildcard is one.
+    // Glob characters that are not NATS wildcards are literal.
     assert_eq!(of(&["a.{id}"], &[("id", "[x]?\\^{$")]), ["a.[x]?\\^{$"]);
     let address = [("email", "a.b@example.org")];
     assert_eq!(of(&["m.{email}"], &address), ["m.a.b@example.org"]);
@@ -43,7 +45,7 @@ fn who_could_be_somebody_else_is_refused() {
         "*", ">", "1*", "1>", "a b", "a\tb", "a\u{a0}b", "a\0", "a\r\nb", "", " ",
     ] {
         assert!(refused(&["a.{id}"], &[("id", bad)]), "{bad:?}");
-        // Beside one that can be used, too.
+        // Also rejected when combined with a valid value.
         assert!(refused(&["a.{id}"], &[("id", "1"), ("id", bad)]), "{bad:?}");
     }
     for open in [&["a.{id}.>"][..], &["a.*.x-{id}"], &["a.{id}", "b.{id}.*"]] {

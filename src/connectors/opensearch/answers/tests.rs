@@ -1,3 +1,5 @@
+//! Tests for parsing OpenSearch responses.
+
 use super::*;
 
 fn searched(change: impl FnOnce(&mut Value)) -> Result<Vec<u64>, Reason> {
@@ -61,7 +63,7 @@ fn a_deletion_says_what_was_kept() {
     let mut conflicts = whole.clone();
     conflicts["version_conflicts"] = json!(2);
     assert_eq!(after(200, &conflicts).unwrap().conflicts, 2);
-    // As a server has it whose index is read-only.
+    // The response for a read-only index.
     let mut kept = whole.clone();
     kept["failures"] = json!([{"index": "orders", "id": "secret", "status": 403, "cause": {
         "type": "cluster_block_exception", "reason": "index [orders] blocked by: [FORBIDDEN/8/index write (api)];"}}]);

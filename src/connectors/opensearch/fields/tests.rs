@@ -1,3 +1,5 @@
+//! Tests for field lookups in index mappings.
+
 use serde_json::json;
 
 use super::*;
@@ -53,7 +55,7 @@ fn keywords_and_whole_numbers_are_exact() {
     assert_eq!(field("lines.by.id").nested.as_deref(), Some("lines"));
     assert_eq!(field("_id").possible, 512);
     assert_eq!(field("fixed.x").nested, None);
-    // As OpenTelemetry's streams have it.
+    // The mapping that OpenTelemetry data streams use.
     assert!(field("attributes.customer.id").folded);
 }
 

@@ -1,3 +1,5 @@
+//! Tests for the interpretation of index settings.
+
 use super::*;
 
 fn rule() -> IndexErasure {
@@ -8,7 +10,7 @@ fn rule() -> IndexErasure {
     }
 }
 
-/// Two indices, the second with one more setting.
+/// Resolves two indices, of which the second has this additional setting.
 fn indices(setting: &str, value: &str) -> Result<Indices, Failure> {
     let settings = json!({
         "orders-1": {"settings": {"index.uuid": "a", "index.replication.type": "DOCUMENT"}},

@@ -1,3 +1,5 @@
+//! Tests for building OpenSearch queries from identifiers.
+
 use proptest::prelude::*;
 
 use super::super::fields::{Found, find};
@@ -35,7 +37,7 @@ fn query(rule: &IndexErasure, person: &[(&str, &str)]) -> Result<Value, Failure>
     of_person(rule, &fields(), &person).map(|query| query.filter)
 }
 
-/// What a field is compared with.
+/// Returns the terms that the query searches for in a field.
 fn values(field: &str, identifier: &str) -> Result<Value, Failure> {
     let query = query(&rule(&[(field, "x")]), &[("x", identifier)])?;
     Ok(query
@@ -53,7 +55,7 @@ fn an_identifier_is_a_value_of_the_fields_type() {
     );
     assert_eq!(values("email", "a* \"b\\").unwrap(), json!(["a* \"b\\"]));
     assert_eq!(values("email", " a").unwrap(), json!([" a", "a"]));
-    // What the field can't hold is nobody's there.
+    // A value that the field cannot hold matches nothing.
     for no in [
         "abc",
         "2147483648",
@@ -71,7 +73,7 @@ fn who_may_be_there_without_being_found_is_refused() {
     for (field, identifier) in [
         ("email", "longer-than-20-characters"),
         ("loose", "abc"),
-        // Everybody without one has it.
+        // The null_value matches every document in which the field is null.
         ("email", "none"),
         ("email", " NONE"),
         ("loose", "-1"),
@@ -106,7 +108,7 @@ fn only_the_kind_that_is_meant_is_found() {
     let all = json!({"bool": {"filter": [kind]}});
     assert_eq!(of_kind(&orders, &fields()).unwrap(), Some(all));
     assert_eq!(of_kind(&rule(&[("id", "a")]), &fields()).unwrap(), None);
-    // What a number can't be is a mistake, and not nobody.
+    // A filter value that is invalid for the field is an error, not an empty result.
     orders.only = [("id".to_owned(), "customer".to_owned())].into();
     for failure in [
         query(&orders, &[("a", "1")]).unwrap_err(),
@@ -144,7 +146,7 @@ fn nobody_is_not_everybody() {
 }
 
 proptest! {
-    /// Whatever it is, it is one of the values, and nothing else of the query.
+    /// Any identifier appears in the query as a literal term.
     #[test]
     fn an_identifier_is_only_a_value(text in "\\PC{1,10}|[*?\\\\\"{}\\x00-\\x1f]{1,10}") {
         prop_assume!(!trim(&text).is_empty());

@@ -1,3 +1,5 @@
+//! Tests for the OpenSearch target checks.
+
 use super::*;
 
 #[test]

@@ -1,3 +1,5 @@
+//! Tests for the OpenSearch client's URL validation.
+
 use super::*;
 
 #[test]

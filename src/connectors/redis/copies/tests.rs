@@ -1,3 +1,5 @@
+//! Tests for determining where erased Redis keys may remain.
+
 use super::super::server::tests::server;
 use super::*;
 
@@ -10,14 +12,14 @@ const BEFORE_7: [(&str, &str); 4] = [
     ("aof_rewrites:0\r\n", ""),
 ];
 
-/// What is left of somebody erased when the server said `then`, now that it says `now`.
+/// Assesses the remnants, given the changes to `INFO` at the erasure and at the probe.
 fn after(then: &[(&str, &str)], now: &[(&str, &str)]) -> Left {
     let mark = Mark::of(&server(then));
     let read = Mark::read(&Evidence(mark.evidence()));
     assert_eq!(
         read.as_ref(),
         Some(&mark),
-        "evidence is read as it was written"
+        "the checkpoint round-trips through the evidence"
     );
     left(&server(now), Some(&mark), false)
 }
@@ -29,7 +31,7 @@ fn returning(left: Left) -> (u64, bool) {
     }
 }
 
-/// The server's clock, so many seconds after it was asked first.
+/// Returns the change to `INFO` that advances the server's clock by `seconds`.
 fn later(seconds: u64) -> (&'static str, String) {
     (
         "time_usec:1700000060",
@@ -41,7 +43,7 @@ fn later(seconds: u64) -> (&'static str, String) {
 fn nothing_is_left_where_nothing_is_kept() {
     assert_eq!(after(&[], &[]), Left::Nothing);
     assert_eq!(left(&server(&[]), None, false), Left::Nothing);
-    // Of whom nothing is known, nothing can be said where something is kept.
+    // With a persistence file but no checkpoint, the result is unknown.
     assert_eq!(left(&server(&[SNAPSHOT]), None, false), Left::Unknown);
 }
 
@@ -64,21 +66,22 @@ fn a_snapshot_must_have_begun_after_the_erasure() {
         after(&[SNAPSHOT], &[SNAPSHOT, begun("rdb_saves:1")]),
         Left::Nothing
     );
-    // Still being written; the next one is, and this one is done.
+    // The first snapshot after the erasure counts only once it is complete, even if the next one is
+    // in progress.
     returning(after(
         &[SNAPSHOT],
         &[SNAPSHOT, begun("rdb_saves:1"), running],
     ));
     let next = [SNAPSHOT, begun("rdb_saves:2"), running];
     assert_eq!(after(&[SNAPSHOT], &next), Left::Nothing);
-    // Begun before the erasure, and done after it.
+    // Started before the erasure and finished after it.
     let then = [SNAPSHOT, begun("rdb_saves:1"), running];
     returning(after(&then, &[SNAPSHOT, begun("rdb_saves:1")]));
     assert_eq!(
         after(&then, &[SNAPSHOT, begun("rdb_saves:2")]),
         Left::Nothing
     );
-    // It came to nothing.
+    // The snapshot failed.
     let failed = ("bgsave_status:ok", "bgsave_status:err");
     returning(after(
         &[SNAPSHOT],
@@ -90,7 +93,7 @@ fn a_snapshot_must_have_begun_after_the_erasure() {
 fn a_snapshot_without_changes_has_nobody_who_isnt_in_memory() {
     let same = ("last_save:3", "last_save:0");
     assert_eq!(after(&[SNAPSHOT, same], &[SNAPSHOT, same]), Left::Nothing);
-    // Who has expired is in the file, and isn't read from it.
+    // Expired keys remain in the file but are not loaded.
     let expired = ("expired_keys:0", "expired_keys:1");
     let then = [SNAPSHOT, same, expired];
     assert_eq!(after(&then, &then), Left::Files);
@@ -99,7 +102,7 @@ fn a_snapshot_without_changes_has_nobody_who_isnt_in_memory() {
         after(&[SNAPSHOT, same, LOG], &[SNAPSHOT, same, LOG, rewritten]),
         Left::Files
     );
-    // Who was evicted is.
+    // Evicted keys are loaded.
     let evicted = ("evicted_keys:0", "evicted_keys:1");
     returning(after(
         &[SNAPSHOT, same, evicted],
@@ -116,10 +119,10 @@ fn a_server_that_doesnt_count_is_judged_by_when_a_snapshot_was_done() {
     }
     returning(after(&BEFORE_7, &BEFORE_7));
     assert_eq!(after(&BEFORE_7, &with(&[done])), Left::Nothing);
-    // It has written none, and may have none: nobody waits for ever.
+    // The server has written no snapshot and may have none, so the wait is bounded.
     let (old, new) = later(3_600);
     assert_eq!(after(&BEFORE_7, &with(&[(old, &new)])), Left::Files);
-    // Which of them is done can't be told.
+    // It is unknown which of the snapshots has finished.
     returning(after(&with(&[running]), &with(&[done, running])));
     assert_eq!(after(&with(&[running]), &with(&[done])), Left::Unknown);
 }
@@ -153,11 +156,11 @@ fn a_log_has_the_erasure_when_it_is_on_the_disk() {
         (1, false)
     );
     let rewritten = ("aof_rewrites:0", "aof_rewrites:1");
-    // An earlier process may have left a snapshot beside it, which isn't read after a restart.
+    // An earlier process may have left a snapshot, which a restart does not load.
     assert_eq!(after(&[LOG], &[LOG, rewritten]), Left::Files);
     let saved = ("rdb_saves:0", "rdb_saves:1");
     assert_eq!(after(&[LOG], &[LOG, rewritten, saved]), Left::Nothing);
-    // Switched off, it stays as it is, and the snapshot is read, if there is one.
+    // A disabled AOF is no longer updated, and a restart loads the snapshot if there is one.
     let off = ("rewrite_time_sec:-1", "rewrite_time_sec:0");
     assert_eq!(returning(after(&[off], &[off])), (30, false));
     let (old, new) = later(3_600);
@@ -178,9 +181,9 @@ fn a_replica_may_be_promoted_until_it_has_the_erasure() {
         returning(after(&[(old, &behind)], &[(old, &behind)])),
         (30, false)
     );
-    // Its own files are nobody's business here, but they may be there.
+    // The replica's own files are not visible, but may exist.
     assert_eq!(after(&[(old, &behind)], &[(old, &follows)]), Left::Files);
-    // It left before it had it, or before anybody was erased.
+    // The replica disconnected before it applied the erasure, or before the erasure.
     returning(after(&[(old, &behind)], &[]));
     let away = ("backlog_active:0", "backlog_active:1");
     returning(after(&[away], &[away]));

@@ -1,3 +1,5 @@
+//! Tests for the Redis persistence checks.
+
 use super::super::server::tests::server;
 use super::*;
 
@@ -35,7 +37,7 @@ fn a_server_that_would_bring_people_back_is_told_of() {
         words(&[old, failed], false),
         [(Weight::Fails, "RDB snapshot failed")]
     );
-    // Nothing has changed since.
+    // Nothing has changed since the snapshot.
     assert_eq!(
         words(&[old, hours, ("last_save:3", "last_save:0")], false),
         []

@@ -1,6 +1,8 @@
+//! Tests for parsing Redis's `INFO` output.
+
 use super::*;
 
-/// What a server of version 7.0 says that was started a minute ago, and keeps nothing.
+/// The `INFO` of a Redis 7.0 server without persistence that started a minute ago.
 pub const INFO: &str = "# Server\r\nredis_version:7.0.15\r\nrun_id:abc\r\nserver_time_usec:1700000060000000\r\n\
     uptime_in_seconds:60\r\n\r\n\
     # Persistence\r\nrdb_changes_since_last_save:3\r\nrdb_bgsave_in_progress:0\r\nrdb_last_save_time:1700000000\r\n\
@@ -11,7 +13,7 @@ pub const INFO: &str = "# Server\r\nredis_version:7.0.15\r\nrun_id:abc\r\nserver
     # Replication\r\nrole:master\r\nconnected_slaves:0\r\nmaster_repl_offset:90\r\nrepl_backlog_active:0\r\n\r\n\
     # Cluster\r\ncluster_enabled:0\r\n";
 
-/// The same server, and what is otherwise.
+/// Parses `INFO` after applying these text replacements.
 pub fn server(changes: &[(&str, &str)]) -> Server {
     Server::understand(&info(changes), Timestamp::UNIX_EPOCH).unwrap()
 }
@@ -61,15 +63,15 @@ fn a_snapshot_is_there_unless_the_server_shows_that_there_is_none() {
             "rdb_last_load_keys_expired:0",
             "rdb_last_load_keys_expired:5",
         ),
-        // Somebody had it count anew, but it was saved since the start.
+        // The counters were reset, but the server has saved since it started.
         (
             "rdb_last_save_time:1700000000",
             "rdb_last_save_time:1700000030",
         ),
-        // Earlier versions don't say.
+        // Earlier versions lack these fields.
         ("rdb_last_load_keys_loaded:0\r\n", ""),
         ("rdb_bgsave_in_progress:0\r\n", ""),
-        // It reads the append-only file, and says nothing of a snapshot beside it.
+        // The server loads the AOF and reports nothing about a snapshot.
         ("aof_enabled:0", "aof_enabled:1"),
     ] {
         assert!(server(&[(old, new)]).snapshot.there, "{new}");
@@ -98,9 +100,9 @@ fn a_hosted_server_doesnt_tell_of_its_copies() {
         server(&[("redis_version:7.0.15", &version)]).hides_copies
     };
     assert!(!server(&[]).hides_copies && !build("ae4d7c971a948f0"));
-    // As Redis Cloud says it.
+    // The build ID of Redis Cloud.
     assert!(build(&"0".repeat(40)));
-    // Amazon's name no build, and tell of everything.
+    // Amazon's servers have the build ID 0 and report all fields.
     assert!(!build("0"));
     for said in ["connected_slaves:0\r\n", "aof_enabled:0\r\n"] {
         assert!(server(&[(said, "")]).hides_copies, "{said}");
@@ -131,7 +133,7 @@ fn replicas_say_how_far_they_are() {
         [two.followers(60), two.followers(90), two.followers(91)],
         [2, 1, 0]
     );
-    // One that is being filled, and one of which nothing is said.
+    // One replica in its initial sync, and one without a line of its own.
     let filled = "connected_slaves:2\r\nslave0:ip=::1,port=1,state=send_bulk,offset=0,lag=0";
     let filled = server(&[("connected_slaves:0", filled), ("offset:90", "offset:0")]);
     assert_eq!(filled.replicas, [None, None]);
