@@ -1,12 +1,12 @@
-//! Carries out what people may ask about their data.
+//! Accepts and executes data subjects' privacy requests.
 //!
-//! - [`gateway`]: takes requests in over HTTP
-//! - [`worker`]: claims steps, erases, proves; exports
-//! - [`pieces`]: how an export gets from the one to the other
-//! - [`log_fields`]: by what the lines about a request are found
+//! - [`gateway`]: accepts requests over HTTPS
+//! - [`worker`]: claims steps, erases and verifies data, and produces exports
+//! - [`export_format`]: the format in which exports pass from workers to gateways
+//! - [`log_fields`]: the tracing fields that identify a request in the logs
 //!
-//! Never: writes an identifier of a person into a log, a metric, an error or a name; answers "accepted" for what isn't
-//! durable; ends a step without proof.
+//! A data subject's identifier never appears in a log, a metric, an error or a name. A request is
+//! acknowledged only once it is durable, and a step completes only with evidence.
 
 pub mod gateway;
 pub mod log_fields;

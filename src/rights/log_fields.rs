@@ -1,20 +1,22 @@
-//! By what the lines about a request are found in the logs: `request`, and `target` where something is done at one.
+//! Defines the tracing spans whose `request` and `target` fields identify a request in the logs.
 //!
-//! Owns these fields of spans, which people filter by (docs/monitoring.md). The spans are of the highest level, so that they are there
-//! whichever lines are wanted. Whoever spawns a task gives it the present one (`in_current_span`).
-//! Never: anything of a person. An id that a client sent may be somebody's own, until the ledger knows a request by it.
+//! Users filter on these fields (see `docs/monitoring.md`). The spans have level `ERROR`, so that
+//! they are enabled at every log level. Spawned tasks must inherit the current span
+//! (`in_current_span`).
+//!
+//! The fields never hold personal data. An ID from a client could be a personal identifier, so it
+//! is logged only after the ledger has confirmed that it is a request ID.
 
 use std::fmt;
 
 use tracing::{Span, error_span, field};
 use uuid::Uuid;
 
-/// Ids of requests, with a space between them: what many went through together is said once.
+/// Displays request IDs separated by spaces, so that one log line can cover a whole batch.
 #[derive(Clone, Debug)]
 pub struct Requests<I>(pub I);
 
 impl<I: Iterator<Item = Uuid> + Clone> Requests<I> {
-    /// Whether it is nobody's.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.clone().next().is_none()
@@ -30,25 +32,26 @@ impl<I: Iterator<Item = Uuid> + Clone> fmt::Display for Requests<I> {
     }
 }
 
-/// Around all work at a target.
+/// Creates the span for all work on one target.
 #[must_use]
 pub fn target_span(target: &str) -> Span {
     error_span!("target", target = target)
 }
 
-/// Around what is done for these requests together.
+/// Creates the span for one batch of requests.
 #[must_use]
 pub fn batch_span(requests: impl Iterator<Item = Uuid> + Clone) -> Span {
     error_span!("batch", request = %Requests(requests))
 }
 
-/// Around a call to the gateway. `route` is the path as the API's document has it.
+/// Creates the span for one HTTP request to the gateway. `route` is the path template from the
+/// OpenAPI document.
 #[must_use]
 pub fn call_span(method: &'static str, route: &str) -> Span {
     error_span!("call", method, route, request = field::Empty)
 }
 
-/// The call is about this request, which the ledger knows.
+/// Records the request ID in the current span. Call this only for an ID that exists in the ledger.
 pub fn call_is_about(request: Uuid) {
     Span::current().record("request", field::display(request));
 }

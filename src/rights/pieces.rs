@@ -1,51 +1,50 @@
-//! What a target has of a person, as it travels through the ledger: frames, one after another, cut into pieces.
+//! Encodes and decodes exported data as a stream of frames, which the ledger stores in fixed-size
+//! chunks.
 //!
-//! Owns how frames are written and read. A worker writes them, a gateway reads them, perhaps one of a later release. Pure.
+//! Workers write the format and gateways read it. The reader may be from a later release than the
+//! writer. Each frame is a one-byte tag, a four-byte big-endian length and a payload:
 //!
-//! | first byte | four bytes | then |
-//! |---|---|---|
-//! | `c` | length | name of a collection, to which the records belong that follow |
-//! | `r` | length | a record, as JSON |
-//! | `f` | length | name of a file |
-//! | `b` | length | more of the file that began last |
+//! | Tag | Payload |
+//! |---|---|
+//! | `c` | The name of the collection that the following records belong to |
+//! | `r` | A record, as JSON |
+//! | `f` | The name of a file |
+//! | `b` | More bytes of the current file |
 
 use std::io;
 
-/// Bytes of a piece; only the last may be smaller.
+/// Size of a chunk. Only the last chunk of an export may be smaller.
 pub const PIECE: usize = 256 << 10;
-/// The longest record. A longer one travels as a file, so that nobody need hold it whole.
+/// Maximum size of a record. A larger record is exported as a file, so that readers need not buffer
+/// it whole.
 pub const RECORD: usize = 1 << 20;
-/// A frame's beginning.
+/// Size of a frame's tag and length.
 const HEAD: usize = 5;
 
-/// What a frame is.
+/// A decoded frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
-    /// A collection begins.
+    /// Starts the collection with this name.
     Collection(String),
-    /// A record of it, as JSON.
+    /// A JSON record of the current collection.
     Record(Vec<u8>),
-    /// A file begins.
+    /// Starts the file with this name.
     File(String),
-    /// More of it.
+    /// More bytes of the current file.
     Bytes(Vec<u8>),
 }
 
-/// The first byte of each.
+/// The first byte of a frame, which identifies the [`Frame`] variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Tag {
-    /// Of [`Frame::Collection`].
     Collection = b'c',
-    /// Of [`Frame::Record`].
     Record = b'r',
-    /// Of [`Frame::File`].
     File = b'f',
-    /// Of [`Frame::Bytes`].
     Bytes = b'b',
 }
 
-/// Writes a frame. It is as long as a record at most.
+/// Appends a frame to `stream`. `content` must not exceed [`MAX_RECORD_BYTES`].
 pub fn write(stream: &mut Vec<u8>, tag: Tag, content: &[u8]) {
     let length = u32::try_from(content.len()).unwrap_or(u32::MAX);
     stream.push(tag as u8);
@@ -53,7 +52,7 @@ pub fn write(stream: &mut Vec<u8>, tag: Tag, content: &[u8]) {
     stream.extend_from_slice(content);
 }
 
-/// Reads frames out of pieces.
+/// Decodes frames from a sequence of chunks.
 #[derive(Default)]
 pub struct Frames {
     stream: Vec<u8>,
@@ -61,17 +60,15 @@ pub struct Frames {
 }
 
 impl Frames {
-    /// The next piece.
+    /// Appends the next chunk.
     pub fn add(&mut self, piece: &[u8]) {
         self.stream.drain(..self.read);
         self.read = 0;
         self.stream.extend_from_slice(piece);
     }
 
-    /// The next frame. None: another piece is needed, or that was all.
-    ///
-    /// # Errors
-    /// If it is no frame.
+    /// Returns the next frame, or `None` if the buffered input has no complete frame. Fails if the
+    /// input is malformed.
     pub fn next_frame(&mut self) -> io::Result<Option<Frame>> {
         let rest = self.stream.get(self.read..).unwrap_or_default();
         let Some((&[tag, a, b, c, d], content)) = rest.split_first_chunk::<HEAD>() else {
@@ -96,14 +93,14 @@ impl Frames {
         }))
     }
 
-    /// Whether nothing is left of a frame that began.
+    /// Returns whether all input has been consumed, so that no partial frame remains.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.read == self.stream.len()
     }
 }
 
-/// What is read isn't what was written.
+/// Returns the error for an export that cannot be decoded.
 #[must_use]
 pub fn malformed() -> io::Error {
     io::Error::new(

@@ -1,6 +1,7 @@
-//! What the API says: the forms of its answers.
+//! Defines the JSON request and response bodies of the requests API.
 //!
-//! Owns their names, which are stable; the ledger's types may change behind them. Never: an identifier, or a hash of one.
+//! Field names are a stable public interface, independent of the ledger's types. Responses never
+//! contain a data subject's identifier or a hash of one.
 
 mod counts;
 
@@ -264,7 +265,7 @@ pub struct HeldUp {
 }
 
 impl HeldUp {
-    /// A target that the workflow doesn't have any more.
+    /// Returns the blocker for a target that was removed from the workflow.
     fn retired(target: &str) -> Self {
         Self {
             reason: "retired".to_owned(),
@@ -276,8 +277,8 @@ impl HeldUp {
     }
 }
 
-/// What keeps a request from ending, or from being closed by a person, though it is done at every target: what the rules leave out and
-/// nobody has accepted.
+/// Returns the blocker for a request that is complete in every target but is held by unaccepted
+/// omissions. Such a request can neither finish automatically nor be closed by a user.
 #[must_use]
 pub fn left_out(view: &RequestView) -> Option<HeldUp> {
     let open = view.steps.iter().flat_map(|step| {
@@ -309,7 +310,7 @@ impl From<domicile_ledger::HeldUp> for HeldUp {
 }
 
 impl Request {
-    /// Of a filing that has just become durable.
+    /// Builds the response for a submission that has just been committed.
     #[must_use]
     pub fn filed(filing: &Filing, clocks: &Clocks) -> Self {
         Self {
@@ -386,7 +387,7 @@ impl From<StepView> for Step {
             Some(Outcome::Retired) => (Some("retired"), None, None),
             Some(Outcome::Exported) => (Some("exported"), None, None),
         };
-        // A worker's lease has an end, too, which says nothing of another try.
+        // A leased step also has a due time, but that is the expiry of its lease, not a retry.
         let waits = s.state == StepState::Waiting && !s.retired;
         let held_up = if s.retired {
             Some(HeldUp::retired(&s.target))
@@ -438,7 +439,7 @@ pub struct BulkItem {
     pub idempotency_key: Option<String>,
 }
 
-/// Its fields.
+/// The JSON field names of [`BulkItem`].
 pub const BULK_ITEM_FIELDS: &[&str] = &["request", "idempotencyKey"];
 
 /// The result of a bulk submission.
@@ -497,9 +498,10 @@ pub struct Extension {
     pub reason: String,
 }
 
-/// Its fields.
+/// The JSON field names of [`Extension`].
 pub const EXTENSION_FIELDS: &[&str] = &["noticeSentAt", "reason"];
-/// What may be a reason. Words, not text: somebody would write the person's name into it.
+/// Valid extension reasons. Free text is not accepted, because it could contain the data subject's
+/// name.
 pub const EXTENSION_REASONS: &[&str] = &["complexity", "number-of-requests", "other"];
 
 /// The outcome of a correction or an opt-out, which is carried out manually.
@@ -512,9 +514,9 @@ pub struct Conclusion {
     pub outcome: String,
 }
 
-/// Its fields.
+/// The JSON field names of [`Conclusion`].
 pub const CONCLUSION_FIELDS: &[&str] = &["outcome"];
-/// What may be an outcome.
+/// Valid values of a conclusion's `outcome`.
 pub const CONCLUSIONS: &[&str] = &["done", "refused", "nobody-found"];
 
 /// The grounds for refusing a request.
@@ -534,9 +536,9 @@ pub struct Refusal {
     pub section: Option<String>,
 }
 
-/// Its fields.
+/// The JSON field names of [`Refusal`].
 pub const REFUSAL_FIELDS: &[&str] = &["reason", "section"];
-/// What may be a reason.
+/// Valid refusal reasons.
 pub const REFUSAL_REASONS: &[&str] = &["not-verifiable", "not-the-person", "exempt", "other"];
 
 /// The reason for retiring a target that was removed from the workflow.
@@ -549,9 +551,9 @@ pub struct Retirement {
     pub reason: String,
 }
 
-/// Its fields.
+/// The JSON field names of [`Retirement`].
 pub const RETIREMENT_FIELDS: &[&str] = &["reason"];
-/// What may be a reason.
+/// Valid reasons for retiring a target.
 pub const RETIREMENT_REASONS: &[&str] = &["switched-off", "renamed", "erased-by-hand"];
 
 /// The result of retiring a target.

@@ -1,7 +1,9 @@
-//! The API: what each path does.
+//! Defines the router, middleware and OpenAPI document of the requests API, and the helpers that
+//! its handlers share.
 //!
-//! Owns the paths, in the order that everything takes here: who asks, how often, how large, what; then the ledger.
-//! Never: answers 2xx for what isn't durable; says whether a request exists to somebody who may not read it.
+//! Every handler authenticates the caller, applies the rate limit, limits the body size and
+//! validates the body before it writes to the ledger. A 2xx response is sent only for a durable
+//! change. A caller who may not read a request never learns whether it exists.
 
 pub mod archive;
 mod change;
@@ -41,49 +43,43 @@ use super::settings::GatewaySettings;
 use crate::log_fields::call_span;
 use domicile_ledger::{Act, Changed, Ledger, LedgerError};
 
-/// How long a request waits for the ledger. A cut-off region costs six seconds, and whoever comes in the first of them is to
-/// be answered rather than told to come again.
+/// How long an HTTP request waits for the ledger. A partitioned region makes the ledger unavailable
+/// for six seconds, and a request that arrives at the start of that outage should still succeed.
 pub const LEDGER: Duration = Duration::from_secs(10);
-/// The whole of a request: its body, the API server, the ledger, and a bit.
+/// Timeout for a whole HTTP request. Covers reading the body, the API server reviews and the ledger
+/// call, plus a margin.
 const REQUEST: Duration = Duration::from_secs(25);
-/// When to try again after the ledger couldn't be reached for [`LEDGER`].
+/// `Retry-After` when the ledger was unreachable for [`LEDGER_TIMEOUT`].
 const LATER: Duration = Duration::from_secs(2);
-/// The same while the workflow is being deleted, which may be taken back.
+/// `Retry-After` while the workflow is being deleted. The deletion may still be reverted.
 const RECREATED: Duration = Duration::from_secs(60);
 
-/// What the paths need.
+/// State shared by all API handlers.
 #[derive(Debug)]
 pub struct Gateway {
-    /// What the files say.
     pub settings: GatewaySettings,
-    /// Who may.
     pub authentication: Authentication,
-    /// How much.
     pub limits: Limits,
-    /// The way into the ledger.
     pub group_commit: GroupCommit,
-    /// The metrics.
     pub metrics: Arc<Metrics>,
-    /// What was counted last.
     pub counts: read::Counted,
-    /// Places for archives on their way.
+    /// Limits the number of concurrent archive downloads.
     pub archives: Arc<Semaphore>,
-    /// The workflow is being deleted: nothing new is filed.
+    /// Set while the workflow is being deleted. New submissions are then rejected.
     pub closing: bool,
 }
 
-/// Shared by all requests.
 pub type Shared = Arc<Gateway>;
 
 impl Gateway {
-    /// Who asks, if they may, and not too often.
+    /// Authenticates the caller, authorizes `verb` and applies the caller's rate limit.
     async fn admit(
         &self,
         headers: &HeaderMap,
         peer: Option<&Peer>,
         verb: Verb,
     ) -> Result<Caller, Problem> {
-        // Can't be: every connection has another end.
+        // Unreachable: the server attaches a `Peer` to every request.
         let peer = peer.ok_or_else(|| {
             Problem::new(
                 ProblemKind::Internal,
@@ -95,7 +91,8 @@ impl Gateway {
         Ok(caller)
     }
 
-    /// As [`Self::admit`], for whoever files something.
+    /// Like [`Self::admit`] with the verb `create`, but also fails while the workflow is being
+    /// deleted.
     async fn admit_filing(
         &self,
         headers: &HeaderMap,
@@ -114,7 +111,8 @@ impl Gateway {
     }
 }
 
-/// Asks the ledger, again while it can't be reached. What is asked can be repeated.
+/// Runs a ledger operation, retrying for up to [`LEDGER_TIMEOUT`] while the ledger is unavailable.
+/// The operation must be idempotent.
 async fn patiently<T, F>(
     settings: &GatewaySettings,
     ask: impl Fn(Ledger) -> F,
@@ -133,7 +131,7 @@ where
     })
 }
 
-/// Does something with a request, for who asks.
+/// Applies a user action to a request on behalf of `caller`.
 async fn act(gateway: &Gateway, id: Uuid, caller: &Caller, act: &Act) -> Result<Changed, Problem> {
     let who: &str = &caller.name;
     let has_desk = gateway.settings.workflow().has_desk;
@@ -189,7 +187,7 @@ impl From<FilingTrouble> for Problem {
     }
 }
 
-/// The id in a path.
+/// Parses the request ID in a URL path. A malformed ID is reported as an unknown request.
 fn id_of(text: &str) -> Result<Uuid, Problem> {
     Uuid::try_parse(text).map_err(|_| unknown())
 }
@@ -201,7 +199,7 @@ fn unknown() -> Problem {
     )
 }
 
-/// The only value of a header, if it is there.
+/// Returns the value of an optional header. Fails if the header is repeated or is not ASCII.
 fn only<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Problem> {
     let mut all = headers.get_all(name).iter();
     let Some(value) = all.next() else {
@@ -234,6 +232,7 @@ fn only<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Probl
 )]
 struct Document;
 
+/// Adds the bearer token and mutual TLS security schemes to the OpenAPI document.
 struct Ways;
 
 impl Modify for Ways {
@@ -276,13 +275,13 @@ fn paths() -> OpenApiRouter<Shared> {
         .routes(routes!(record::fetch))
 }
 
-/// The OpenAPI document.
+/// Returns the OpenAPI document of the requests API.
 #[must_use]
 pub fn document() -> utoipa::openapi::OpenApi {
     paths().into_openapi()
 }
 
-/// The paths.
+/// Builds the API router, including `/openapi.json` and the middleware.
 pub fn router(gateway: Shared) -> Router {
     let (router, document) = paths().split_for_parts();
     let document = Arc::new(document);
@@ -307,13 +306,14 @@ pub fn router(gateway: Shared) -> Router {
         .with_state(gateway)
 }
 
-/// Around every request: what its lines in the log say.
+/// Middleware that runs each request in a tracing span and logs its completion.
 async fn around(State(gateway): State<Shared>, request: Request, next: Next) -> Response {
     let method = method_of(&request);
-    // Never the path itself: anything may be in it.
+    // Log the route template, never the raw path, which may contain personal data.
     let route = request.extensions().get::<MatchedPath>().cloned();
     let route = route.as_ref().map_or("unknown", MatchedPath::as_str);
-    // Filings and readings are many. What came into the ledger is said by whoever brought it there.
+    // Submissions and reads are frequent, so they are logged at debug level. New requests are
+    // logged separately when they are committed.
     let changes_one = method == "POST" && route.contains("{id}");
     let answered = async {
         let response = answer(&gateway, request, next).await;
@@ -332,7 +332,8 @@ async fn around(State(gateway): State<Shared>, request: Request, next: Next) -> 
     answered.instrument(call_span(method, route)).await
 }
 
-/// The method, if it is one: a client may send any word.
+/// Returns the method name to log. Other methods are not logged verbatim, because a client can send
+/// any token as the method.
 fn method_of(request: &Request) -> &'static str {
     match *request.method() {
         Method::GET => "GET",
@@ -341,7 +342,7 @@ fn method_of(request: &Request) -> &'static str {
     }
 }
 
-/// A place for a request, its time, its count.
+/// Runs the handler under the concurrency limit and [`REQUEST_TIMEOUT`], and records metrics.
 async fn answer(gateway: &Shared, request: Request, next: Next) -> Response {
     let _up = gateway.metrics.in_flight();
     let mut response = match gateway.limits.enter() {
@@ -354,7 +355,7 @@ async fn answer(gateway: &Shared, request: Request, next: Next) -> Response {
     if let Some(kind) = response.extensions().get::<ProblemKind>() {
         gateway.metrics.refused(*kind);
     }
-    // What is said of requests is for who asked, and true now.
+    // Responses are specific to the caller and become stale immediately.
     response
         .headers_mut()
         .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -402,7 +403,7 @@ mod tests {
         assert!(problem.detail.contains("its resource limits are exceeded"));
     }
 
-    /// The reader of bodies is written by hand: it and the document must know the same fields.
+    /// The body parsers are hand-written, so their field lists can drift from the OpenAPI schemas.
     #[test]
     fn the_document_and_the_reader_know_the_same_fields() {
         let doc = doc();

@@ -1,6 +1,8 @@
-//! What is counted of all requests together, and when the next try is where some have failed.
+//! Reads the request backlog from the ledger, and estimates the next retry time of each target with
+//! failed steps.
 //!
-//! Owns the numbers that the API, the metrics and `kubectl domicile requests` show. Never: names a request.
+//! The API, the metrics and `kubectl domicile requests` all report these counts. They never
+//! identify an individual request.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +12,12 @@ use super::answers::Tally;
 use domicile_ledger::model::State;
 use domicile_ledger::{Ledger, LedgerError, ListFilter, StepState};
 
-/// Requests that are looked through for ones that fail, the most urgent first.
+/// Number of open requests, earliest deadline first, that are scanned for failing steps.
 const URGENT: u32 = 100;
-/// Of those that fail, so many are read.
+/// Number of failing requests whose steps are read.
 const READ: usize = 8;
 
-/// Counts, now.
-///
-/// # Errors
-/// See [`LedgerError`].
+/// Returns the current request counts.
 pub async fn count(ledger: &Ledger) -> Result<Tally, LedgerError> {
     let mut tally = Tally::from(ledger.counts().await?);
     let fails = |t: &super::answers::TargetTally| t.last_failure.is_some() && t.held_up.is_none();
@@ -31,7 +30,7 @@ pub async fn count(ledger: &Ledger) -> Result<Tally, LedgerError> {
     Ok(tally)
 }
 
-/// When each target's steps are tried next that have failed, as the most urgent requests show it.
+/// Returns each target's earliest scheduled retry among the most urgent failing requests.
 async fn next_tries(ledger: &Ledger) -> Result<BTreeMap<String, Timestamp>, LedgerError> {
     let open = ListFilter {
         state: Some(State::Open),
@@ -41,7 +40,7 @@ async fn next_tries(ledger: &Ledger) -> Result<BTreeMap<String, Timestamp>, Ledg
     let failing = urgent.iter().filter(|r| r.steps_failing > 0);
     let mut tries: BTreeMap<String, Timestamp> = BTreeMap::new();
     for request in failing.take(READ) {
-        // One that has ended meanwhile isn't tried again.
+        // The request may have been removed since it was listed.
         let Some(view) = ledger.read(request.id).await? else {
             continue;
         };

@@ -1,8 +1,10 @@
-//! Answers of which it counts whether they arrive: somebody's data, which is deleted here once they have it.
+//! Confirms that a client has received a whole response. An export is deleted once its delivery is
+//! confirmed.
 //!
-//! Owns what is known of that. That everything was written says little: megabytes wait in the kernel, and the client may be gone. So
-//! the connection ends with such an answer, and its end is looked at. Never: takes silence for a yes. Behind a proxy, it is the proxy
-//! that has it.
+//! A completed write proves little, because megabytes may still be in kernel buffers after the
+//! client has gone. The response is therefore the last one on its connection, and delivery is
+//! confirmed only if the client then closes the connection cleanly. A timeout never counts as
+//! delivery. Behind a proxy, this confirms only that the proxy received the response.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,16 +16,19 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::server::TlsStream;
 
-/// A client that has the end of an answer closes its connection at once, as it was told to.
+/// How long to wait for the client to close first. The response has `Connection: close`, so most
+/// clients close as soon as they have read it.
 const PROMPT: Duration = Duration::from_secs(5);
-/// If it waits for us to do so, or is behind a slow line.
+/// How long to wait after shutting down the write side, for a client that is slow or waits for the
+/// server to close first.
 const SLOW: Duration = Duration::from_secs(60);
-/// After this, what a client refused that closed too early has come back.
+/// How long to wait for the TCP reset from a client that closed before it had read everything.
 const REFUSAL: Duration = Duration::from_secs(1);
-/// The most that is read of a client that has nothing more to say.
+/// Maximum number of bytes to read and discard while waiting for the client to close.
 const CHATTER: u64 = 64 << 10;
 
-/// What is known of an answer on its way. A part of the response, and of who writes its body.
+/// Tracks the progress of a streamed response. It is shared by the response's extensions and the
+/// body stream.
 #[derive(Clone, Debug)]
 pub struct Delivery(Arc<DeliveryState>);
 
@@ -35,7 +40,7 @@ struct DeliveryState {
 }
 
 impl Delivery {
-    /// One that begins, and who hears whether it arrives.
+    /// Creates a tracker, and a receiver that completes successfully if delivery is confirmed.
     #[must_use]
     pub fn new() -> (Self, oneshot::Receiver<()>) {
         let (arrived, hears) = oneshot::channel();
@@ -47,36 +52,37 @@ impl Delivery {
         (Self(Arc::new(state)), hears)
     }
 
-    /// The connection takes more of it.
+    /// Records that the connection accepted more of the body.
     pub fn moves(&self) {
         *self.0.moved.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
-    /// When it last did.
+    /// Returns when the connection last accepted more of the body.
     #[must_use]
     pub fn moved(&self) -> Instant {
         *self.0.moved.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// That was all of it.
+    /// Records that the whole body was written.
     pub fn written(&self) {
         self.0.written.store(true, Ordering::Release);
     }
 
-    /// Looks at the end of a connection whose last answer this was, and says so if the client has everything.
+    /// Waits for the client to close the connection, and signals delivery if the client received
+    /// everything. The tracked response must be the last one on `stream`.
     pub async fn look(&self, wire: &mut impl Wire) {
         if self.0.written.load(Ordering::Acquire) && has_everything(wire).await {
             let arrived = self.0.arrived.lock();
             let arrived = arrived.unwrap_or_else(PoisonError::into_inner).take();
-            // Nobody need hear it.
+            // The receiver may have been dropped.
             let _ = arrived.map(|arrived| arrived.send(()));
         }
     }
 }
 
-/// A connection, with or without TLS.
+/// A TCP connection, with or without TLS.
 pub trait Wire: AsyncRead + AsyncWrite + Unpin + Send + 'static {
-    /// What is below.
+    /// Returns the underlying TCP stream.
     fn tcp(&self) -> &TcpStream;
 }
 
@@ -92,7 +98,8 @@ impl Wire for TlsStream<TcpStream> {
     }
 }
 
-/// Whether the client closed its connection by itself, and refused nothing that was still on its way.
+/// Returns whether the client closed the connection without resetting it, which means that it left
+/// no data unread.
 async fn has_everything(wire: &mut impl Wire) -> bool {
     let closed = match timeout(PROMPT, hear_out(wire)).await {
         Ok(closed) => closed,
@@ -107,12 +114,13 @@ async fn has_everything(wire: &mut impl Wire) -> bool {
     matches!(wire.tcp().take_error(), Ok(None))
 }
 
-/// Reads to the end. False: it isn't one that a client makes who has read everything.
+/// Discards input until EOF. Returns false if the connection fails or the client sends too much
+/// data.
 async fn hear_out(wire: &mut impl Wire) -> bool {
     let mut nowhere = tokio::io::sink();
     match tokio::io::copy(&mut wire.take(CHATTER), &mut nowhere).await {
         Ok(read) => read < CHATTER,
-        // Many close TCP and say nothing in TLS.
+        // Many clients close the TCP connection without a TLS `close_notify`.
         Err(error) => error.kind() == std::io::ErrorKind::UnexpectedEof,
     }
 }
@@ -124,7 +132,8 @@ mod tests {
 
     const ANSWER: usize = 100_000;
 
-    /// Whether an answer counts as arrived at a client that does this with its connection, whose window is small.
+    /// Returns whether delivery is confirmed when `client` handles a connection with a small
+    /// receive window.
     async fn arrives(client: impl AsyncFnOnce(TcpStream)) -> bool {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let socket = TcpSocket::new_v4().unwrap();
@@ -134,7 +143,7 @@ mod tests {
         let (connected, (mut wire, _)) = (connected.unwrap(), accepted.unwrap());
         let (delivery, arrived) = Delivery::new();
         let server = async move {
-            // The kernel takes all of it, however little the client does.
+            // The send buffer accepts the whole response, however little the client reads.
             wire.write_all(&vec![7; ANSWER]).await.unwrap();
             delivery.written();
             delivery.look(&mut wire).await;

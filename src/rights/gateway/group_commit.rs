@@ -1,11 +1,13 @@
-//! Filings on their way into the ledger: those that come at the same time share a transaction.
+//! Batches concurrent submissions into shared ledger transactions (group commit).
 //!
-//! A commit waits for another machine's disk; filings that each waited alone would be few. So what comes while a
-//! transaction is under way goes together in the next one, which begins when that one ends, or has taken longer than a
-//! commit does: fewer and larger transactions cost less, and one that hangs holds up nobody for long. (With four at a
-//! time from the start, 32 clients that file one by one got three quarters of the rate.)
-//! Never: says that a filing is in the ledger before its commit has returned; takes more than it has room for; files
-//! twice what it tries again (a filing keeps its id, so that a commit whose end wasn't heard of is found).
+//! Each commit waits for synchronous replication, so one transaction per submission would limit
+//! throughput. Submissions that arrive during a transaction form the next batch. That batch starts
+//! when the previous one ends or exceeds [`OVERLAP_AFTER`], so transactions are few and large, and
+//! a stuck one delays others only briefly. Always running four transactions at once reached only
+//! 75% of this throughput with 32 sequential clients.
+//!
+//! A submission is acknowledged only after its commit returns. The queue is bounded. Retries keep
+//! the request ID, so a commit whose response was lost is detected instead of duplicated.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,36 +24,36 @@ use super::metrics::Metrics;
 use crate::log_fields::Requests;
 use domicile_ledger::{Filed, LedgerError, SealedFiling};
 
-/// The most filings in a transaction.
+/// Maximum number of queued submissions that share one transaction.
 pub const BATCH: usize = 256;
-/// Transactions at a time.
 pub const IN_FLIGHT: usize = 4;
-/// After this the next one begins beside it: what a commit takes within a region. Between regions it takes longer, and
-/// several are under way.
+/// The next batch starts concurrently once a transaction has run this long, which is about the
+/// latency of a commit within a region. Cross-region commits take longer, so several of them
+/// overlap.
 pub const TURN: Duration = Duration::from_millis(20);
-/// Pauses between tries: the first, and the longest. A failover takes about a second.
+/// Initial retry backoff. The backoff stays short, because a failover takes about a second.
 const PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
-/// The ledger, as far as filing goes.
+/// The part of the ledger that group commit needs.
 pub trait FilingLedger: Send + Sync {
-    /// Files all of them in one transaction; see `Ledger::file`.
+    /// Stores all submissions in one transaction, and returns one result for each.
     fn file<'a>(
         &'a self,
         sealed: &'a [SealedFiling],
     ) -> BoxFuture<'a, Result<Vec<Filed>, LedgerError>>;
 }
 
-/// Why a filing isn't known to be in the ledger.
+/// The reason why a submission was not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FilingTrouble {
-    /// There is no room to wait in. It isn't in the ledger.
+    /// The queue is full. The submission was not stored.
     Busy,
-    /// The ledger couldn't be reached in time. It may be in the ledger.
+    /// The ledger did not respond before the deadline. The submission may have been stored.
     Away,
-    /// The ledger has no room, and which. It isn't in the ledger.
+    /// The ledger is out of the described resource. The last attempt stored nothing.
     Full(&'static str),
-    /// The ledger doesn't take it. It isn't in the ledger.
+    /// The ledger rejected the transaction. The last attempt stored nothing.
     Refused,
 }
 
@@ -61,7 +63,7 @@ struct Item {
     answer: oneshot::Sender<Result<Filed, FilingTrouble>>,
 }
 
-/// Files what comes at the same time together.
+/// A handle for submitting requests to the batching tasks.
 #[derive(Clone)]
 pub struct GroupCommit {
     queue: mpsc::Sender<Item>,
@@ -76,7 +78,8 @@ impl std::fmt::Debug for GroupCommit {
 }
 
 impl GroupCommit {
-    /// Starts the tasks, which end with the set, or when the last clone of this is gone and the queue is empty.
+    /// Spawns the batching tasks. They stop when the `JoinSet` is dropped, or when all handles are
+    /// dropped and the queue is empty.
     #[must_use]
     pub fn start(
         ledger: Arc<dyn FilingLedger>,
@@ -101,10 +104,7 @@ impl GroupCommit {
         (group_commit, tasks)
     }
 
-    /// Files one, together with whatever else comes now.
-    ///
-    /// # Errors
-    /// See [`FilingTrouble`].
+    /// Queues one submission for the next batch, and waits for its result until `deadline`.
     pub async fn file(&self, sealed: SealedFiling, until: Instant) -> Result<Filed, FilingTrouble> {
         let (answer, answered) = oneshot::channel();
         let item = Item {
@@ -115,22 +115,19 @@ impl GroupCommit {
         self.queue.try_send(item).map_err(|_| FilingTrouble::Busy)?;
         match timeout_at(until, answered).await {
             Ok(Ok(result)) => result,
-            // Its transaction may be under way.
+            // The transaction may still commit.
             Ok(Err(_)) | Err(_) => Err(FilingTrouble::Away),
         }
     }
 
-    /// Files all of them in a transaction of their own.
-    ///
-    /// # Errors
-    /// See [`FilingTrouble`]; it is all of them or none.
+    /// Stores the submissions atomically in a transaction of their own.
     pub async fn file_together(
         &self,
         sealed: Vec<SealedFiling>,
         until: Instant,
     ) -> Result<Vec<Filed>, FilingTrouble> {
         let (ledger, metrics) = (self.ledger.clone(), self.metrics.clone());
-        // Apart from the request: a client that goes away must not break off a transaction under way.
+        // Use a separate task, so that a client disconnect does not cancel a running transaction.
         let task = tokio::spawn(async move { persist(&*ledger, &metrics, &sealed, until).await });
         match timeout_at(until, task).await {
             Ok(Ok(result)) => result,
@@ -139,7 +136,7 @@ impl GroupCommit {
     }
 }
 
-/// Takes what waits, files it, answers.
+/// Takes batches from the queue, commits them and sends the results, until the queue closes.
 async fn file_batches(
     waiting: Arc<Mutex<mpsc::Receiver<Item>>>,
     ledger: Arc<dyn FilingLedger>,
@@ -151,7 +148,8 @@ async fn file_batches(
         if turn.recv_many(&mut items, BATCH).await == 0 {
             return;
         }
-        // Nobody waits for these any more, and whoever filed them has been told to try again.
+        // Skip submissions whose callers have disconnected, or have timed out and been told to
+        // retry.
         items.retain(|item| !item.answer.is_closed());
         let Some(until) = items.iter().map(|item| item.until).max() else {
             continue;
@@ -171,7 +169,8 @@ async fn file_batches(
                     let _ = answer.send(Ok(filed));
                 }
             }
-            // One that the ledger doesn't take must not keep out the others.
+            // Retry individually, so that one rejected submission does not fail the rest of the
+            // batch.
             Err(FilingTrouble::Refused) if sealed.len() > 1 => {
                 for (answer, one) in answers.into_iter().zip(&sealed) {
                     let one = std::slice::from_ref(one);
@@ -190,7 +189,8 @@ async fn file_batches(
     }
 }
 
-/// Files in one transaction, and tries again with the same ids for as long as there is time.
+/// Commits the submissions in one transaction. While the ledger is unavailable, retries with the
+/// same IDs until `deadline`.
 async fn persist(
     ledger: &dyn FilingLedger,
     metrics: &Metrics,
@@ -216,7 +216,7 @@ async fn persist(
             }
             Err(LedgerError::Unavailable(_)) => {}
         }
-        // Jitter: the gateways must not all come back at once.
+        // Jitter keeps the gateways from retrying at the same moment.
         let wait = pause.mul_f64(rand::rng().random_range(0.5..1.0));
         if Instant::now() + wait >= until {
             return Err(FilingTrouble::Away);
@@ -227,7 +227,8 @@ async fn persist(
     }
 }
 
-/// Says which requests are new: a line for many, since there may be thousands a second.
+/// Logs the IDs of the newly created requests. Each line lists a batch of IDs, because there may be
+/// thousands per second.
 pub(super) fn log_new(sealed: &[SealedFiling], filed: &[Filed]) {
     for (sealed, filed) in sealed.chunks(BATCH).zip(filed.chunks(BATCH)) {
         let all = sealed.iter().map(|sealed| sealed.id).zip(filed);

@@ -1,8 +1,9 @@
-//! How much is taken in at a time, and from whom.
+//! Limits concurrent requests, the memory used by request bodies, and each client's request rate.
 //!
-//! Owns the bounds that keep a flood from taking the gateway's memory, and one client from taking all of it. What is
-//! over a bound is refused with 429 before anything of it was read or done, so nothing can be lost by it.
-//! Never: waits. A queue in front of the queue would only hide the load from those who could go elsewhere.
+//! The limits keep a flood from exhausting the gateway's memory, and one client from using all of
+//! its capacity. A request over a limit is rejected with 429 before it has any effect, so it can be
+//! retried safely. The limiter never queues, because that would hide the overload from clients that
+//! could use another replica.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -21,29 +22,27 @@ use super::auth::Caller;
 use super::problem::{Problem, ProblemKind};
 use super::strict_json;
 
-/// The largest body of one filing.
+/// Maximum body size of every endpoint except bulk submission.
 pub const SINGLE: usize = 256 << 10;
-/// The largest body of a bulk.
+/// Maximum body size of a bulk submission.
 pub const BULK: usize = 4 << 20;
-/// A body's arrival.
 pub const BODY: Duration = Duration::from_secs(10);
-/// A body is counted in pieces of this size.
+/// The number of body bytes that one semaphore permit represents.
 const PIECE: usize = 1 << 10;
 
-/// Bounds.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// Requests at a time.
+    /// Maximum number of concurrent requests.
     pub in_flight: usize,
-    /// Bytes of bodies at a time.
+    /// Maximum total size of the request bodies held in memory.
     pub bytes: usize,
-    /// Requests of one client: a second, and at once. A bulk counts as many as it files.
+    /// Requests per second per client. Each item of a bulk submission counts as one request.
     pub rate: NonZeroU32,
-    /// At once.
+    /// Maximum burst of requests per client.
     pub burst: NonZeroU32,
 }
 
-/// Bounds, and what is in use of them.
+/// Enforces the concurrency, memory and rate limits.
 pub struct Limits {
     in_flight: Arc<Semaphore>,
     pieces: Arc<Semaphore>,
@@ -66,7 +65,6 @@ fn busy() -> Problem {
 }
 
 impl Limits {
-    /// All of it is free.
     #[must_use]
     pub fn new(bounds: Bounds) -> Self {
         let quota = Quota::per_second(bounds.rate).allow_burst(bounds.burst);
@@ -79,10 +77,7 @@ impl Limits {
         }
     }
 
-    /// Takes a place for a request, for as long as the permit lives.
-    ///
-    /// # Errors
-    /// 429 if there is none.
+    /// Reserves a concurrency slot until the permit is dropped. Returns 429 if none is free.
     pub fn enter(&self) -> Result<OwnedSemaphorePermit, Problem> {
         self.in_flight
             .clone()
@@ -90,10 +85,8 @@ impl Limits {
             .map_err(|_| busy())
     }
 
-    /// Counts requests of a client.
-    ///
-    /// # Errors
-    /// 429 if it is over its rate; 422 if so many can never be at once.
+    /// Charges `requests` to the caller's rate limit. Returns 429 if the rate is exceeded, and 422
+    /// if `requests` exceeds the burst size.
     pub fn count(&self, caller: &Caller, requests: NonZeroU32) -> Result<(), Problem> {
         match self.rates.check_key_n(&caller.name, requests) {
             Ok(Ok(())) => Ok(()),
@@ -113,15 +106,17 @@ impl Limits {
         }
     }
 
-    /// Forgets clients that haven't asked for a while. To be called now and then.
+    /// Drops the rate limiter state of idle clients. Call this periodically.
     pub fn tidy(&self) {
         self.rates.retain_recent();
     }
 
-    /// Reads a body of JSON. Its room is taken for as long as the permit lives.
+    /// Reads and parses a JSON body of at most `max_bytes`. Its memory stays reserved until the
+    /// permit is dropped.
     ///
     /// # Errors
-    /// 400, 408, 413, 415; 429 if there is no room.
+    /// Returns 400, 408, 413 or 415 for an unacceptable body, and 429 if the memory limit is
+    /// reached.
     pub async fn json(
         &self,
         request: Request,
@@ -141,7 +136,7 @@ impl Limits {
         let room = match length(&parts.headers) {
             Some(length) if length > most as u64 => return Err(too_large()),
             Some(length) => usize::try_from(length).unwrap_or(most),
-            // Not said: it may become the largest.
+            // Without a `Content-Length`, reserve the maximum.
             None => most,
         };
         let pieces = u32::try_from(room.div_ceil(PIECE)).unwrap_or(u32::MAX);
@@ -172,10 +167,8 @@ impl Limits {
         Ok((strict_json::parse(&bytes)?, held))
     }
 
-    /// Makes sure that there is no body worth mentioning: what takes none must not be made to read one.
-    ///
-    /// # Errors
-    /// 413.
+    /// Returns 413 if a request to an endpoint that takes no body declares a large one, so that the
+    /// server is not made to read it.
     pub fn none(request: &Request<Body>) -> Result<(), Problem> {
         match length(request.headers()) {
             Some(length) if length > SINGLE as u64 => Err(Problem::new(
@@ -251,7 +244,7 @@ mod tests {
     #[tokio::test]
     async fn a_large_body_is_refused_whether_or_not_its_length_is_said() {
         let limits = limits();
-        // Never read: it would never end.
+        // The body must not be read, because it never ends.
         let endless =
             || Body::from_stream(futures::stream::pending::<Result<Vec<u8>, std::io::Error>>());
         assert_eq!(

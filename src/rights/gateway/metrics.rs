@@ -1,7 +1,7 @@
-//! The gateway's metrics, in OpenMetrics' text.
+//! Defines the gateway's metrics and encodes them as OpenMetrics text.
 //!
-//! Owns their names and units. Never: a label from what a client sent; label values are words of ours.
-//! docs/metrics.md lists them; a test compares.
+//! Label values never come from client input. A test checks that `docs/metrics.md` lists every
+//! metric.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
@@ -22,16 +22,16 @@ use super::validate::word;
 use domicile_api::rights_workflow::Regime;
 use domicile_ledger::model::{Channel, Filing};
 
-/// How a filing ended.
+/// The `outcome` label of a submission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FilingOutcome {
-    /// It is a new request, and durable.
+    /// A new request was durably stored.
     Accepted,
-    /// It was there already.
+    /// The request had already been submitted.
     Repeated,
-    /// Its key belongs to another.
+    /// The idempotency key belongs to a request with different content.
     Conflict,
-    /// The ledger couldn't take it.
+    /// The ledger could not store the request.
     Unavailable,
 }
 
@@ -69,7 +69,7 @@ struct ResultLabels {
     result: &'static str,
 }
 
-/// A number for each target.
+/// A gauge with one series per target.
 #[derive(Default)]
 struct BySink {
     family: Family<SinkLabels, Gauge>,
@@ -77,7 +77,8 @@ struct BySink {
 }
 
 impl BySink {
-    /// Shows these, and those of one target together; whatever else was shown goes.
+    /// Sets each target's series to the sum of its values, and removes the series of all other
+    /// targets.
     fn show<'a>(&self, numbers: impl Iterator<Item = (&'a String, u64)>) {
         let mut sums: BTreeMap<SinkLabels, u64> = BTreeMap::new();
         for (sink, n) in numbers {
@@ -95,9 +96,7 @@ impl BySink {
     }
 }
 
-/// States of requests that haven't ended.
 const OPEN: [&str; 4] = ["awaiting-approval", "open", "in-review", "ready"];
-/// Ways in which requests end.
 const ENDED: [&str; 5] = [
     "closed",
     "nobody-found",
@@ -105,14 +104,13 @@ const ENDED: [&str; 5] = [
     "unreadable",
     "expired",
 ];
-/// What people ask for beside deletion.
 const OTHERS: [&str; 3] = ["access", "correction", "opt-out"];
 
 fn number(n: u64) -> i64 {
     i64::try_from(n).unwrap_or(i64::MAX)
 }
 
-/// The gateway's metrics.
+/// The gateway's metrics registry.
 pub struct Metrics {
     registry: Registry,
     requests: Family<RequestLabels, Counter>,
@@ -141,7 +139,7 @@ impl std::fmt::Debug for Metrics {
     }
 }
 
-/// Seconds; the goal, 20 ms, is a bound.
+/// Histogram buckets in seconds. The latency objective of 20 ms is a bucket boundary.
 const ACCEPT: [f64; 13] = [
     0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0,
 ];
@@ -271,7 +269,6 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// A filing ended.
     pub fn filed(&self, what: &Labels, outcome: FilingOutcome) {
         let outcome = match outcome {
             FilingOutcome::Accepted => "accepted",
@@ -288,46 +285,45 @@ impl Metrics {
         self.requests.get_or_create(&labels).inc();
     }
 
-    /// A problem was answered.
+    /// Counts an error response or a rejected bulk item.
     pub fn refused(&self, kind: ProblemKind) {
         let reason = kind.slug();
         self.refused.get_or_create(&ReasonLabels { reason }).inc();
     }
 
-    /// The API server was asked.
+    /// Counts a token review by the API server.
     pub fn reviewed(&self, result: &'static str) {
         self.reviews.get_or_create(&ResultLabels { result }).inc();
     }
 
-    /// A filing took this long until it was durable.
+    /// Records the time from receiving a submission until it was durable.
     pub fn accepted_after(&self, took: Duration) {
         self.accept.observe(took.as_secs_f64());
     }
 
-    /// So many filings were in one transaction.
+    /// Records the number of submissions in one transaction.
     pub fn batch(&self, filings: usize) {
         self.batch
             .observe(u32::try_from(filings).unwrap_or(u32::MAX).into());
     }
 
-    /// A transaction is tried again.
     pub fn retried(&self) {
         self.retries.inc();
     }
 
-    /// Requests in flight; up while the guard lives.
+    /// Counts a request as in flight until the guard is dropped.
     #[must_use]
     pub fn in_flight(&self) -> Up {
         Up::of(&self.in_flight)
     }
 
-    /// Connections; up while the guard lives.
+    /// Counts a connection as open until the guard is dropped.
     #[must_use]
     pub fn connection(&self) -> Up {
         Up::of(&self.connections)
     }
 
-    /// What the ledger said.
+    /// Updates the backlog gauges, and marks the ledger as reachable.
     pub fn backlog(&self, tally: &Tally) {
         for state in OPEN {
             let n = number(tally.in_state(state));
@@ -368,12 +364,11 @@ impl Metrics {
         self.ledger_reachable.set(1);
     }
 
-    /// The ledger said nothing.
     pub fn ledger_away(&self) {
         self.ledger_reachable.set(0);
     }
 
-    /// All of it as text.
+    /// Encodes all metrics as OpenMetrics text.
     #[must_use]
     pub fn text(&self) -> String {
         let mut out = String::new();
@@ -383,7 +378,7 @@ impl Metrics {
     }
 }
 
-/// A gauge that is one up while this lives.
+/// Increments a gauge on creation and decrements it on drop.
 #[derive(Debug)]
 pub struct Up(Gauge);
 
@@ -400,7 +395,7 @@ impl Drop for Up {
     }
 }
 
-/// What a filing counts as.
+/// The metric labels of a submission.
 #[derive(Clone, Debug)]
 pub struct Labels {
     kind: String,
@@ -409,7 +404,7 @@ pub struct Labels {
 }
 
 impl Labels {
-    /// Of a filing whose earliest clock is a regime's.
+    /// Creates the labels. `governing` is the regime with the earliest deadline.
     #[must_use]
     pub fn of(filing: &Filing, governing: Regime) -> Self {
         let channel: Channel = filing.channel;

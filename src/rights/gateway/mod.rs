@@ -1,17 +1,20 @@
-//! The gateway: `domicile gateway`. Takes requests in over HTTPS, and answers when they are durable.
+//! Runs the gateway (`domicile gateway`), the HTTPS API through which clients submit and manage
+//! privacy requests.
 //!
-//! - [`serve`], [`tls`]: connections
-//! - [`auth`], [`limits`]: who may, and how much
-//! - [`strict_json`], `not_json`: a body read, or what is wrong with it
-//! - [`validate`]: from what was sent to a filing, or to all that is wrong with it; [`preparation`]: as the ledger takes it
-//! - [`group_commit`]: filings that come at the same time share a transaction
-//! - [`settings`]: the workflow, its keys and its ledger, as they are now
-//! - [`api`], [`answers`], [`problem`]: paths, answers, problems
-//! - [`archive`], [`sending`], [`delivery`]: the copy that somebody asked for, its way to them, and whether it has arrived
-//! - [`backlog`], [`probes`], [`metrics`]: what it shows
+//! - [`server`], [`tls`]: connection handling and certificates
+//! - [`auth`], [`limits`]: authentication, authorization and load limits
+//! - [`strict_json`], `json_diagnostics`: JSON parsing and syntax error messages
+//! - [`validate`], [`preparation`]: validation, deadlines and encryption of a submission
+//! - [`group_commit`]: batching of concurrent submissions into one transaction
+//! - [`settings`]: the current workflow configuration, keys and ledger client
+//! - [`api`], [`api_types`], [`problem`]: handlers, JSON bodies and error responses
+//! - [`archive`], [`archive_stream`], [`audit_log_stream`], [`delivery`]: downloads and delivery
+//!   confirmation
+//! - [`backlog`], [`probes`], [`metrics`]: observability
 //!
-//! It keeps no state: any number of gateways may run, and each may be killed at any time. Never: answers 2xx for what isn't on
-//! the ledger's quorum; is open to somebody it doesn't know; writes an identifier, a token or a user's name to a log.
+//! The gateway is stateless: any number of replicas can run, and each can be killed at any time. It
+//! responds with 2xx only after the ledger's quorum has committed the change, and it denies access
+//! by default. It never logs an identifier, a token or a user name.
 
 pub mod answers;
 pub mod api;
@@ -61,19 +64,20 @@ use domicile_shared::log_line::name_process;
 use metrics::Metrics;
 use serve::{Phase, Server};
 
-/// For how long connections that are being answered are waited for, at the end.
+/// How long to wait for in-flight requests at shutdown.
 const FINISH: Duration = Duration::from_secs(15);
-/// Connections of probes.
 const PROBES: serve::Bounds = serve::Bounds {
     connections: 32,
     age: Duration::from_secs(60),
 };
-/// How often the backlog is counted, and how often the ledger is tried before it was reached. Where counting takes long,
-/// it is done less often: so many times as long as it took.
+/// Minimum interval between backlog counts. After a slow count, the interval is
+/// `COUNT_INTERVAL_FACTOR` times the query's duration.
 const COUNT: Duration = Duration::from_secs(10);
 const COUNT_SHARE: u32 = 100;
-/// But no longer than this: it may have taken long since the ledger failed over, and what was counted then is soon wrong.
+/// Maximum interval between backlog counts. A count may have been slow only because of a failover,
+/// and its result is soon stale.
 const COUNT_MOST: Duration = Duration::from_secs(30);
+/// Retry interval until the ledger has been reached for the first time.
 const TRY: Duration = Duration::from_secs(1);
 
 /// Arguments of `domicile gateway`.
@@ -150,19 +154,17 @@ pub struct Args {
     pub leave_seconds: u64,
 }
 
-/// Where a gateway listens.
+/// The addresses that the server has bound.
 #[derive(Clone, Copy, Debug)]
 pub struct Addresses {
-    /// The API.
+    /// Serves the API.
     pub https: SocketAddr,
-    /// Probes and metrics.
+    /// Serves probes and metrics.
     pub http: SocketAddr,
 }
 
-/// Runs until `stop`, and then until the last request is answered.
-///
-/// # Errors
-/// If something that it needs isn't there.
+/// Runs the gateway until `stop` is canceled, and then drains in-flight requests. Fails if the
+/// configuration, keys or certificates cannot be loaded, or a port cannot be bound.
 pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     let mut config = Config::infer()
         .await
@@ -172,10 +174,8 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     Box::pin(run_with(args, client, stop, |_| {})).await
 }
 
-/// As [`run`], with this way to the API server. `listening` hears where.
-///
-/// # Errors
-/// If something that it needs isn't there.
+/// Like [`run`], but uses the given Kubernetes client. Calls `on_listening` once both ports are
+/// bound.
 pub async fn run_with(
     args: Args,
     client: Client,
@@ -243,7 +243,8 @@ pub async fn run_with(
 
     let (phase_tx, phase) = watch::channel(Phase::Serving);
     let (counted_tx, counted) = watch::channel(None);
-    // Ends with the process: it outlives the other, so that probes see the end.
+    // The probe server never leaves the `Serving` phase. It outlives the API server, so that probes
+    // can observe the shutdown.
     let (_probing, forever) = watch::channel(Phase::Serving);
     let probes = Server {
         listener: http,
@@ -279,7 +280,7 @@ pub async fn run_with(
     }
     info!("shutting down; the readiness probe now fails");
     phase_tx.send_replace(Phase::Leaving);
-    // Until everybody who routes to here has heard of it, what comes is answered.
+    // Keep serving until load balancers have stopped routing to this replica.
     sleep(Duration::from_secs(args.leave_seconds)).await;
     phase_tx.send_replace(Phase::Closing);
     if timeout(FINISH, &mut serving).await.is_err() {
@@ -292,7 +293,7 @@ pub async fn run_with(
     Ok(())
 }
 
-/// Counts the backlog now and then, and forgets who hasn't asked for long.
+/// Periodically refreshes the backlog counts and evicts idle clients from the rate limiters.
 async fn keep_counting(gateway: Shared, last: watch::Sender<Option<Arc<Tally>>>) {
     loop {
         let ledger = gateway.settings.ledger();
@@ -308,7 +309,7 @@ async fn keep_counting(gateway: Shared, last: watch::Sender<Option<Arc<Tally>>>)
                 }
                 gateway.metrics.backlog(&tally);
                 last.send_replace(Some(Arc::new(tally)));
-                // Gateways that were started together must not count together.
+                // Jitter keeps gateways that started together from querying at the same time.
                 let jitter = rand::rng().random_range(0.8..1.2);
                 (took * COUNT_SHARE)
                     .clamp(COUNT, COUNT_MOST)

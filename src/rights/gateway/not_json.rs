@@ -1,9 +1,11 @@
-//! Why a body can't be read as JSON: what editors, shells, forms and people make of it.
+//! Explains why a request body is not valid JSON, by recognizing mistakes that editors, shells,
+//! forms and users commonly make.
 //!
-//! Owns the words for causes. It is asked only after the reader has refused a body, and goes through it once more for the first
-//! thing that no JSON has. Pure. Never: repeats what it read.
+//! The syntax diagnosis runs only after the parser has rejected a body. It scans the body for the
+//! first construct that is invalid in JSON. Messages give a line and a column, but never quote the
+//! body.
 
-/// What is wrong, and what to do.
+/// A description of a mistake, and its remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cause {
     what: &'static str,
@@ -91,7 +93,7 @@ const SEPARATOR: Cause = cause(
 const UNFINISHED: Cause = cause("the JSON ends unexpectedly", "send the complete body");
 const OTHER: Cause = cause("the request body is not valid JSON", ONE);
 
-/// The words for a cause at a place: a byte of the text.
+/// Formats the error message, with the line and column of the byte `offset`.
 fn words(cause: Cause, text: &str, at: usize) -> String {
     let before = text.get(..at).unwrap_or(text);
     let line = before.matches('\n').count() + 1;
@@ -102,23 +104,21 @@ fn words(cause: Cause, text: &str, at: usize) -> String {
     )
 }
 
-/// A body as text, without the mark that some editors put before UTF-8.
-///
-/// # Errors
-/// If it is no UTF-8: what it seems to be, and what to do.
+/// Decodes the body as UTF-8 and strips a byte order mark (BOM). If the body is empty or not UTF-8,
+/// returns a message with the likely cause and the remedy.
 pub fn text_of(body: &[u8]) -> Result<&str, String> {
     let plain = |cause: Cause| format!("{}: {}", cause.what, cause.remedy);
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
     if body.trim_ascii().is_empty() {
         return Err(plain(EMPTY));
     }
-    // gzip, zstd, zip (of which office documents are made).
+    // Magic numbers of gzip, zstd and ZIP (which includes office documents).
     let packed: [&[u8]; 3] = [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"PK\x03\x04"];
     if packed.iter().any(|begin| body.starts_with(begin)) {
         return Err(plain(COMPRESSED));
     }
     let marked = body.starts_with(b"\xff\xfe") || body.starts_with(b"\xfe\xff");
-    // Without a mark, too, every other byte of what JSON begins with is 0.
+    // Even without a BOM, the leading ASCII characters of UTF-16 or UTF-32 JSON contain NUL bytes.
     if marked || body.iter().take(4).any(|byte| *byte == 0) {
         return Err(plain(WIDE));
     }
@@ -133,7 +133,8 @@ pub fn text_of(body: &[u8]) -> Result<&str, String> {
     })
 }
 
-/// Why a text isn't JSON, of which the reader says that it can't be read on from this line and column (of bytes).
+/// Returns the error message for `text`, which the JSON parser rejected at `line` and `column`
+/// (counted in bytes).
 #[must_use]
 pub fn why(text: &str, line: usize, column: usize, ends_early: bool) -> String {
     let begins: usize = text
@@ -149,14 +150,14 @@ pub fn why(text: &str, line: usize, column: usize, ends_early: bool) -> String {
         return words(cause, text, 0);
     }
     match first_oddity(text) {
-        // One that comes later isn't why the reader stopped.
+        // A mistake after the parser's position is not the one that stopped the parser.
         Some((at, cause)) if at <= stopped => words(cause, text, at),
         _ if ends_early => words(UNFINISHED, text, text.len()),
         _ => words(OTHER, text, stopped),
     }
 }
 
-/// Whether all of it is something else: a form, markup, YAML.
+/// Detects a body that is in a different format altogether, such as form data, markup or YAML.
 fn of_another_kind(text: &str) -> Option<Cause> {
     let text = text.trim_start();
     if text.starts_with('<') {
@@ -181,18 +182,18 @@ fn of_another_kind(text: &str) -> Option<Cause> {
     }
 }
 
-/// What came before, as far as it says what may follow.
+/// The kind of the previous token, which determines what may follow.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Before {
-    /// The beginning, `{`, `[` or `:`.
+    /// The start of the input, `{`, `[` or `:`.
     Opening,
-    /// A comma, and where.
+    /// A comma at this byte offset.
     Comma(usize),
-    /// A text, number, word, `}` or `]`.
+    /// A string, number, literal, `}` or `]`.
     Value,
 }
 
-/// The first thing that no JSON has, and where.
+/// Returns the byte offset and the diagnosis of the first construct that is invalid in JSON.
 fn first_oddity(text: &str) -> Option<(usize, Cause)> {
     let (mut at, mut depth, mut before) = (0, 0usize, Before::Opening);
     while let Some(c) = text.get(at..)?.chars().next() {
@@ -233,7 +234,7 @@ fn first_oddity(text: &str) -> Option<(usize, Cause)> {
     None
 }
 
-/// Where something ends that begins with this character, or what is odd about it.
+/// Scans the token that starts with `c` at `offset`, and returns the offset of its end.
 fn token(text: &str, at: usize, c: char) -> Result<usize, (usize, Cause)> {
     let odd = |cause| Err((at, cause));
     match c {
@@ -267,7 +268,7 @@ fn token(text: &str, at: usize, c: char) -> Result<usize, (usize, Cause)> {
     }
 }
 
-/// Where a text ends whose opening quote is just before.
+/// Scans a string whose contents begin at `start`, and returns the offset after its closing quote.
 fn quoted(text: &str, from: usize) -> Result<usize, (usize, Cause)> {
     let rest = text.get(from..).unwrap_or_default();
     let mut escaped = false;

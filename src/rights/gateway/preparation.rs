@@ -1,6 +1,7 @@
-//! From what was sent to what the ledger takes: checked, with its deadlines, and sealed.
+//! Prepares a submission for the ledger: validates it, computes its deadlines and encrypts it.
 //!
-//! Owns that every way to file a request goes by the same rules. Never: files anything.
+//! Both the gateway and the desk use this module, so the same rules apply to every way of
+//! submitting a request. It does not write to the ledger.
 
 use std::time::Duration;
 
@@ -16,26 +17,25 @@ use uuid::Uuid;
 use super::problem::{Fault, Problem, ProblemKind};
 use super::validate::{self, Sent};
 
-/// A filing, ready for the ledger.
+/// A validated submission that is ready to be stored.
 pub struct Prepared {
-    /// What is filed.
     pub filing: Filing,
-    /// By when it is due.
     pub clocks: Clocks,
-    /// The same as the ledger takes it.
+    /// The form of `submission` that the ledger stores.
     pub sealed: SealedFiling,
 }
 
-/// The key of a filing. Two clients may have the same idea of one; a key has no NUL, so no two pairs are the same text.
+/// Scopes an idempotency key to its client, because different clients may choose the same key. A
+/// key contains no NUL, so the result is unambiguous.
 #[must_use]
 pub fn idempotency_key(client: &str, key: &str) -> String {
     format!("{client}\0{key}")
 }
 
-/// Prepares a filing. `key`: its [`idempotency_key`].
+/// Validates and encrypts a submission. `key` comes from [`scoped_idempotency_key`].
 ///
 /// # Errors
-/// All that is wrong with it; or there is no key to seal it with.
+/// Returns all validation errors, or an internal error if no encryption key is available.
 pub fn prepare(
     body: Value,
     sent: Sent,

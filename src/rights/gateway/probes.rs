@@ -1,9 +1,10 @@
-//! Probes, metrics and counts: plain HTTP, nothing secret, nothing of a person.
+//! Serves the gateway's health probes, metrics and request counts over plain HTTP. None of them
+//! contain secrets or personal data.
 //!
-//! Owns the four paths, and what ready means: the ledger was reached once, and the gateway isn't about to leave. A
-//! ledger that is away later takes no gateway out of service: they all would be, and a client would see a connection
-//! refused instead of what is wrong and when to come back.
-//! Never: asks anything; a probe can't hang.
+//! The gateway is ready once it has reached the ledger, until it starts to shut down. A later
+//! ledger outage does not affect readiness: every replica would become unready, and clients would
+//! get a refused connection instead of an explanation with `Retry-After`. The handlers only read
+//! in-memory state, so a probe cannot hang.
 
 use std::sync::Arc;
 
@@ -19,18 +20,16 @@ use super::metrics::Metrics;
 use super::serve::Phase;
 use domicile_shared::telemetry;
 
-/// What the paths need.
+/// State shared by the probe handlers.
 #[derive(Clone)]
 pub struct View {
-    /// What was counted last. None: the ledger wasn't reached yet.
+    /// The latest request counts, or `None` until the ledger has been reached.
     pub counted: watch::Receiver<Option<Arc<Tally>>>,
-    /// Whether it serves.
+    /// The shutdown phase of the API server.
     pub phase: watch::Receiver<Phase>,
-    /// The metrics.
     pub metrics: Arc<Metrics>,
 }
 
-/// The paths.
 pub fn router(view: View) -> Router {
     Router::new()
         .route("/livez", get(async || "alive\n"))
@@ -56,7 +55,8 @@ async fn readyz(State(view): State<View>) -> (StatusCode, &'static str) {
     }
 }
 
-/// What was counted last, for `kubectl domicile requests`, which comes through the API server's proxy.
+/// Returns the latest request counts. `kubectl domicile requests` calls this through the Kubernetes
+/// API server's proxy.
 async fn counts(State(view): State<View>) -> Response {
     let counted = view.counted.borrow().clone();
     match counted {

@@ -1,8 +1,9 @@
-//! What the gateway answers when it can't do what was asked: RFC 9457 problem documents.
+//! Defines the gateway's error responses, which are RFC 9457 problem documents.
 //!
-//! Owns the `type` of every problem, which is stable and which programs may match on, its status and its title.
-//! Never: repeats a value or a name that a client sent. A name may be a value in the wrong place
-//! (`{"identifiers": {"alice@example.com": "email"}}`), so words say how many names are unknown, and which are known.
+//! Each problem has a stable `type` that clients may match on. Messages never echo a value or a
+//! field name from the client, because a name may be a misplaced value (`{"identifiers":
+//! {"alice@example.com": "email"}}`). Instead, they give the number of unknown names and list the
+//! valid ones.
 
 use std::time::Duration;
 
@@ -11,35 +12,34 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// Begins the `type` of every problem. An identifier; nothing need be there to fetch.
+/// Prefix of every problem's `type` URI. The URI is only an identifier and does not have to
+/// resolve.
 pub const TYPES: &str = "https://domicile.dev/problems/";
 
-/// The media type of a problem.
 pub const MEDIA_TYPE: &str = "application/problem+json";
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident => $status:literal, $slug:literal, $title:literal;)*) => {
-        /// What kind of problem it is.
+        /// The type of a problem, which determines its URI, HTTP status and title.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum ProblemKind { $($(#[$doc])* $name,)* }
 
         impl ProblemKind {
-            /// Every kind.
             pub const ALL: &[ProblemKind] = &[$(ProblemKind::$name,)*];
 
-            /// The last part of its `type`; also its name in metrics.
+            /// Returns the last segment of the `type` URI, which is also the metric label value.
             #[must_use]
             pub fn slug(self) -> &'static str {
                 match self { $(ProblemKind::$name => $slug,)* }
             }
 
-            /// The HTTP status.
+            /// Returns the HTTP status code.
             #[must_use]
             pub fn status(self) -> u16 {
                 match self { $(ProblemKind::$name => $status,)* }
             }
 
-            /// The title: the same for every problem of the kind.
+            /// Returns the title, which is the same for every problem of this kind.
             #[must_use]
             pub fn title(self) -> &'static str {
                 match self { $(ProblemKind::$name => $title,)* }
@@ -49,75 +49,48 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// The body is no JSON.
     MalformedJson => 400, "malformed-json", "The request body is not valid JSON";
-    /// A header, a parameter or the path isn't what it should be.
+    /// A header, a query parameter or the path is malformed.
     MalformedRequest => 400, "malformed-request", "A header or parameter is malformed";
-    /// Nobody known asks.
     Unauthenticated => 401, "unauthenticated", "The caller is not authenticated";
-    /// Who asks may not.
     Forbidden => 403, "forbidden", "The caller is not authorized";
-    /// No request has that id.
     UnknownRequest => 404, "unknown-request", "Privacy request not found";
-    /// No target can be called that.
+    /// The name is not a valid target name.
     UnknownTarget => 404, "unknown-target", "Target not found";
-    /// No such path.
     UnknownPath => 404, "unknown-path", "Path not found";
-    /// Not this method on that path.
     MethodNotAllowed => 405, "method-not-allowed", "Method not allowed";
-    /// The client was too slow.
     TooSlow => 408, "too-slow", "Timed out reading the request";
-    /// The idempotency key belongs to another request.
     KeyReused => 409, "idempotency-key-reused", "The idempotency key was already used for a different request";
-    /// The request is in another state than that takes.
     WrongState => 409, "wrong-state", "The privacy request's state does not allow this action";
-    /// The workflow still has the target.
     TargetInUse => 409, "target-in-use", "The target is still in the workflow";
-    /// The request has ended, and its archive with it.
     ArchiveGone => 410, "archive-gone", "The export archive has been deleted";
-    /// The body is too large.
     TooLarge => 413, "too-large", "The request body is too large";
-    /// The body isn't said to be JSON.
     UnsupportedMediaType => 415, "unsupported-media-type", "The content type must be application/json";
-    /// Several things are wrong with the content.
+    /// The body has validation errors of several kinds, or of no more specific kind.
     Invalid => 422, "invalid-request", "The request body is invalid";
-    /// A field that nothing knows.
     UnknownField => 422, "unknown-field", "Unknown field";
-    /// A field that must be there.
     MissingField => 422, "missing-field", "A required field is missing";
-    /// A field of another type.
     WrongType => 422, "wrong-type", "A field has the wrong type";
-    /// A regime that the workflow doesn't have.
     UnknownRegime => 422, "unknown-regime", "The regime is not configured in the workflow";
-    /// An identifier that the workflow doesn't have.
     UnknownIdentifier => 422, "unknown-identifier", "The identifier is not configured in the workflow";
-    /// An identifier's value is too long, empty, or has control characters.
+    /// An identifier value is too long, is empty or contains control characters.
     InvalidIdentifier => 422, "invalid-identifier", "Invalid identifier value";
-    /// A target needs an identifier that wasn't given.
     MissingIdentifier => 422, "missing-identifier", "An identifier that a target requires is missing";
-    /// A channel that nothing knows.
     UnknownChannel => 422, "unknown-channel", "Unknown channel";
-    /// A kind of request that isn't carried out (yet).
     UnsupportedKind => 422, "unsupported-kind", "This kind of request is not supported";
-    /// A law forbids to let the request wait for approval.
+    /// An applicable law does not allow the request to wait for approval.
     ApprovalForbidden => 422, "approval-forbidden", "Approval cannot be required for this request";
-    /// A time that can't be.
     InvalidTime => 422, "invalid-time", "Invalid timestamp";
-    /// The law doesn't permit the extension.
+    /// The applicable laws do not permit the extension.
     NoExtension => 422, "no-extension", "The deadline cannot be extended";
-    /// More at once than the gateway takes.
+    /// A concurrency or memory limit of the gateway was reached.
     Overloaded => 429, "overloaded", "The gateway is overloaded";
-    /// More often than the client may.
     RateLimited => 429, "rate-limited", "Rate limit exceeded";
-    /// Something here is broken.
     Internal => 500, "internal", "Internal gateway error";
-    /// The ledger can't be reached.
     LedgerUnavailable => 503, "ledger-unavailable", "The ledger is unavailable";
-    /// The ledger has no room.
     LedgerFull => 503, "ledger-full", "The ledger is out of resources";
-    /// The workflow is being deleted.
     WorkflowDeleted => 503, "workflow-deleted", "The workflow is not accepting new requests";
-    /// Nobody can say who asks.
+    /// The Kubernetes API server could not review the token.
     AuthenticationUnavailable => 503, "authentication-unavailable", "Authentication is temporarily unavailable";
 }
 
@@ -141,7 +114,6 @@ fn as_uri<S: serde::Serializer>(kind: &ProblemKind, s: S) -> Result<S::Ok, S::Er
 }
 
 impl Fault {
-    /// A fault.
     pub fn new(kind: ProblemKind, pointer: impl Into<String>, detail: impl Into<String>) -> Self {
         Self {
             kind,
@@ -151,21 +123,19 @@ impl Fault {
     }
 }
 
-/// A problem.
+/// An error that a handler returns. It is sent as a problem document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// What kind it is.
     pub kind: ProblemKind,
-    /// What is wrong, and what to do.
+    /// Describes the error and how to fix it.
     pub detail: String,
-    /// Each thing that is wrong with the content.
+    /// The individual validation errors in the request body.
     pub faults: Vec<Fault>,
-    /// After how long it makes sense to try again.
+    /// The value of the `Retry-After` header.
     pub retry_after: Option<Duration>,
 }
 
 impl Problem {
-    /// A problem.
     pub fn new(kind: ProblemKind, detail: impl Into<String>) -> Self {
         Self {
             kind,
@@ -175,7 +145,7 @@ impl Problem {
         }
     }
 
-    /// A problem that passes.
+    /// Creates a transient problem that the client should retry after `retry_after`.
     pub fn passing(kind: ProblemKind, detail: impl Into<String>, retry_after: Duration) -> Self {
         Self {
             retry_after: Some(retry_after),
@@ -183,7 +153,8 @@ impl Problem {
         }
     }
 
-    /// What is wrong with a content: of the kind of its faults if that is one, else [`ProblemKind::Invalid`].
+    /// Creates a problem from validation errors. It has their kind if they all share one, and
+    /// [`ProblemKind::Invalid`] otherwise.
     #[must_use]
     pub fn of(faults: Vec<Fault>) -> Self {
         let kind = match faults.split_first() {
@@ -205,7 +176,7 @@ impl Problem {
         }
     }
 
-    /// As it is sent.
+    /// Converts the problem to its wire format.
     #[must_use]
     pub fn document(&self) -> Document {
         Document {
@@ -247,7 +218,8 @@ impl IntoResponse for Problem {
         let mut response = (status, [(header::CONTENT_TYPE, MEDIA_TYPE)], body).into_response();
         let headers = response.headers_mut();
         if let Some(after) = self.retry_after {
-            // Whole seconds, rounded up: half a second must not become "at once".
+            // Round up to whole seconds, so that a sub-second delay does not become an immediate
+            // retry.
             let seconds = after.as_secs() + u64::from(after.subsec_nanos() > 0);
             headers.insert(header::RETRY_AFTER, seconds.max(1).into());
         }
@@ -257,7 +229,7 @@ impl IntoResponse for Problem {
                 HeaderValue::from_static("Bearer realm=\"domicile\""),
             );
         }
-        // For the metrics, which count refusals by kind.
+        // The middleware reads the kind for its logs and metrics.
         response.extensions_mut().insert(self.kind);
         response
     }

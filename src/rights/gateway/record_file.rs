@@ -1,6 +1,8 @@
-//! The record of what people did, on its way to whoever audits it, from a gateway or a desk.
+//! Streams the audit log from the ledger as a JSON Lines download. Both the gateway and the desk
+//! use this module.
 //!
-//! Owns the way from the ledger to an answer. Never: has the record whole; lets one that broke off pass for one that is whole.
+//! The log is never held in memory whole. If a read fails, the body ends with an error and without
+//! a trailer, so a truncated log cannot be mistaken for a complete one.
 
 use std::io;
 
@@ -14,14 +16,13 @@ use tracing::warn;
 use super::delivery::Delivery;
 use domicile_rules::record::file::{Begin, End, Entry, line};
 
-/// Where entries come from: the next ones after a number; or why there are none.
+/// Fetches the next page of entries after the given sequence number. An empty page marks the end of
+/// the log.
 pub type FetchEntries<E> =
     Box<dyn Fn(u64) -> BoxFuture<'static, Result<Vec<Entry>, E>> + Send + Sync>;
 
-/// The answer with the record of a workflow.
-///
-/// # Errors
-/// If the first entries can't be fetched.
+/// Returns a response that streams the workflow's audit log. Fails if the first page cannot be
+/// fetched.
 pub async fn send<E: Send + 'static>(
     namespace: &str,
     workflow: &str,
@@ -43,15 +44,17 @@ pub async fn send<E: Send + 'static>(
     ];
     let body = Body::from_stream(stream::try_unfold(rest, Rest::next));
     let mut response = (headers, body).into_response();
-    // It may take longer than others, as long as it moves.
+    // The tracker exempts the download from the connection's age limit as long as it makes
+    // progress.
     response.extensions_mut().insert(delivery);
     Ok(response)
 }
 
-/// What isn't sent yet.
+/// The state of the body stream.
 struct Rest<E> {
     begin: Option<Begin>,
-    /// The next entries; when there are none, the end. None: that is sent, too.
+    /// The page to send next. If it is empty, the trailer is next. `None` once the trailer has been
+    /// sent.
     entries: Option<Vec<Entry>>,
     end: End,
     fetch: FetchEntries<E>,

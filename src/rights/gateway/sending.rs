@@ -1,6 +1,7 @@
-//! An archive on its way to whoever asked for it.
+//! Streams an export archive to the client, building it from the encrypted chunks in the ledger.
 //!
-//! Owns the way from encrypted pieces to an answer. Never: has an archive whole; lets one that broke off pass for one that is whole.
+//! The archive is never held in memory whole. If building fails, the body ends with an error, so a
+//! truncated archive cannot be mistaken for a complete one.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -19,14 +20,16 @@ use super::archive::{ArchivePieces, Contents, write};
 use super::delivery::Delivery;
 use domicile_ledger::sealing::PieceKey;
 
-/// What is sent together.
+/// Output is buffered until it reaches this size.
 const CHUNK: usize = 64 << 10;
 
-/// Where pieces come from: some of a lane, from this number on; or why there are none.
+/// Fetches a page of encrypted chunks and their numbers, given a queue and the number of the first
+/// chunk.
 pub type FetchPieces =
     Box<dyn Fn(i32, i32) -> BoxFuture<'static, Result<Vec<(i32, Vec<u8>)>, String>> + Send>;
 
-/// The answer with an archive, and who hears whether it has arrived. The place is held until it is written.
+/// Returns a response that streams the archive, and a receiver that completes successfully once
+/// delivery is confirmed. `permit` is held until the archive has been written.
 #[must_use]
 pub fn send(
     contents: Contents,
@@ -42,7 +45,7 @@ pub fn send(
         ahead: VecDeque::new(),
     };
     let (out, body) = mpsc::channel(2);
-    // What is written has to be compressed, and waits for the client.
+    // Use a blocking thread, because the writer compresses data and blocks on a slow client.
     let span = Span::current();
     tokio::task::spawn_blocking(move || {
         let (_place, _span) = (place, span.entered());
@@ -59,7 +62,7 @@ pub fn send(
     let headers = [
         (header::CONTENT_TYPE, "application/zip".to_owned()),
         (header::CONTENT_DISPOSITION, name),
-        // By its end it is known whether the client has everything.
+        // Delivery is confirmed by the way in which the client closes the connection.
         (header::CONNECTION, "close".to_owned()),
     ];
     let mut response = (headers, body_of(body, delivery.clone())).into_response();
@@ -67,14 +70,15 @@ pub fn send(
     (response, arrived)
 }
 
-/// What goes to the client.
+/// A message from the archive writer to the response body.
 enum Sent {
     Bytes(Bytes),
-    /// That was all.
+    /// The archive is complete.
     End,
 }
 
-/// A body that fails if it ends before its end, so that the client knows.
+/// Builds a body that fails if the channel closes before `End`, so that the client detects the
+/// truncation.
 fn body_of(sent: mpsc::Receiver<Sent>, delivery: Delivery) -> Body {
     let next = async |(mut sent, delivery): (mpsc::Receiver<Sent>, Delivery)| {
         delivery.moves();
@@ -90,7 +94,7 @@ fn body_of(sent: mpsc::Receiver<Sent>, delivery: Delivery) -> Body {
     Body::from_stream(stream::try_unfold((sent, delivery), next))
 }
 
-/// Bytes on their way to the client.
+/// A blocking writer that sends its output to the response body.
 struct ToClient {
     out: mpsc::Sender<Sent>,
     chunk: Vec<u8>,
@@ -131,18 +135,19 @@ impl Write for ToClient {
     }
 }
 
-/// Pieces as the ledger has them, some at a time.
+/// Reads chunks from the ledger a page at a time, and decrypts them.
 struct FromLedger {
     fetch: FetchPieces,
     runtime: Handle,
     key: PieceKey,
-    /// Fetched, and not asked for yet.
+    /// Chunks that have been fetched but not yet read.
     ahead: VecDeque<(i32, Vec<u8>)>,
 }
 
 impl ArchivePieces for FromLedger {
     fn piece(&mut self, lane: i32, number: i32) -> io::Result<Zeroizing<Vec<u8>>> {
-        // A part's first piece has the number of another's.
+        // Every part numbers its chunks from 0, so a prefetched chunk with that number may belong
+        // to another part.
         if number == 0 || self.ahead.front().is_none_or(|(next, _)| *next != number) {
             let fetched = self.runtime.block_on((self.fetch)(lane, number));
             self.ahead = fetched.map_err(io::Error::other)?.into();

@@ -1,10 +1,12 @@
-//! Connections: TLS, their bounds, their end.
+//! Accepts and serves HTTP/1.1 connections, with TLS, connection limits and graceful shutdown.
 //!
-//! Owns everything below HTTP's meaning. A connection is bounded in all it does: handshake, headers, age. Since clients
-//! keep connections, and a replica that has just come would get none of them, an answer on an old connection says that
-//! it is the last: it is the client that closes, so no request is lost in between.
-//! Never: cuts a request that is being answered, while it drains; reads on for the sake of a body that was refused,
-//! but for the moment that it takes the answer to arrive.
+//! The handshake, the headers and the age of a connection are all limited. Clients reuse
+//! connections, so a new replica would get no traffic unless old connections end. A response on an
+//! old connection therefore carries `Connection: close`. The client then closes the connection, so
+//! no request is lost.
+//!
+//! Draining never interrupts a request in progress. After a body is rejected, the server keeps
+//! reading only long enough for the response to reach the client.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -34,58 +36,54 @@ use super::auth::{Peer, PeerCertificate};
 use super::delivery::{Delivery, Wire};
 use super::metrics::Metrics;
 
-/// A handshake.
 const HANDSHAKE: Duration = Duration::from_secs(5);
-/// From the end of an answer, or the handshake, to the end of the next request's headers.
+/// Timeout from the handshake or the previous response until the next request's headers are
+/// complete.
 const HEADERS: Duration = Duration::from_secs(20);
-/// Headers in all, and their number.
 const HEADER_BYTES: usize = 32 << 10;
 const HEADER_COUNT: usize = 64;
-/// A connection that is still there so long after its last answer should have been is stuck.
+/// A connection is closed as stalled this long after it reached its maximum age, or after its
+/// download last made progress.
 const STUCK: Duration = Duration::from_secs(60);
-/// For how long, and how much, is read of a connection after its last answer. Closing at once would make the kernel
-/// reset the connection if the client still sends, and the client would lose the answer that tells it why to stop.
+/// How long the server keeps reading after the last response. Closing immediately would make the
+/// kernel reset the connection if the client is still sending, and the client would lose the error
+/// response.
 const LINGER: Duration = Duration::from_millis(500);
 const LINGER_BYTES: usize = 256 << 10;
 
-/// Where a server stands.
+/// The shutdown phase of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// Takes requests.
+    /// Serves requests normally.
     Serving,
-    /// Takes them, but each answer is its connection's last: others are asked from now on.
+    /// Still serves requests, but closes each connection after its next response, so that clients
+    /// move to other replicas.
     Leaving,
-    /// Takes no connection, and ends those that are idle.
+    /// Accepts no new connections, and closes idle ones.
     Closing,
 }
 
-/// Bounds of a server.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// Connections at a time.
     pub connections: usize,
-    /// After how long an answer is its connection's last.
+    /// The age after which a connection is closed with its next response.
     pub age: Duration,
 }
 
-/// A listener's connections.
+/// An HTTP or HTTPS server on one listener.
 pub struct Server {
-    /// Where they come from.
     pub listener: TcpListener,
-    /// How they are protected. `None`: not at all, for probes.
+    /// The current TLS configuration, or `None` for plain HTTP (used for probes).
     pub tls: Option<watch::Receiver<Arc<ServerConfig>>>,
-    /// What answers.
     pub app: Router,
-    /// How many, how long.
     pub bounds: Bounds,
-    /// Until when.
     pub phase: watch::Receiver<Phase>,
-    /// Where they are counted; those of probes aren't.
+    /// Where open connections are counted. `None` for the probe server.
     pub metrics: Option<Arc<Metrics>>,
 }
 
 impl Server {
-    /// Serves until [`Phase::Closing`], and then until the last connection has ended.
+    /// Serves until [`ServerPhase::Closing`], and then waits for the open connections to end.
     pub async fn run(self) {
         let Self {
             listener,
@@ -98,7 +96,8 @@ impl Server {
         let room = Arc::new(Semaphore::new(bounds.connections));
         let mut tasks = JoinSet::new();
         loop {
-            // Without room nothing is accepted: the kernel holds what comes, and then refuses.
+            // At the connection limit, stop accepting. The kernel queues new connections in the
+            // listen backlog, and then refuses them.
             let next = async {
                 let permit = room.clone().acquire_owned().await.ok()?;
                 Some((permit, listener.accept().await))
@@ -109,13 +108,14 @@ impl Server {
                     None => break,
                 },
                 _ = phase.wait_for(|p| *p == Phase::Closing) => break,
-                // The set holds no more than the connections that are open.
+                // Reap finished tasks, so that the set holds only open connections.
                 Some(_) = tasks.join_next() => continue,
             };
             let (stream, from) = match accepted {
                 Ok(accepted) => accepted,
                 Err(e) => {
-                    // Out of file descriptors, mostly: at once would be again.
+                    // This usually means that file descriptors are exhausted, so an immediate retry
+                    // would fail too.
                     warn!(error = %e, "failed to accept a connection");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     continue;
@@ -135,13 +135,14 @@ impl Server {
                 one.serve(stream, from, acceptor).await;
             });
         }
-        // Nobody waits in vain for an address that nobody listens at.
+        // Close the listener first, so that new clients fail fast instead of waiting in the
+        // backlog.
         drop(listener);
         while tasks.join_next().await.is_some() {}
     }
 }
 
-/// One connection.
+/// Serves a single connection.
 struct One {
     app: Router,
     age: Duration,
@@ -150,7 +151,7 @@ struct One {
 
 impl One {
     async fn serve(self, stream: TcpStream, from: SocketAddr, acceptor: Option<TlsAcceptor>) {
-        // Answers are small, and each is waited for.
+        // Responses are small and the client waits for each one, so disable Nagle's algorithm.
         let _ = stream.set_nodelay(true);
         let mut peer = Peer {
             address: from.ip(),
@@ -172,11 +173,11 @@ impl One {
     }
 
     async fn speak(self, stream: impl Wire, peer: Peer) {
-        // Not all at once, if all came at once.
+        // Jitter keeps connections that opened together from closing together.
         let jitter = rand::rng().random_range(0.75..1.25);
         let last_after = Instant::now() + self.age.mul_f64(jitter);
         let (app, phase) = (TowerToHyperService::new(self.app), self.phase.clone());
-        // The last answer, if it counts whether it arrives.
+        // The tracker of the most recent streamed response, if any.
         let last: Arc<Mutex<Option<Delivery>>> = Arc::default();
         let begun = last.clone();
         let answer = move |mut request: Request<Incoming>| {
@@ -211,11 +212,11 @@ impl One {
                 ended = poll_fn(|cx| connection.poll_without_shutdown(cx)) => break ended,
                 _ = phase.wait_for(|p| *p == Phase::Closing), if !closing => {
                     closing = true;
-                    // What is being answered is answered.
+                    // Requests in progress still complete.
                     std::pin::Pin::new(&mut connection).graceful_shutdown();
                 }
                 () = &mut end => {
-                    // A large answer may take longer, as long as it moves.
+                    // A large download may continue as long as it makes progress.
                     let until = last().map(|delivery| delivery.moved() + STUCK);
                     match until.filter(|until| *until > Instant::now()) {
                         Some(until) => end.as_mut().reset(until),
@@ -235,7 +236,7 @@ impl One {
     }
 }
 
-/// What kind of error it is. Its words could quote a header.
+/// Returns a static description of the error. The original message could quote a header.
 fn kind_of(e: &hyper::Error) -> &'static str {
     if e.is_timeout() {
         "timed out reading the request headers"
@@ -248,7 +249,8 @@ fn kind_of(e: &hyper::Error) -> &'static str {
     }
 }
 
-/// Says goodbye, and hears the other end out for a moment.
+/// Shuts down the write side, and briefly discards further input so that the client can read the
+/// last response.
 async fn linger(mut stream: impl Wire) {
     let farewell = async {
         stream.shutdown().await?;
@@ -262,6 +264,6 @@ async fn linger(mut stream: impl Wire) {
         }
         Ok::<(), std::io::Error>(())
     };
-    // Whoever is rude is cut.
+    // A client that keeps sending is disconnected.
     let _ = timeout(LINGER, farewell).await;
 }

@@ -1,8 +1,9 @@
-//! What the gateway works by, as it is now: the workflow, its keys, its ledger.
+//! Holds the gateway's current workflow configuration, keyring and ledger client, and reloads them.
 //!
-//! Owns their renewal: when the operator writes another `workflow.json`, what is filed from then on goes by it, and a
-//! ledger that is elsewhere is looked for there. Keys and certificates are read again by those who use them.
-//! Never: goes on without a workflow that it once had; a file that can't be read changes nothing.
+//! When the operator rewrites `workflow.json`, later submissions use the new configuration, and a
+//! changed ledger address gets a new client. The keyring and the ledger client reload their own key
+//! and certificate files. An unreadable or invalid file leaves the previous configuration in
+//! effect.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,30 +22,28 @@ use domicile_ledger::workflow_file::{self, Target, Workflow};
 use domicile_ledger::{Filed, Ledger, LedgerError, SealedFiling, Waker};
 use domicile_shared::postgres::Database;
 
-/// How often the file is looked at.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// Where things are.
+/// The file locations and the pool size from which the settings are loaded.
 #[derive(Clone, Debug)]
 pub struct Places {
-    /// workflow.json.
+    /// Path to `workflow.json`.
     pub config: PathBuf,
-    /// Of the certificate by which the ledger knows the gateway.
+    /// Directory with the client certificate that authenticates the gateway to the ledger.
     pub tls: PathBuf,
-    /// Of the workflow's keys.
+    /// Directory with the workflow's encryption keys.
     pub keys: PathBuf,
-    /// Connections to the ledger.
     pub connections: usize,
 }
 
-/// The ledger, and the way to tell its workers.
+/// A ledger client, and the notifier that wakes the ledger's workers.
 #[derive(Clone)]
 struct Reach {
     ledger: Ledger,
     waker: Arc<Waker>,
 }
 
-/// A gateway's settings as they are now.
+/// A cloneable handle to the gateway's current settings.
 #[derive(Clone)]
 pub struct GatewaySettings {
     workflow: watch::Receiver<Arc<Workflow>>,
@@ -59,10 +58,8 @@ impl std::fmt::Debug for GatewaySettings {
 }
 
 impl GatewaySettings {
-    /// Reads everything, and goes on reading for as long as somebody has this.
-    ///
-    /// # Errors
-    /// If something isn't there, or isn't what it should be.
+    /// Loads the settings, and keeps reloading them until all clones are dropped. Fails if the
+    /// initial load fails.
     pub fn follow(places: Places) -> anyhow::Result<Self> {
         let first = workflow_file::read(&places.config)?;
         check(&first)?;
@@ -92,7 +89,7 @@ impl GatewaySettings {
                         info!("reloaded the workflow configuration");
                         workflow_tx.send_replace(Arc::new(now));
                     }
-                    // Also while the kubelet is amid a change.
+                    // This can also happen while the kubelet is updating the volume.
                     Err(e) => warn!(
                         error = format!("{e:#}"),
                         "failed to reload the workflow configuration; keeping the previous one"
@@ -107,25 +104,22 @@ impl GatewaySettings {
         })
     }
 
-    /// The workflow.
     #[must_use]
     pub fn workflow(&self) -> Arc<Workflow> {
         self.workflow.borrow().clone()
     }
 
-    /// The ledger.
     #[must_use]
     pub fn ledger(&self) -> Ledger {
         self.reach.borrow().ledger.clone()
     }
 
-    /// The keys.
     #[must_use]
     pub fn keyring(&self) -> Arc<Keyring> {
         self.keyring.clone()
     }
 
-    /// Tells workers that there is something to do.
+    /// Notifies the workers that steps are ready to be claimed.
     pub fn wake(&self) {
         self.reach.borrow().waker.wake();
     }
@@ -137,7 +131,8 @@ impl FilingLedger for GatewaySettings {
         sealed: &'a [SealedFiling],
     ) -> BoxFuture<'a, Result<Vec<Filed>, LedgerError>> {
         async move {
-            // Of now, not of when they were sealed: a target that has come meanwhile is one of theirs, too.
+            // Use the current targets, not those at encryption time, so that a target that was
+            // added in between also gets a step.
             let (ledger, workflow) = (self.ledger(), self.workflow());
             let targets: &[Target] = &workflow.targets;
             ledger.file(sealed, targets).await
@@ -146,7 +141,8 @@ impl FilingLedger for GatewaySettings {
     }
 }
 
-/// A request without a target, or without an identifier to go by, would be closed with nothing done.
+/// Rejects a workflow without a target, an identifier or a regime. Without a target or an
+/// identifier, requests would close with nothing done.
 fn check(workflow: &Workflow) -> anyhow::Result<()> {
     anyhow::ensure!(
         !workflow.targets.is_empty()
@@ -167,7 +163,8 @@ fn reach(places: &Places, workflow: &Workflow) -> anyhow::Result<Reach> {
     Ok(Reach { ledger, waker })
 }
 
-/// The workflow if it has changed, and the ledger if that has.
+/// Rereads the configuration. Returns `None` if it is unchanged, and otherwise the new workflow,
+/// with a new ledger handle if the ledger changed.
 fn renewed(
     places: &Places,
     before: &Workflow,
@@ -177,7 +174,7 @@ fn renewed(
         return Ok(None);
     }
     check(&now)?;
-    // Requests are known by the workflow's name: another's file is a mistake.
+    // Requests belong to a workflow by name, so a file for a different workflow is a mistake.
     anyhow::ensure!(
         now.name == before.name && now.namespace == before.namespace,
         "the configuration file now describes a different workflow; restart the gateway if this is intended"

@@ -1,8 +1,8 @@
-//! JSON from a stranger.
+//! Parses untrusted JSON bodies and extracts typed fields from them.
 //!
-//! Owns the reading: a name given twice is refused, since two readers could take different ones for the person; and
-//! each field is taken out of its object with words for what is wrong with it, and where.
-//! Never: repeats what it read in an error.
+//! Duplicate keys are rejected, because two parsers could pick different values and so identify
+//! different data subjects. Field errors carry a JSON pointer. Error messages never quote the
+//! input.
 
 use std::cell::Cell;
 use std::fmt;
@@ -15,13 +15,11 @@ use serde_json::{Map, Value};
 use super::not_json;
 use super::problem::{Fault, Problem, ProblemKind};
 
-/// Said by the reader of objects, and known by [`parse`].
+/// The error text for a duplicate key, shared by the visitor and [`parse`].
 const TWICE: &str = "duplicate key";
 
-/// Reads a body: JSON in UTF-8.
-///
-/// # Errors
-/// If it is none, and why; or if an object gives a name twice.
+/// Parses a UTF-8 JSON body. Fails with a diagnosis if the body is not valid JSON or an object has
+/// a duplicate key.
 pub fn parse(body: &[u8]) -> Result<Value, Problem> {
     let malformed = |why| Problem::new(ProblemKind::MalformedJson, why);
     let text = not_json::text_of(body).map_err(malformed)?;
@@ -36,7 +34,7 @@ pub fn parse(body: &[u8]) -> Result<Value, Problem> {
         read => read,
     };
     whole.map(|(value, _)| value).map_err(|e| {
-        // The parser's own words can quote what it read; its place can't.
+        // The parser's message may quote the input, so use only its position.
         let (line, column) = (e.line(), e.column());
         malformed(if e.is_data() {
             format!("{TWICE} in a JSON object (line {line}, column {column}): remove one occurrence, or use an array for several values")
@@ -46,7 +44,7 @@ pub fn parse(body: &[u8]) -> Result<Value, Problem> {
     })
 }
 
-/// JSON in which whole numbers that are too long for any type of number are texts: none of their digits may be lost.
+/// Rewrites integers that do not fit in `u64` or `i64` as strings, so that no digits are lost.
 fn long_numbers_as_texts(json: &str) -> String {
     let (mut out, mut rest) = (String::with_capacity(json.len() + 16), json);
     while let Some(c) = rest.chars().next() {
@@ -78,7 +76,8 @@ fn long_numbers_as_texts(json: &str) -> String {
     out
 }
 
-/// Reads a value in whose objects each name is there once; notes if a number was too long to be kept as it is.
+/// Builds a `Value` and rejects duplicate keys. Sets the flag if an integer may have lost precision
+/// as a float.
 #[derive(Clone, Copy)]
 struct Reader<'a>(&'a Cell<bool>);
 
@@ -138,13 +137,14 @@ impl<'de> Visitor<'de> for Reader<'_> {
     }
 }
 
-/// An object whose fields are taken out one by one. What is wrong is collected, so that a developer sees all of it.
+/// A JSON object whose fields are removed one at a time. Errors are collected, so that the client
+/// sees all of them at once.
 pub struct Fields {
     pointer: String,
     map: Map<String, Value>,
 }
 
-/// What a value is, in words.
+/// Returns the name of a value's JSON type, for error messages.
 pub fn type_of(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
@@ -165,7 +165,8 @@ fn wrong(pointer: String, expected: &str, value: &Value) -> Fault {
 }
 
 impl Fields {
-    /// Of an object at a pointer.
+    /// Creates a reader for the object at `pointer`. Records a fault and returns `None` if `value`
+    /// is not an object.
     pub fn of(value: Value, pointer: String, faults: &mut Vec<Fault>) -> Option<Self> {
         match value {
             Value::Object(map) => Some(Self { pointer, map }),
@@ -176,18 +177,19 @@ impl Fields {
         }
     }
 
-    /// Where a field is. For names that are known.
+    /// Returns the JSON pointer of a field. `name` must be a known field name, because it is not
+    /// escaped and appears in responses.
     #[must_use]
     pub fn pointer(&self, name: &str) -> String {
         format!("{}/{name}", self.pointer)
     }
 
-    /// Takes a field. `null` counts as absent.
+    /// Removes and returns a field. `null` counts as absent.
     pub fn take(&mut self, name: &str) -> Option<Value> {
         self.map.remove(name).filter(|v| !v.is_null())
     }
 
-    /// Notes that a field must be there.
+    /// Records that the required field `name` is missing.
     pub fn missing(&self, name: &str, why: &str, faults: &mut Vec<Fault>) {
         let detail = format!("missing required field {name}: {why}");
         faults.push(Fault::new(
@@ -197,7 +199,7 @@ impl Fields {
         ));
     }
 
-    /// Takes one of these words, which must be there.
+    /// Takes a required string field whose value must be one of `allowed`.
     pub fn word(
         &mut self,
         name: &str,
@@ -217,7 +219,6 @@ impl Fields {
         word.copied()
     }
 
-    /// Takes a string.
     pub fn string(&mut self, name: &str, faults: &mut Vec<Fault>) -> Option<String> {
         match self.take(name)? {
             Value::String(s) => Some(s),
@@ -228,7 +229,6 @@ impl Fields {
         }
     }
 
-    /// Takes a boolean.
     pub fn boolean(&mut self, name: &str, faults: &mut Vec<Fault>) -> Option<bool> {
         match self.take(name)? {
             Value::Bool(b) => Some(b),
@@ -239,7 +239,6 @@ impl Fields {
         }
     }
 
-    /// Takes an array.
     pub fn array(&mut self, name: &str, faults: &mut Vec<Fault>) -> Option<Vec<Value>> {
         match self.take(name)? {
             Value::Array(all) => Some(all),
@@ -250,7 +249,7 @@ impl Fields {
         }
     }
 
-    /// Takes a time.
+    /// Takes an RFC 3339 timestamp.
     pub fn time(&mut self, name: &str, faults: &mut Vec<Fault>) -> Option<Timestamp> {
         let text = self.string(name, faults)?;
         let parsed = text.parse().ok();
@@ -264,7 +263,8 @@ impl Fields {
         parsed
     }
 
-    /// Complains of what is left, naming what may be there.
+    /// Records a fault if any fields remain. The message lists `valid_fields`, not the unknown
+    /// names.
     pub fn done(self, known: &[&str], faults: &mut Vec<Fault>) {
         if self.map.is_empty() {
             return;
@@ -278,13 +278,13 @@ impl Fields {
         faults.push(Fault::new(ProblemKind::UnknownField, self.pointer, detail));
     }
 
-    /// All that is left.
+    /// Returns the fields that have not been taken.
     pub fn rest(self) -> Map<String, Value> {
         self.map
     }
 }
 
-/// Takes a string out of an array.
+/// Converts an array element to a string, or records a fault.
 pub fn item(value: Value, pointer: String, faults: &mut Vec<Fault>) -> Option<String> {
     match value {
         Value::String(s) => Some(s),
@@ -335,7 +335,7 @@ mod tests {
     }
 
     proptest! {
-        /// What isn't JSON is refused, without its content in the words; and what is gets read as it is.
+        /// Invalid JSON is rejected without quoting the input, and valid JSON is parsed unchanged.
         #[test]
         fn never_repeats(secret in "[qxz]{8,20}", cut in 0usize..60) {
             let whole = format!(r#"{{"identifiers":{{"email":"{secret}"}},"kind":"deletion"}}"#);

@@ -1,7 +1,8 @@
-//! The certificate that a gateway or a desk shows, and whose client certificates it takes.
+//! Builds the TLS server configuration of the gateway and the desk, and reloads it when the
+//! certificate files change.
 //!
-//! Owns TLS's configuration, made anew when a file changes: a certificate that was renewed is shown without a restart.
-//! Never: goes on with half of a change (a certificate and another's key), or without a certificate.
+//! A renewed certificate is served without a restart. A partial update, such as a new certificate
+//! with the old key, is never applied: the previous configuration stays in effect.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,22 +18,23 @@ use rustls::{RootCertStore, ServerConfig};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-/// How often files are looked at. The kubelet itself takes up to a minute to bring a change.
+/// How often the files are checked for changes. The kubelet itself takes up to a minute to update a
+/// mounted Secret.
 pub const LOOK: Duration = Duration::from_secs(5);
 
-/// Where a gateway's or desk's certificates come from.
+/// The locations of a server's certificate files.
 #[derive(Clone, Debug, Default)]
 pub struct TlsFiles {
-    /// A directory with tls.crt and tls.key.
+    /// Directory with the default `tls.crt` and `tls.key`.
     pub serving: PathBuf,
-    /// Certificates of the authority whose client certificates are taken.
+    /// The CA bundle for verifying client certificates.
     pub client_ca: Option<PathBuf>,
-    /// A host, and a directory with the certificate that is shown to those who ask for that host. While it isn't there, or is damaged,
-    /// they are shown the other.
+    /// A host name, and the directory with the certificate for clients that request that name by
+    /// SNI. While that certificate is missing or invalid, they get the default certificate.
     pub own: Option<(String, PathBuf)>,
 }
 
-/// What the files hold.
+/// The contents of the files, which are compared to detect changes.
 #[derive(Clone, PartialEq, Eq)]
 struct Content {
     serving: PemPair,
@@ -40,7 +42,7 @@ struct Content {
     own: Option<PemPair>,
 }
 
-/// A certificate and its key, PEM.
+/// A PEM-encoded certificate chain and its private key.
 #[derive(Clone, PartialEq, Eq)]
 struct PemPair {
     cert: Vec<u8>,
@@ -59,7 +61,8 @@ impl PemPair {
         })
     }
 
-    /// `dir`: where it is from.
+    /// Parses the pair and checks that the key matches the certificate. `dir` is used only in error
+    /// messages.
     fn certified(&self, dir: &Path) -> anyhow::Result<Arc<CertifiedKey>> {
         let at = dir.display();
         let chain: Vec<_> = CertificateDer::pem_slice_iter(&self.cert)
@@ -77,7 +80,7 @@ impl PemPair {
     }
 }
 
-/// Shows each client the certificate for the host that it asks for.
+/// Selects the server certificate by SNI.
 #[derive(Debug)]
 struct ByHost {
     others: Arc<CertifiedKey>,
@@ -135,7 +138,8 @@ impl TlsFiles {
                 for cert in CertificateDer::pem_slice_iter(pem) {
                     roots.add(cert.ok().context("the client CA file is not valid PEM")?)?;
                 }
-                // A client without a certificate may have a token.
+                // Client certificates are optional, because a client may use a bearer token
+                // instead.
                 let verifier =
                     WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
                         .allow_unauthenticated()
@@ -150,10 +154,8 @@ impl TlsFiles {
     }
 }
 
-/// Reads the files, and again whenever they change, for as long as somebody listens.
-///
-/// # Errors
-/// If what is there now can't be used.
+/// Loads the TLS configuration, and keeps reloading it until all receivers are dropped. Fails if
+/// the initial load fails.
 pub fn follow(files: TlsFiles) -> anyhow::Result<watch::Receiver<Arc<ServerConfig>>> {
     let mut last = files.read()?;
     let (tx, rx) = watch::channel(Arc::new(files.configuration(&last)?));
@@ -177,7 +179,7 @@ pub fn follow(files: TlsFiles) -> anyhow::Result<watch::Receiver<Arc<ServerConfi
                     tx.send_replace(Arc::new(config));
                     info!("reloaded the TLS certificate");
                 }
-                // Also while the kubelet is amid a change.
+                // This can also happen while the kubelet is updating the volume.
                 Err(e) => warn!(
                     error = format!("{e:#}"),
                     "failed to reload the TLS certificate; keeping the current one"
@@ -216,7 +218,7 @@ mod tests {
         let (one, two) = (pair(), pair());
         write(dir.path(), &one.0, &one.1);
         let mut config = follow(files).unwrap();
-        // A certificate with another's key.
+        // The new certificate with the old key.
         write(dir.path(), &two.0, &one.1);
         tokio::time::sleep(LOOK * 3).await;
         assert!(!config.has_changed().unwrap());
@@ -242,7 +244,8 @@ mod tests {
         assert!(follow(files).is_ok());
     }
 
-    /// Whether a client that asks for this host, and trusts this certificate alone, goes on.
+    /// Returns whether the server presents `cert` to a client that requests `host` and trusts only
+    /// that certificate.
     fn is_shown(config: &Arc<ServerConfig>, host: &'static str, cert: &str) -> bool {
         let mut roots = RootCertStore::empty();
         let cert = CertificateDer::from_pem_slice(cert.as_bytes()).unwrap();

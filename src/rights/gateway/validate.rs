@@ -1,7 +1,8 @@
-//! From what a client sent to a filing, or to all that is wrong with it.
+//! Validates the body of a submission, and collects all of its errors.
 //!
-//! Owns the rules of what may be filed. Pure: the time is given. Never: repeats a value. A request that lacks an identifier that
-//! a target requires stays open until it is superseded, so it is accepted only as [`Sent::Incomplete`].
+//! The caller passes in the current time. Error messages never quote a value. A request that lacks
+//! an identifier that a target requires stays open until it is superseded, so it is accepted only
+//! as [`SubmissionMode::Incomplete`].
 
 mod identifiers;
 
@@ -22,15 +23,14 @@ use domicile_ledger::workflow_file::Workflow;
 use domicile_rules::deadlines::needs_approval_allowed;
 use identifiers::{Values, identifiers};
 
-/// How long ago a request may have come in: paper mail takes its time, but who files for last year is mistaken.
+/// Maximum age of `receivedAt`. It allows for postal delays, but an older date is probably a
+/// mistake.
 pub const RECEIVED_AGO_MAX: Duration = Duration::from_secs(90 * 86_400);
 /// How far a client's clock may be ahead of the gateway's.
 pub const AHEAD_MAX: Duration = Duration::from_secs(60);
-/// What may be asked for.
+/// The valid request kinds, as listed in error messages.
 const KINDS: &str = "deletion, access, correction, opt-out";
-/// The longest message, in characters.
 const MESSAGE_MAX: usize = 4_000;
-/// The longest idempotency key.
 pub const KEY_MAX: usize = 255;
 
 /// A privacy request to submit.
@@ -73,25 +73,27 @@ pub struct NewRequest {
 }
 
 impl std::fmt::Debug for NewRequest {
-    // It holds identifiers.
+    // Hide the fields, because they include the data subject's identifiers.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("NewRequest(..)")
     }
 }
 
-/// How a request comes in.
+/// How a request is submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sent {
-    /// By itself.
+    /// As a single request.
     Alone,
-    /// By itself, from a user who has confirmed that a required identifier is not known yet. The statutory deadline runs regardless.
+    /// As a single request, from a user who has confirmed that a required identifier is not known
+    /// yet. The statutory deadline runs regardless.
     Incomplete,
-    /// In a bulk, as the one of this number: most of these people may be strangers.
+    /// As the item with this index in a bulk submission. Most data subjects on such a list may have
+    /// no data in any target.
     InBulk(usize),
 }
 
 impl Sent {
-    /// Where it is in the body: an RFC 6901 JSON pointer.
+    /// Returns the location of the request in the body, as an RFC 6901 JSON pointer.
     #[must_use]
     pub fn pointer(self) -> String {
         match self {
@@ -101,7 +103,7 @@ impl Sent {
     }
 }
 
-/// Its fields.
+/// The JSON field names of [`NewRequest`].
 pub const FIELDS: &[&str] = &[
     "kind",
     "regimes",
@@ -112,7 +114,7 @@ pub const FIELDS: &[&str] = &[
     "message",
 ];
 
-/// A word as it is written.
+/// Returns the serialized name of a unit enum variant.
 pub fn word<T: Serialize>(of: T) -> String {
     match serde_json::to_value(of) {
         Ok(Value::String(s)) => s,
@@ -120,15 +122,12 @@ pub fn word<T: Serialize>(of: T) -> String {
     }
 }
 
-/// What a word stands for, if it is known.
+/// Parses a unit enum variant from its serialized name.
 pub(super) fn parse_word<T: for<'de> Deserialize<'de>>(text: &str) -> Option<T> {
     T::deserialize(serde::de::value::StrDeserializer::<serde::de::value::Error>::new(text)).ok()
 }
 
-/// Reads an idempotency key.
-///
-/// # Errors
-/// If it is none: why.
+/// Validates an idempotency key, or returns a message that describes the valid format.
 pub fn key(text: &str) -> Result<String, String> {
     let ok =
         !text.is_empty() && text.len() <= KEY_MAX && text.bytes().all(|b| b.is_ascii_graphic());
@@ -137,10 +136,7 @@ pub fn key(text: &str) -> Result<String, String> {
     })
 }
 
-/// The filing that a body asks for.
-///
-/// # Errors
-/// All that is wrong with it.
+/// Converts a request body to a submission, or returns all of its validation errors.
 pub fn check(
     body: Value,
     sent: Sent,
@@ -189,7 +185,7 @@ pub fn check(
     }
 }
 
-/// Whether a person looks at a request if nobody is found.
+/// Returns whether the request goes to review if no target has data on the data subject.
 fn reviewed(workflow: &Workflow, channel: Channel, sent: Sent) -> bool {
     let when = match (sent, channel) {
         (Sent::InBulk(_), _) | (_, Channel::Registry) => workflow.nobody_found.lists,
@@ -292,7 +288,8 @@ fn received(fields: &mut Fields, now: Timestamp, faults: &mut Vec<Fault>) -> Opt
         "the time of receipt is more than 90 days ago: submit only requests from the last 90 days, and handle older ones manually as \
          overdue"
     } else {
-        // A client's clock may be ahead, and a day that has yet to begin would give a later deadline.
+        // Clamp to now: if the client's clock is ahead, a date that has not begun yet would give a
+        // later deadline.
         return Some(at.min(now));
     };
     let pointer = fields.pointer("receivedAt");
@@ -302,7 +299,7 @@ fn received(fields: &mut Fields, now: Timestamp, faults: &mut Vec<Fault>) -> Opt
 
 fn message(fields: &mut Fields, faults: &mut Vec<Fault>) -> Option<Message> {
     let text = fields.string("message", faults)?;
-    // A form may have sent it empty.
+    // A web form may send an empty message.
     let text = text.trim();
     let odd = |c: char| c.is_control() && !['\n', '\r', '\t'].contains(&c);
     if text.chars().count() > MESSAGE_MAX || text.chars().any(odd) {

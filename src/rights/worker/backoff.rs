@@ -1,23 +1,24 @@
-//! When a subject that failed is tried again.
+//! Computes the retry delay of a failed step.
 //!
-//! Owns the range from which the pause is drawn: exponential, with full jitter, and never so long that it eats up the
-//! time that is left before the law's deadline. Pure.
+//! The backoff is exponential with full jitter. It is capped so that several retries still fit
+//! before the legal deadline.
 
 use rand::Rng;
 use std::time::Duration;
 
-/// The longest pause after the first failure.
+/// Maximum delay after the first failure.
 const FIRST: Duration = Duration::from_secs(1);
-/// The longest pause of all.
 pub const LONGEST: Duration = Duration::from_secs(300);
-/// The shortest: without it, full jitter would now and then try again at once, and again.
+/// Without a minimum, full jitter would occasionally produce a burst of immediate retries.
 pub const SHORTEST: Duration = Duration::from_millis(100);
-/// However near the deadline is, and when it has passed: no subject takes a target's attention more often than this.
+/// The deadline never lowers the cap below this value, even after it has passed, so that one step
+/// cannot monopolize a target.
 const URGENT: Duration = Duration::from_secs(5);
-/// At least so many tries fit into the time that is left.
+/// The delay is capped so that at least this many retries fit before the deadline.
 const TRIES_LEFT: u32 = 16;
 
-/// From the shortest to the longest pause, after `attempts` failures (this one included), with `left` until the deadline.
+/// Returns the minimum and maximum delay after `attempts` failures, including the current one.
+/// `remaining` is the time until the deadline.
 #[must_use]
 pub fn range(attempts: u32, left: Duration) -> (Duration, Duration) {
     let doublings = attempts.saturating_sub(1).min(16);
@@ -26,7 +27,7 @@ pub fn range(attempts: u32, left: Duration) -> (Duration, Duration) {
     (SHORTEST, longest.max(SHORTEST))
 }
 
-/// A pause out of the range.
+/// Picks a uniformly random delay from `range`.
 pub fn pick(range: (Duration, Duration), rng: &mut impl Rng) -> Duration {
     rng.random_range(range.0..=range.1.max(range.0))
 }

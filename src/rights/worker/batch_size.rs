@@ -1,45 +1,48 @@
-//! How many steps a worker claims at once, and how often.
+//! Adapts the number of steps that a worker claims at once, and the interval between claims.
 //!
-//! Owns the size: it grows while full batches are quick, and shrinks when they are slow or fail, so that a batch stays
-//! well within its lease and a poison is soon alone. And the pause between claims that get all there is. Pure.
+//! The size grows while full batches are fast, and shrinks when batches are slow or fail. A batch
+//! therefore stays well within its lease, and a poison item is soon isolated.
 
 use std::time::Duration;
 
-/// The most: above it a batch gains nothing, and what a dead worker held would wait.
+/// Larger batches are no more efficient, and would delay more steps if a worker dies.
 pub const MOST: u32 = 256;
-/// To begin with.
 const FIRST: u32 = 64;
-/// How many may try a target that failed.
+/// Maximum batch size while the target's circuit breaker is half-open.
 pub const PROBE: u32 = 4;
-/// Below this, slowness is no reason for fewer, and quickness none for more: what a batch takes is then mostly what any
-/// batch takes. A target that answers after a second would be asked for one person at a time for ever.
+/// Below this size, latency does not affect the size, because fixed overhead dominates it.
+/// Otherwise, a target that always takes a second to respond would be stuck at one subject per
+/// batch.
 const FEW: u32 = 16;
-/// A batch should take about this: less than a lease, so that few are ever renewed.
+/// The duration to aim for. It is shorter than a lease, so that few leases need renewal.
 pub const AIM: Duration = Duration::from_millis(1_000);
 
-/// From one claim to the next, if there was no more than it got: the least, the most, and for each step that it got.
+/// Minimum and maximum interval after a claim that drained the queue.
 const BETWEEN: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(100));
 const FOR_EACH: Duration = Duration::from_millis(20);
 
-/// From one claim to the next, if all that there was came to `claimed`. One request after another is claimed at once; of
-/// fifty a second each would be a batch of its own, and batches are what the ledger and the target pay for: so far from
-/// loaded, they would be busier than with two hundred a second.
+/// Returns the minimum interval until the next claim, after a claim that drained the queue with
+/// `claimed` steps.
+///
+/// Occasional requests are claimed promptly, but a steady stream is grouped into batches. The load
+/// on the ledger and the target depends on the number of batches. Without the interval, 50 requests
+/// per second would each form a batch, and would cause more load than 200 per second.
 #[must_use]
 pub fn between_claims(claimed: u32) -> Duration {
     let (least, most) = BETWEEN;
     FOR_EACH.saturating_mul(claimed).clamp(least, most)
 }
 
-/// How the calls of a batch went.
+/// Whether the connector calls of a batch succeeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Calls {
-    /// Every call was answered.
+    /// Every call returned per-subject results.
     AllAnswered,
     /// A call failed as a whole, or had to be split.
     SomeFailed,
 }
 
-/// The size for one target.
+/// The adaptive batch size of one target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchSize(u32);
 
@@ -50,17 +53,18 @@ impl Default for BatchSize {
 }
 
 impl BatchSize {
-    /// How many to claim.
+    /// Returns the number of steps to claim.
     #[must_use]
     pub fn get(self) -> u32 {
         self.0
     }
 
-    /// After a batch of `claimed` that took `took`.
+    /// Returns the size to use after a batch of `claimed` steps that took `elapsed`.
     #[must_use]
     pub fn adapted(self, claimed: u32, took: Duration, calls: Calls) -> Self {
         let size = if calls == Calls::SomeFailed {
-            // From what was really claimed: a small batch that fails says nothing good of larger ones.
+            // Halve the number actually claimed: if a small batch fails, a larger one is no more
+            // likely to succeed.
             claimed.min(self.0) / 2
         } else if took > AIM.saturating_mul(2) && self.0 > FEW {
             (claimed.min(self.0) / 2).max(FEW)
@@ -88,7 +92,7 @@ mod tests {
         assert_eq!(
             size.adapted(3, AIM / 10, Calls::AllAnswered).get(),
             MOST,
-            "few steps to do are no reason to claim fewer"
+            "a short queue must not shrink the batch size"
         );
     }
 
@@ -130,7 +134,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever a target costs for each subject, the size comes to where a batch takes about what it should.
+        /// For any per-subject cost, the size converges so that a batch takes about the target
+        /// duration.
         #[test]
         fn it_settles_where_a_batch_takes_what_it_should(micros in 1u64..2_000_000) {
             let cost = |n: u32| Duration::from_micros(micros).saturating_mul(n);

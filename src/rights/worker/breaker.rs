@@ -1,63 +1,65 @@
-//! The circuit breaker of a target: while it fails as a whole, its steps stay in the ledger, untouched.
+//! Implements a target's circuit breaker. While the target as a whole is failing, its steps stay
+//! unclaimed in the ledger.
 //!
-//! Owns when a target may be tried. Pure: the caller says what time it is and rolls the dice.
-//! Never: keeps a target waiting for more than [`PROBE_UNREACHABLE`] if all that is wrong is that it can't be reached.
-//! The promise is normal latency within five seconds after a fault has ended.
+//! The caller supplies the time and the jitter. An unreachable target is retried at least every
+//! [`MAX_PROBE_INTERVAL`], so that latency returns to normal within five seconds after a fault
+//! ends.
 
 use std::time::Duration;
 
 use super::clock::Moment;
 
-/// After the first failure.
+/// Maximum open time after the first failure.
 const FIRST: Duration = Duration::from_millis(250);
-/// The longest pause between two probes of a target that can't be reached, or fails for everybody.
+/// Maximum interval between trial batches for a target that is unreachable or fails for every
+/// subject.
 pub const PROBE_UNREACHABLE: Duration = Duration::from_millis(1_500);
-/// The longest between two logins with credentials that were refused: servers lock accounts out for less.
+/// Maximum interval between logins after the credentials were rejected. More frequent attempts
+/// could lock the account.
 pub const PROBE_CREDENTIALS: Duration = Duration::from_secs(15);
 
-/// Where a breaker stands; also the value of its metric.
+/// The state of a circuit breaker, which is also exported as a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BreakerState {
-    /// The target works.
+    /// The target is used normally.
     Closed,
-    /// It failed; not before then.
+    /// The target failed and is not being used.
     Open {
-        /// When one batch may try.
+        /// When a trial batch is allowed.
         until: Moment,
     },
-    /// One batch tries.
+    /// A trial batch is allowed.
     HalfOpen,
 }
 
-/// What may be done now.
+/// What the breaker currently allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permit {
-    /// Claim as usual.
+    /// Claim a batch of the normal size.
     Whole,
-    /// Claim a few, and see.
+    /// Claim a small batch to test the target.
     Probe,
-    /// Nothing, until then.
+    /// Claim nothing until this time.
     Wait(Moment),
 }
 
-/// What a whole batch failed of.
+/// The cause of a target-wide failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BreakerFault {
-    /// Credentials were refused.
+    /// The target rejected the credentials.
     Credentials,
-    /// Anything else.
     Other,
 }
 
-/// The breaker of one target.
+/// The circuit breaker of one target.
 #[derive(Clone, Debug)]
 pub struct Breaker {
     state: BreakerState,
-    /// In a row.
+    /// Consecutive failures with the same cause.
     failures: u32,
-    /// What the last of them was.
+    /// The cause of the most recent failure.
     fault: Option<BreakerFault>,
-    /// It has worked since the worker began.
+    /// Whether a batch has succeeded since the breaker was created.
     proven: bool,
 }
 
@@ -73,26 +75,25 @@ impl Default for Breaker {
 }
 
 impl Breaker {
-    /// Where it stands.
     #[must_use]
     pub fn state(&self) -> BreakerState {
         self.state
     }
 
-    /// Whether it may be used as usual.
     #[must_use]
     pub fn closed(&self) -> bool {
         self.state == BreakerState::Closed
     }
 
-    /// Whether the target worked when it was last tried. Of a worker that has just begun, nobody knows.
+    /// Returns whether the target worked when it was last tried. Returns false if it has not been
+    /// tried yet.
     #[must_use]
     pub fn works(&self) -> bool {
         self.closed() && self.proven
     }
 
-    /// What may be done at `now`. Half open it stays until the batch's end is told; a claim that found nothing to do is
-    /// no end.
+    /// Returns what is allowed at `now`. The breaker stays half-open until a success or a failure
+    /// is recorded. An empty claim is neither.
     pub fn permit(&mut self, now: Moment) -> Permit {
         match self.state {
             BreakerState::Closed => Permit::Whole,
@@ -104,7 +105,7 @@ impl Breaker {
         }
     }
 
-    /// The target did something for somebody.
+    /// Closes the breaker after the target succeeded for at least one subject.
     pub fn succeeded(&mut self) {
         *self = Self {
             proven: true,
@@ -112,7 +113,8 @@ impl Breaker {
         };
     }
 
-    /// What was wrong may be mended: whoever mended it is watching.
+    /// Allows an immediate trial, because the fault may have been fixed and an administrator is
+    /// probably waiting for the result.
     pub fn mended(&mut self, now: Moment) {
         if let BreakerState::Open { .. } = self.state {
             self.state = BreakerState::Open { until: now };
@@ -120,13 +122,15 @@ impl Breaker {
         }
     }
 
-    /// The target failed for everybody. `dice` is from 0 to 1: workers of one region mustn't come back in step.
+    /// Opens the breaker after a target-wide failure. `jitter` is in `0..=1`, and keeps the workers
+    /// of a region from retrying in lockstep.
     pub fn failed(&mut self, now: Moment, fault: BreakerFault, dice: f64) {
         let longest = match fault {
             BreakerFault::Credentials => PROBE_CREDENTIALS,
             BreakerFault::Other => PROBE_UNREACHABLE,
         };
-        // After many failures to reach it, one refused login is the first.
+        // Restart the backoff when the cause changes, for example on the first rejected login after
+        // a long outage.
         if self.fault.replace(fault) != Some(fault) {
             self.failures = 0;
         }
@@ -182,7 +186,7 @@ mod tests {
         assert_eq!(
             breaker.permit(Moment(251)),
             Permit::Probe,
-            "a claim that found nothing is no end"
+            "an empty claim leaves the breaker half-open"
         );
         breaker.succeeded();
         assert_eq!(breaker.permit(Moment(252)), Permit::Whole);
@@ -199,7 +203,8 @@ mod tests {
     }
 
     proptest! {
-        /// After whatever happened, a target that fails no more is tried within the promise, and closed by a success.
+        /// After any sequence of events, the target is retried within the maximum interval, and a
+        /// success closes the breaker.
         #[test]
         fn it_never_waits_longer_than_promised(events in prop::collection::vec(event(), 0..60)) {
             let (mut breaker, mut now) = (Breaker::default(), Moment(1_000));
@@ -218,7 +223,7 @@ mod tests {
                     Event::Failure(fault, dice) => {
                         breaker.failed(now, fault, dice);
                         let Permit::Wait(until) = breaker.permit(now) else {
-                            return Err(TestCaseError::fail("tried again at once"));
+                            return Err(TestCaseError::fail("the breaker did not open"));
                         };
                         let longest = match fault {
                             BreakerFault::Other => PROBE_UNREACHABLE,

@@ -1,31 +1,32 @@
-//! The only clock of a worker: one that runs forward.
+//! Provides the worker's monotonic clock.
 //!
-//! Owns [`Moment`]. Never: tells the time of day, which may be set back or be an hour wrong. When a step is due and
-//! when its lease ends in the ledger's eyes is the database's to say; this clock only measures how long something took.
+//! The worker never reads the wall clock, which may be wrong or jump backward. The database decides
+//! when a step is due and when its lease expires in the ledger. This clock only measures elapsed
+//! time.
 
 use std::time::Duration;
 
 use domicile_shared::clock::boottime_ms;
 
-/// Milliseconds since the machine started, those in which it was suspended included.
+/// A monotonic time in milliseconds since boot, including time during which the machine was
+/// suspended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(pub u64);
 
 impl Moment {
-    /// Now.
     #[must_use]
     pub fn now() -> Self {
         Self(boottime_ms())
     }
 
-    /// So much later.
+    /// Returns the instant `duration` later, saturating on overflow.
     #[must_use]
     pub fn after(self, pause: Duration) -> Self {
         let ms = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX);
         Self(self.0.saturating_add(ms))
     }
 
-    /// How long from `earlier` until this; nothing if it isn't later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
@@ -56,14 +57,15 @@ mod tests {
         }
     }
 
-    /// A node whose clock is an hour wrong changes nothing: nobody here asks it what time it is.
+    /// Checks that no worker source file reads the wall clock, so that a node with a wrong clock
+    /// has no effect.
     #[test]
     fn the_time_of_day_is_read_nowhere_in_the_worker() {
         let mut all = Vec::new();
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("worker");
         files(&root, &mut all);
         assert!(all.len() > 10);
-        // In two parts, or they would be found here.
+        // Each pattern is split in two, so that this file does not match it.
         let words = [
             ("Timestamp", "::now"),
             ("Zoned", "::now"),

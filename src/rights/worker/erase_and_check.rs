@@ -1,7 +1,9 @@
-//! Carrying a batch out: erased, and read back.
+//! Executes a batch of erasure steps against a connector: erases each subject's data, and verifies
+//! the erasure with a probe.
 //!
-//! Owns the calls to a connector for the steps of one claim. Never: begins a call when the lease has ended or the worker
-//! is to stop; takes an answer that isn't there for a good one; knows the ledger.
+//! No call starts after the lease has expired, and no further part of the batch starts after
+//! shutdown has begun. A missing result is never treated as success. This module does not access
+//! the ledger.
 
 use std::time::Duration;
 
@@ -19,44 +21,44 @@ use crate::log_fields::Requests;
 use domicile_connectors::{Answer, Connector, Failure, Presence, Reason, Subject};
 use domicile_ledger::model::{Evidence, Identifiers};
 
-/// A connector bounds itself; one that doesn't is left after this, and its target counts as away.
+/// A backstop for connectors that fail to enforce their own timeouts. When it expires, the target
+/// counts as unreachable.
 const CALL: Duration = Duration::from_secs(600);
 
-/// One person's step.
+/// The erasure step of one data subject.
 #[derive(Clone, Debug)]
 pub struct PersonStep {
-    /// By which request.
     pub request: Uuid,
-    /// Who.
     pub identifiers: Identifiers,
-    /// It is probed first, and erased only if it is there again.
+    /// The step awaits its second verification. It is probed first, and erased again only if the
+    /// data has reappeared.
     pub settling: bool,
-    /// What earlier claims left as evidence.
+    /// The evidence that earlier attempts recorded.
     pub before: Evidence,
-    /// How often it failed before.
+    /// The number of earlier failed attempts.
     pub failures: u32,
 }
 
-/// What came of it.
+/// The result of executing a batch.
 #[derive(Debug)]
 pub struct BatchOutcome {
-    /// Per person, in the order given.
+    /// One result per step, in input order.
     pub seen: Vec<ProbeResult>,
-    /// Per person, what erasures said that nothing has proven, or that came to nothing since the person was there again. In
-    /// place of an answer that was lost, that it was.
+    /// For each step, the evidence of erasures that were not verified or after which the data
+    /// reappeared. An erasure whose response was lost is represented by a placeholder.
     pub unproven: Vec<Vec<Evidence>>,
-    /// What it says about the target; none: the batch was stopped before it said anything.
+    /// What the batch shows about the target, or `None` if it stopped before any call completed.
     pub finding: Option<TargetHealth>,
-    /// The last failure of a call as a whole.
+    /// The most recent failure of a whole call.
     pub failure: Option<Failure>,
-    /// A call failed as a whole.
+    /// Whether any call failed as a whole.
     pub any_failed: bool,
-    /// The lease ended in the middle.
+    /// Whether the lease expired during the batch.
     pub lost: bool,
 }
 
 impl BatchOutcome {
-    /// What a breaker is told of the failure.
+    /// Classifies the failure for the circuit breaker.
     #[must_use]
     pub fn fault(&self) -> BreakerFault {
         match &self.failure {
@@ -66,7 +68,7 @@ impl BatchOutcome {
     }
 }
 
-/// Carries a batch out. `worked`: the target did when it was last tried.
+/// Erases and verifies a batch. `was_healthy` is whether the target worked when it was last tried.
 pub async fn erase_and_check(
     connector: &dyn Connector,
     lease: &Lease,
@@ -75,7 +77,7 @@ pub async fn erase_and_check(
     worked: bool,
     metrics: OfTarget<'_>,
 ) -> BatchOutcome {
-    // Whoever failed before comes last, and apart.
+    // Steps that have failed before run last, in a separate call.
     let (mut order, suspects): (Vec<usize>, Vec<usize>) = people
         .iter()
         .enumerate()
@@ -146,21 +148,24 @@ pub async fn erase_and_check(
     }
 }
 
+/// The per-step state of a batch in progress.
 struct Batch<'a> {
     connector: &'a dyn Connector,
     lease: &'a Lease,
     people: &'a [PersonStep],
     metrics: OfTarget<'a>,
     seen: Vec<Option<ProbeResult>>,
-    /// Of the last call that failed as a whole.
+    /// For each step, the error of the last failed call that included it.
     failures: Vec<Option<Failure>>,
     unproven: Vec<Vec<Evidence>>,
-    /// What erasures of the present call said. Should it come to nothing, that is all that tells that there was somebody.
+    /// The erasure evidence of the current call. If the call fails, this is the only record that
+    /// the subject had data.
     erased: Vec<(usize, Evidence)>,
 }
 
 impl<'a> Batch<'a> {
-    /// Carries a part of the batch out. The outer error: the lease ended; the inner one: the same failure for everybody.
+    /// Executes one part of the batch. The outer error means that the lease expired, and the inner
+    /// error that the call failed as a whole.
     async fn call(&mut self, indices: &[usize]) -> Result<Result<Call, Failure>, LeaseEnded> {
         let called = self.call_each(indices).await;
         let erased = std::mem::take(&mut self.erased);
@@ -172,7 +177,8 @@ impl<'a> Batch<'a> {
         called
     }
 
-    /// Probes those that settle, erases the others and those that came back, and probes these.
+    /// Probes the settling steps. Then erases the other steps and those whose data reappeared, and
+    /// probes them.
     async fn call_each(&mut self, indices: &[usize]) -> Result<Result<Call, Failure>, LeaseEnded> {
         let settling = |i: &usize| self.people.get(*i).is_some_and(|p| p.settling);
         let (second, mut rest): (Vec<usize>, Vec<usize>) =
@@ -204,7 +210,8 @@ impl<'a> Batch<'a> {
                 }
             }
         }
-        // What is there after it was erased is erased once more at once: a writer that was in the middle of something.
+        // Data that is still present after the erasure is erased once more immediately, because a
+        // concurrent writer may have recreated it.
         for last in [false, true] {
             if rest.is_empty() {
                 break;
@@ -273,7 +280,8 @@ impl<'a> Batch<'a> {
         for (i, answer) in answers.all {
             let seen = match answer {
                 Ok(seen) => seen,
-                // Whose fault it is shows only when the batch is over.
+                // Whether the subject or the target is at fault is known only at the end of the
+                // batch.
                 Err(failure) if undecided && !of_person(&failure) => {
                     self.blame(i, failure);
                     continue;
@@ -281,7 +289,8 @@ impl<'a> Batch<'a> {
                 Err(failure) => {
                     self.metrics.error(failure.reason);
                     if scope(failure.reason) == Scope::Target {
-                        // It works for others in the same call: a connection that broke in the middle.
+                        // Other subjects in the same call did not fail this way, so the connection
+                        // probably broke partway through.
                         ProbeResult::Tried(failure)
                     } else {
                         self.step_failed(i, failure)
@@ -300,7 +309,7 @@ impl<'a> Batch<'a> {
         Requests(people.map(|person| person.request))
     }
 
-    /// It is this person's own failure.
+    /// Logs a failure that is attributed to the step rather than to the target.
     fn step_failed(&self, i: usize, why: Failure) -> ProbeResult {
         let request = self.requests(&[i]).to_string();
         warn!(request, reason = why.reason.as_str(), detail = %why.detail, "step failed");
@@ -329,7 +338,8 @@ impl<'a> Batch<'a> {
         };
         let answer = while_held(self.lease, call).await;
         let answer = answer.map(|answer| whole(answer, indices.len()));
-        // Whoever erases them next may find nothing, and mustn't say that there never was anything.
+        // Record erasures whose response was lost. The next attempt may find nothing, and must not
+        // report that there never was any data.
         for (nth, i) in indices.iter().enumerate() {
             let lost = match &answer {
                 Err(LeaseEnded) => begun,
@@ -365,7 +375,8 @@ impl<'a> Batch<'a> {
         Ok(answer)
     }
 
-    /// Keeps what an erasure said: the next one finds nothing, and would say that there never was anything.
+    /// Saves the evidence of an unverified erasure. The next erasure will find nothing, and would
+    /// otherwise report that there never was any data.
     fn keep(&mut self, i: usize, erased: Evidence) {
         self.erased.retain(|(of, kept)| *of != i || *kept != erased);
         if let Some(all) = self.unproven.get_mut(i) {
@@ -379,6 +390,8 @@ impl<'a> Batch<'a> {
         }
     }
 
+    /// Sets the result of step `i` from the bisection's verdict, unless the step already has a
+    /// result.
     fn judge(&mut self, i: usize, fate: Fate) {
         if self.seen.get(i).is_some_and(Option::is_some) {
             return;
@@ -404,7 +417,8 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// An answer for each, or none that counts.
+/// Converts a timeout, or a response without exactly one result per subject, to a failure of the
+/// whole call.
 fn whole<T>(
     answer: Result<Result<Answer<T>, Failure>, tokio::time::error::Elapsed>,
     people: usize,
@@ -428,28 +442,29 @@ fn whole<T>(
     }
 }
 
-/// How a call went.
+/// The outcome of a call that returned per-subject results.
 enum Call {
-    /// At least for one.
+    /// At least one subject succeeded.
     Answered,
-    /// For none, but for each by itself.
+    /// Every subject failed individually.
     EachFailed(Failure),
-    /// The target was asked for nobody.
+    /// No subject reached the target.
     ForNobody,
 }
 
-/// Whether an erasure must be done again before anything can be proven of it: another server process answers than the
-/// one erased from, which may have begun with older data. To ask it again and again would hold the step up for ever.
+/// Returns whether the erasure must be repeated before a probe can verify it. The probe reached a
+/// different server process than the erasure did, and that process may have started from older
+/// data. Retrying only the probe would block the step forever.
 fn proves_nothing(failure: &Failure) -> bool {
     failure.reason == Reason::Protocol
 }
 
-/// Whether a failure is the request's own, wherever it is tried.
+/// Returns whether the request itself causes the failure, regardless of the target's health.
 fn of_person(failure: &Failure) -> bool {
     failure.reason == Reason::Identifier
 }
 
-/// What one call says of each.
+/// The per-subject results of one call, with each subject's index in the batch.
 #[derive(Default)]
 struct Answers {
     all: Vec<(usize, Result<ProbeResult, Failure>)>,
@@ -493,7 +508,7 @@ impl Answers {
         self.all.push((i, Err(failure)));
     }
 
-    /// Of whom the request itself is wrong doesn't count: the target wasn't asked.
+    /// Summarizes the call. Invalid requests are ignored, because they never reached the target.
     fn call(&self) -> Call {
         let asked = || {
             let all = self.all.iter().map(|(_, answer)| answer);
@@ -509,7 +524,8 @@ impl Answers {
         }
     }
 
-    /// The failure, if everybody failed and it can only be the target's.
+    /// Returns a failure if all `subject_count` subjects failed for a reason that only the target
+    /// can cause.
     fn away(&self, people: usize) -> Option<Failure> {
         let mut failures = self
             .all

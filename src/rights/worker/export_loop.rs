@@ -1,7 +1,7 @@
-//! Copies for people who ask what is held of them: one after another, from one target.
+//! Executes the export steps of access requests for one target, one step at a time.
 //!
-//! Owns the loop that exports. It has a connector of its own, and so its own connections: a copy of a hundred megabytes holds up no
-//! erasure, nor does a target that can't be exported from. Never: erases; carries out what isn't an access request.
+//! The loop has its own connector and connections, so that neither a large export nor a target that
+//! cannot export delays erasures. It never erases, and it executes only access requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,46 +30,38 @@ use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::Target;
 use domicile_ledger::{Claimed, Ledger, LedgerError};
 
-/// From one look that found nothing to the next, however many requests are filed: most of them are deletions.
+/// Minimum interval after an empty claim, regardless of notifications. Most notifications are for
+/// erasure requests.
 const LEAST: Duration = Duration::from_millis(250);
-/// The same if nobody calls, as nobody does when a worker has died.
+/// Poll interval without notifications. None is sent when another worker dies.
 const MOST: Duration = Duration::from_secs(5);
-/// A connector bounds itself; one that doesn't is left after this.
+/// A backstop for connectors that fail to enforce their own timeouts.
 const CALL: Duration = Duration::from_secs(3_600);
 
-/// The exports from one target.
+/// The export loop of one target.
 pub struct ExportLoop {
-    /// The target.
     pub target: Target,
-    /// The worker's region.
     pub region: Arc<str>,
-    /// The worker's name.
+    /// The name that identifies this worker in the ledger.
     pub worker: Arc<str>,
-    /// The ledger.
     pub ledger: Ledger,
-    /// How many pieces all loops may hand to the ledger at a time.
+    /// Limits concurrent chunk writes to the ledger across all export loops.
     pub room: Arc<Semaphore>,
-    /// How to read the target.
     pub connector: Box<dyn Connector>,
-    /// The target's [rules](Target::rules), as the ledger is told of them.
+    /// The [digest](Target::rules) of the target's rules, which is recorded with each export.
     pub rules: Arc<str>,
-    /// The keys of requests.
     pub keys: Keyring,
-    /// The metrics.
     pub metrics: Arc<Metrics>,
-    /// Whether there is something to do.
     pub wakeups: Wakeups,
-    /// Whether the ledger knows what the rules leave out.
     pub looked: Looked,
-    /// When to end.
     pub stop: CancellationToken,
 }
 
-/// Why an export didn't end.
+/// The reason why an export did not complete.
 enum Trouble {
-    /// It must begin anew, and it is nobody's fault.
+    /// The step's lease was lost, so the export must restart. This does not count as a failure.
     Lost,
-    /// The target, or the request, is to blame.
+    /// The target or the request caused a failure.
     Failed(Failure),
 }
 
@@ -80,10 +72,12 @@ impl From<Failure> for Trouble {
 }
 
 impl ExportLoop {
-    /// Works until it is to stop, and then until what is under way is over.
+    /// Claims and executes export steps until `stop` is canceled. An export in progress gets a
+    /// grace period to finish.
     pub async fn run(mut self) {
         let mut pace = Pace::default();
-        // What the ledger calls the work: it takes longer than erasures there.
+        // Exports report their timing under a separate name, because they take longer than erasures
+        // in the same target.
         let work = format!("{}/exports", self.target.name);
         first_look(self.looked.clone(), &self.stop).await;
         while !self.stop.is_cancelled() {
@@ -129,13 +123,13 @@ impl ExportLoop {
         }
     }
 
-    /// Exports one person, and says so.
+    /// Exports one data subject while renewing the lease, and records the result in the ledger.
     async fn carry_out(&self, step: Claimed, sent: Moment, pace: &mut Pace) {
         let metrics = self.metrics.of(&self.target, &self.region);
         metrics.claimed(1);
         let lease = Lease::new(sent);
         let held = renewal::leases(std::slice::from_ref(&step));
-        // Boxed: a writer with all that it waits for is large.
+        // Boxed because the future, which contains the chunk writer, is large.
         let exporting = Box::pin(self.export(&step, metrics));
         let ended = tokio::select! {
             ended = while_held(&lease, exporting) => ended,
@@ -151,7 +145,7 @@ impl ExportLoop {
                 pace.ended(step.filed_at, claimed_at(&step));
                 return;
             }
-            // Given back, should it still be ours.
+            // Release the step, in case this worker still holds it in the ledger.
             Err(lease::LeaseEnded) => {
                 metrics.lease_lost();
                 StepOutcome::Back
@@ -164,7 +158,7 @@ impl ExportLoop {
             }
         };
         let pause = match &outcome {
-            // Servers lock accounts out for less than a login for each who waits.
+            // One failed login for each waiting request could lock the account.
             StepOutcome::Retry(why) if why.reason == Reason::Credentials => PROBE_CREDENTIALS,
             StepOutcome::Retry(why) if why.reason.is_of_target() => PROBE_UNREACHABLE,
             _ => Duration::ZERO,
@@ -225,7 +219,7 @@ impl ExportLoop {
                     );
                     return Err(Trouble::Failed(Failure::new(Reason::Refused, words)));
                 }
-                // The lease ends the wait.
+                // Retry until the lease expires, which cancels this future.
                 Err(error) => {
                     metrics.ledger_error("deliver");
                     debug!(%error, "failed to record the completed export in the ledger; retrying");

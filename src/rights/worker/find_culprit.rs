@@ -1,66 +1,70 @@
-//! Who is to blame when a call fails as a whole: one subject of it, or the target.
+//! Splits a failed batch to determine whether a single subject (a poison item) or the target caused
+//! the failure.
 //!
-//! Owns the order of calls for a batch: all at once, and if that fails, in parts, until whoever makes it fail is alone.
-//! Never: lets one subject hold the others back; takes a target that fails for everybody for so many subjects that
-//! fail; goes on calling a target that is away. Pure.
+//! The whole batch is tried first. If that call fails, smaller parts are tried until the failing
+//! subject is isolated, so that one subject never blocks the others. This module only plans the
+//! calls and performs no I/O.
 //!
-//! A call that fails for a reason that only a target can have (it can't be reached, it refuses the credentials) ends
-//! the batch. Any other may be a subject's doing: two subjects that are alone tell. If one of them succeeds, the target
-//! works, and what else fails is the subjects'. If both fail, it is the target.
+//! A failure that only the target can cause, such as an unreachable host or rejected credentials,
+//! ends the batch. For any other failure, two subjects are tried individually. If either succeeds,
+//! the target works and the remaining failures belong to their subjects. If both fail, the target
+//! is at fault.
 
 use std::ops::Range;
 
-/// Whose fault a failure may be.
+/// What can have caused a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// The target's, and nobody else's.
+    /// Only the target.
     Target,
-    /// The target's or a subject's.
+    /// The target or a single subject.
     Either,
 }
 
-/// What is to become of a subject.
+/// The result of the bisection for one subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// Its call was answered.
+    /// The call returned a result for this subject.
     Answered,
-    /// It fails where others succeed.
+    /// The failure is attributed to this subject.
     Guilty,
-    /// It was tried alone and failed, but so did everything else.
+    /// The subject failed individually, but no other subject succeeded.
     Tried,
-    /// It wasn't tried, or only together with others. As if it had never been claimed.
+    /// The subject was not tried, or only together with others. Its step is released as if it had
+    /// never been claimed.
     Untouched,
 }
 
-/// What the batch says about the target.
+/// What a batch shows about the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TargetHealth {
-    /// It works: for somebody at least.
+    /// At least one subject succeeded.
     Works,
-    /// It doesn't.
+    /// The target is failing as a whole.
     Fails,
-    /// Nobody was tried, or one who failed as before.
+    /// No subject reached the target, or the only one that did had also failed before.
     Unknown,
 }
 
-/// A batch, on its way.
+/// Plans the calls for one batch and tracks their results.
 #[derive(Clone, Debug)]
 pub struct CulpritSearch {
     fates: Vec<Fate>,
-    /// Last in, first called.
+    /// A stack of the parts that remain to be called.
     pending: Vec<Range<usize>>,
+    /// The number of subjects that failed individually.
     alone: u32,
     failures: u32,
     budget: u32,
     works: bool,
-    /// Nobody's fault but the target's.
+    /// A call failed for a reason that only the target can cause.
     away: bool,
     fails: bool,
 }
 
 impl CulpritSearch {
-    /// A batch of `len` subjects, of which those from `suspects` on have failed before: they are called apart from
-    /// the others, and after them.
+    /// Creates a bisector for `len` subjects. Those from index `first_suspect` on have failed
+    /// before, so they are called separately, after the others.
     #[must_use]
     pub fn new(len: usize, suspects: usize) -> Self {
         let suspects = suspects.min(len);
@@ -71,7 +75,7 @@ impl CulpritSearch {
             pending,
             alone: 0,
             failures: 0,
-            // Enough to find one guilty subject in any batch, and a few more.
+            // Enough to isolate one poison item in a batch of this size, plus a margin.
             budget: 2 * (usize::BITS - len.leading_zeros()) + 6,
             works: false,
             away: false,
@@ -79,7 +83,7 @@ impl CulpritSearch {
         }
     }
 
-    /// The subjects to call next; none: the batch is over.
+    /// Returns the range of subjects to call next, or `None` if the batch is finished.
     pub fn next_part(&mut self) -> Option<Range<usize>> {
         if self.fails || self.failures >= self.budget {
             return None;
@@ -87,18 +91,19 @@ impl CulpritSearch {
         self.pending.pop()
     }
 
-    /// The call was answered, for each subject in its own way.
+    /// Records that the call returned a result for each subject, and that at least one succeeded.
     pub fn answered(&mut self, part: Range<usize>) {
         self.works = true;
         self.set(part, Fate::Answered);
     }
 
-    /// The call was answered, and says nothing of the target: it was asked for nobody.
+    /// Records that no subject of the call reached the target, so the call shows nothing about its
+    /// health.
     pub fn skipped(&mut self, part: Range<usize>) {
         self.set(part, Fate::Answered);
     }
 
-    /// The call failed as a whole.
+    /// Records that the call failed as a whole, and splits the part if a subject may be the cause.
     pub fn failed(&mut self, part: Range<usize>, scope: Scope) {
         self.failures = self.failures.saturating_add(1);
         if scope == Scope::Target {
@@ -116,7 +121,8 @@ impl CulpritSearch {
             self.pending.push(middle..end);
             self.pending.push(start..middle);
         } else {
-            // The first and the last alone: likely not of the same kind.
+            // Try the first and the last subject individually, because they are the least likely to
+            // share a cause.
             if end - start > 2 {
                 self.pending.push(start + 1..end - 1);
             }
@@ -125,7 +131,7 @@ impl CulpritSearch {
         }
     }
 
-    /// The call was answered, and every one of them failed by itself.
+    /// Records that the call returned, but that every subject failed individually.
     pub fn failed_each(&mut self, part: Range<usize>) {
         self.failures = self.failures.saturating_add(1);
         self.alone = self
@@ -135,19 +141,21 @@ impl CulpritSearch {
         self.fails = !self.works && self.alone >= 2;
     }
 
-    /// Whether a call failed.
+    /// Returns whether any call failed.
     #[must_use]
     pub fn any_failed(&self) -> bool {
         self.failures > 0
     }
 
-    /// What becomes of each, in the order given, and what that says about the target. `worked`: it did when it was last
-    /// tried. `before`: how often each subject has failed already.
+    /// Returns each subject's verdict in input order, and the target's health. `was_healthy` is
+    /// whether the target worked when it was last tried. `prior_failures` holds each subject's
+    /// number of earlier failures.
     ///
-    /// Where nobody succeeds, it may be a subject or the target. A target that worked a moment ago is not given up for
-    /// one subject that failed before, or a poison would stop it each time its turn comes; and whoever was tried has an
-    /// attempt counted, so that the next time it will be such a one. While a target doesn't work, nobody's attempts
-    /// are counted, or everybody would wait long after it works again.
+    /// If no subject succeeds, the cause is ambiguous. A target that was healthy is not marked
+    /// unhealthy because of one subject that has failed before; otherwise, a poison item would open
+    /// the breaker on each retry. Every subject that was tried then has a failure counted, so that
+    /// it is a known suspect next time. While the target is unhealthy, no failures are counted;
+    /// otherwise, the steps would keep backing off long after it recovers.
     #[must_use]
     pub fn conclude(self, worked: bool, before: &[u32]) -> (Vec<Fate>, TargetHealth) {
         let blamed = self.works || (worked && !self.away);
@@ -182,7 +190,8 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeSet;
 
-    /// Runs a batch against a target that fails whenever a poison is in the call, or from its `dies`-th call on.
+    /// Runs a batch against a target that fails every call with a poison item, and every call from
+    /// number `outage_from` on.
     fn run(
         len: usize,
         suspects: usize,
@@ -204,7 +213,7 @@ mod tests {
                 Some(scope) => search.failed(part, scope),
                 None => search.answered(part),
             }
-            assert!(calls < 10_000, "it never ends");
+            assert!(calls < 10_000, "the bisection does not terminate");
         }
         let (fates, finding) = search.conclude(false, &vec![0; len]);
         (fates, finding, calls)
@@ -232,7 +241,7 @@ mod tests {
         assert_eq!(
             (finding, calls),
             (TargetHealth::Fails, 3),
-            "together, one alone, another alone"
+            "the whole batch, then two single subjects"
         );
         assert_eq!(fates.iter().filter(|f| **f == Fate::Tried).count(), 2);
         assert!(!fates.contains(&Fate::Guilty));
@@ -266,18 +275,18 @@ mod tests {
         assert_eq!(
             either(true, 0),
             (Fate::Guilty, TargetHealth::Fails),
-            "its first"
+            "the subject's first failure"
         );
         assert_eq!(
             either(true, 1),
             (Fate::Guilty, TargetHealth::Unknown),
-            "its second, and others succeeded in between"
+            "the subject's second failure, after others succeeded"
         );
         for before in [0, 1, 7] {
             assert_eq!(
                 either(false, before),
                 (Fate::Tried, TargetHealth::Fails),
-                "nobody succeeds"
+                "the target was already unhealthy"
             );
             for worked in [false, true] {
                 assert_eq!(
@@ -333,7 +342,7 @@ mod tests {
             prop_assert!(calls <= 2 * len + 2);
         }
 
-        /// Something always moves: or the same batch would be claimed again, for ever.
+        /// Every batch must make progress. Otherwise, the same batch would be claimed forever.
         #[test]
         fn where_the_target_works_for_anybody_tried_there_is_progress(
             len in 1usize..300,
@@ -347,11 +356,11 @@ mod tests {
                     prop_assert_eq!(poisoned, fates.contains(&Fate::Guilty));
                 }
                 TargetHealth::Fails => prop_assert!(poison.contains(&0) && poison.contains(&(len - 1))),
-                TargetHealth::Unknown => return Err(TestCaseError::fail("nobody failed before")),
+                TargetHealth::Unknown => return Err(TestCaseError::fail("no subject had prior failures")),
             }
         }
 
-        /// Few poisons: every one found at once, and nobody else delayed.
+        /// The failure budget is large enough to isolate two poison items in a single batch.
         #[test]
         fn two_poisons_are_found_in_one_batch(len in 3usize..300, a in 0usize..300, b in 0usize..300) {
             let poison = BTreeSet::from([a % len, b % len]);

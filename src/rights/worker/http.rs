@@ -1,7 +1,9 @@
-//! Probes and metrics over HTTP: read-only, nothing of a person.
+//! Serves the worker's health probes and metrics over HTTP. The endpoints are read-only and expose
+//! no personal data.
 //!
-//! Owns the three paths. Never: asks the ledger or a target anything, so that a probe can't hang. A worker whose ledger
-//! or target is away is alive, and is not ready: nothing would be gained by restarting it.
+//! The handlers never call the ledger or a target, so a probe cannot hang. An outage of the ledger
+//! or a target does not fail the liveness probe, because a restart would not help. An unreachable
+//! ledger makes the worker unready.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,28 +19,26 @@ use super::clock::Moment;
 use super::metrics::Metrics;
 use domicile_shared::telemetry;
 
-/// The worker's loop turns at least every few seconds, whatever targets and ledger do.
+/// The main loop counts as stalled after this time. It ticks at least every few seconds, whatever
+/// the state of the targets and the ledger.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 
-/// What the paths show.
+/// The health that the worker's main loop publishes.
 #[derive(Clone, Debug)]
 pub struct Health {
-    /// The last turn of the loop that watches everything else.
+    /// When the main loop last ran.
     pub turn: Moment,
-    /// Why it isn't ready.
+    /// `Err` holds the reason why the worker is not ready.
     pub ready: Result<(), &'static str>,
 }
 
-/// What the paths need.
+/// State shared by the probe handlers.
 #[derive(Clone)]
 pub struct View {
-    /// How it is.
     pub health: watch::Receiver<Health>,
-    /// The metrics.
     pub metrics: Arc<Metrics>,
 }
 
-/// The paths.
 pub fn router(view: View) -> Router {
     Router::new()
         .route("/livez", get(livez))

@@ -1,10 +1,10 @@
-//! A lease as its holder sees it: over before the ledger thinks so, never after.
+//! Tracks a batch's lease on the worker's side, where it always expires earlier than in the ledger.
 //!
-//! Owns the local end of a batch's lease, counted from before the claim was sent. Never: lets work go on that began
-//! under a lease and finds it over; [`while_held`] looks at the clock before each turn of the work, not after.
+//! The local lease is measured from before the claim was sent. [`while_held`] checks the clock
+//! before each poll of the work, so no work continues after expiry.
 //!
-//! What this can't do: a statement that was sent before the lease ended arrives when it arrives. Erasing what is erased
-//! already changes nothing, and a result is taken by the ledger only from the current holder.
+//! A statement that was sent before expiry can still arrive later. That is safe, because erasures
+//! are idempotent and the ledger accepts a result only from the current lease holder.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -16,29 +16,31 @@ use tokio_util::sync::CancellationToken;
 
 use super::clock::Moment;
 
-/// How long the ledger is asked to keep others off. What a killed worker held waits so long.
+/// The lease duration requested from the ledger. The steps of a killed worker are delayed by this
+/// much.
 pub const LENGTH: Duration = Duration::from_secs(4);
-/// So much earlier it ends for the holder. The ledger's clock and ours run at nearly the same speed, not quite.
+/// How much earlier the lease expires locally. This allows for drift between the ledger's clock and
+/// the worker's.
 const MARGIN: Duration = Duration::from_millis(200);
-/// A lease is renewed after this, three times before it ends.
+/// Allows three renewal attempts before a lease expires.
 pub const RENEW: Duration = Duration::from_secs(1);
 
-/// The lease has ended; nothing more may be done under it.
+/// The lease has expired or was abandoned. No more work may be done under it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseEnded;
 
-/// A batch's lease.
+/// The worker's view of a batch's lease.
 #[derive(Debug)]
 pub struct Lease {
     ends: AtomicU64,
     given_up: CancellationToken,
 }
 
-/// Never again.
+/// The value of `expires_at` for an abandoned lease, which can never be extended.
 const GIVEN_UP: u64 = 0;
 
 impl Lease {
-    /// Of a claim that was sent at `sent`, or later.
+    /// Creates the lease for a claim that was sent no earlier than `sent_at`.
     #[must_use]
     pub fn new(sent: Moment) -> Self {
         Self {
@@ -47,28 +49,29 @@ impl Lease {
         }
     }
 
-    /// A renewal that was sent at `sent` succeeded. A lease that was given up stays so, and none becomes shorter.
+    /// Extends the lease after a renewal that was sent at `sent_at` succeeded. Never shortens the
+    /// lease, and never revives an abandoned one.
     pub fn renewed(&self, sent: Moment) {
         let longer = |ends: u64| (ends != GIVEN_UP && ends < end(sent)).then(|| end(sent));
-        // That it isn't raised is no error.
+        // It is not an error if the expiry stays unchanged.
         let _ = self
             .ends
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, longer);
     }
 
-    /// Others may hold it now, since the ledger refused to renew it; or the worker stops.
+    /// Ends the lease immediately, because the ledger refused to renew it or the worker is shutting
+    /// down.
     pub fn give_up(&self) {
         self.ends.store(GIVEN_UP, Ordering::Release);
         self.given_up.cancel();
     }
 
-    /// Whether something may begin at `now`.
+    /// Returns whether work may start at `now`.
     #[must_use]
     pub fn holds(&self, now: Moment) -> bool {
         now.0 < self.ends.load(Ordering::Acquire)
     }
 
-    /// How much is left.
     #[must_use]
     pub fn left(&self, now: Moment) -> Duration {
         Moment(self.ends.load(Ordering::Acquire)).since(now)
@@ -79,10 +82,8 @@ fn end(sent: Moment) -> u64 {
     sent.after(LENGTH.saturating_sub(MARGIN)).0
 }
 
-/// Does `work` while the lease holds; when it has ended, not one turn more.
-///
-/// # Errors
-/// The lease ended first.
+/// Runs `work` while the lease is held. Once the lease ends, returns an error without polling
+/// `work` again.
 pub async fn while_held<T>(lease: &Lease, work: impl Future<Output = T>) -> Result<T, LeaseEnded> {
     let mut work = pin!(work);
     let mut alarm = pin!(tokio::time::sleep(lease.left(Moment::now())));
@@ -99,7 +100,7 @@ pub async fn while_held<T>(lease: &Lease, work: impl Future<Output = T>) -> Resu
             if alarm.as_mut().poll(cx).is_pending() {
                 return Poll::Pending;
             }
-            // Renewed meanwhile, or the timer was a little early.
+            // The lease was renewed in the meantime, or the timer fired slightly early.
             let again = lease
                 .left(Moment::now())
                 .saturating_add(Duration::from_millis(1));
@@ -125,7 +126,8 @@ mod tests {
         assert!(!begun);
     }
 
-    /// As when the process was stopped and goes on: the work could go on at once, and mustn't.
+    /// Simulates a process that resumes after a suspension: the work is ready to continue, but must
+    /// not.
     #[tokio::test]
     async fn work_that_waits_gets_no_turn_after_the_end() {
         let lease = Lease::new(Moment::now());
@@ -164,7 +166,7 @@ mod tests {
     #[tokio::test]
     async fn a_renewal_keeps_the_work_going_past_the_first_end() {
         let now = Moment::now();
-        // A second is left of it.
+        // The lease has one second left.
         let sent = Moment(now.0.saturating_sub(2_800));
         let lease = Lease::new(sent);
         let work = tokio::time::sleep(Duration::from_millis(1_200));
@@ -181,7 +183,8 @@ mod tests {
     }
 
     proptest! {
-        /// However claims and renewals travel: the holder stops before the ledger, which counts from when it got them.
+        /// For any network delay of claims and renewals, the lease expires locally first. The
+        /// ledger measures it from when it receives the call.
         #[test]
         fn it_ends_for_the_holder_before_it_ends_for_the_ledger(
             claim in (0u64..10_000, 0u64..5_000),
@@ -191,7 +194,7 @@ mod tests {
             let lease = Lease::new(Moment(claim.0));
             let mut ledger = claim.0 + claim.1 + length;
             for (sent, travels, answered) in renewals {
-                // The ledger refuses a lease that is over; an answer may be lost.
+                // The ledger refuses to renew an expired lease, and its response may be lost.
                 if sent + travels < ledger {
                     ledger = ledger.max(sent + travels + length);
                     if answered {

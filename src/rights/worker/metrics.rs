@@ -1,7 +1,7 @@
-//! A worker's metrics, in OpenMetrics' text.
+//! Defines the worker's metrics and encodes them as OpenMetrics text.
 //!
-//! Owns their names and units. Never: a label that stands for a person or a request. Label values are names of targets,
-//! kinds of systems, the worker's region, and words of [`Reason`] and of outcomes.
+//! No label identifies a data subject or a request. Label values are target names, target types,
+//! the worker's region, [`Reason`] codes and outcomes.
 
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ struct CallLabels {
 
 type Seconds = Family<TaskLabels, Histogram, fn() -> Histogram>;
 
-/// A worker's metrics.
+/// The worker's metrics registry.
 pub struct Metrics {
     registry: Registry,
     task: Seconds,
@@ -82,12 +82,12 @@ impl std::fmt::Debug for Metrics {
     }
 }
 
-/// From a millisecond to about half a minute.
+/// Creates a histogram with buckets from 1 ms to about 30 s.
 fn short() -> Histogram {
     Histogram::new(exponential_buckets(0.001, 2.0, 16))
 }
 
-/// From five milliseconds to about a month and a half.
+/// Creates a histogram with buckets from 5 ms to about 22 days.
 fn long() -> Histogram {
     Histogram::new(exponential_buckets(0.005, 3.0, 19))
 }
@@ -185,7 +185,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Those of one target, worked on from `region`.
+    /// Returns a view that labels metrics with `target` and the worker's `region`.
     #[must_use]
     pub fn of<'a>(&'a self, target: &'a Target, region: &'a str) -> OfTarget<'a> {
         OfTarget {
@@ -195,7 +195,7 @@ impl Metrics {
         }
     }
 
-    /// All of them, as they are scraped.
+    /// Encodes all metrics as OpenMetrics text.
     #[must_use]
     pub fn text(&self) -> String {
         let mut out = String::new();
@@ -205,7 +205,7 @@ impl Metrics {
     }
 }
 
-/// One target's.
+/// The metrics of one target.
 #[derive(Clone, Copy, Debug)]
 pub struct OfTarget<'a> {
     all: &'a Metrics,
@@ -229,10 +229,10 @@ impl OfTarget<'_> {
         }
     }
 
-    /// The target's loop begins.
+    /// Initializes the target's series when its loop starts.
     pub fn begin(&self, residue: Option<Duration>) {
         self.breaker(BreakerState::Closed);
-        // So that they are there, as 0, before the first of them happens: they are alerted on.
+        // Export these counters as 0 from the start, so that alerts detect their first increase.
         drop(self.all.probe_failures.get_or_create(&self.sink()));
         drop(self.all.resurrections.get_or_create(&self.sink()));
         drop(self.all.lease_losses.get_or_create(&self.sink()));
@@ -246,7 +246,7 @@ impl OfTarget<'_> {
         }
     }
 
-    /// The target's loop has ended, and shows nothing any more that could be taken for how things are.
+    /// Removes the target's gauges when its loop stops, so that stale values are not exported.
     pub fn end(&self) {
         self.all.breaker.remove(&self.sink());
         let labels = CopyLabels {
@@ -256,14 +256,13 @@ impl OfTarget<'_> {
         self.all.residual.remove(&labels);
     }
 
-    /// A batch was claimed.
     pub fn claimed(&self, steps: usize) {
         self.all.claims.get_or_create(&self.sink()).inc();
         let steps = u64::try_from(steps).unwrap_or(u64::MAX);
         self.all.claimed.get_or_create(&self.sink()).inc_by(steps);
     }
 
-    /// A batch was carried out.
+    /// Records the duration and the outcome of a batch.
     pub fn task(&self, took: Duration, outcome: &'static str) {
         let labels = self.task_labels(outcome);
         self.all
@@ -272,13 +271,12 @@ impl OfTarget<'_> {
             .observe(took.as_secs_f64());
     }
 
-    /// Steps failed.
     pub fn error(&self, reason: Reason) {
         let labels = self.task_labels(reason.as_str());
         self.all.errors.get_or_create(&labels).inc();
     }
 
-    /// A person was read as absent, so long after the request was accepted.
+    /// Records the time from accepting a request until its data was verified as absent.
     pub fn absent_after(&self, time: Duration) {
         let labels = StageLabels {
             sink_kind: self.target.system.name(),
@@ -290,7 +288,8 @@ impl OfTarget<'_> {
             .observe(time.as_secs_f64());
     }
 
-    /// A step ended. `found`: whether there was anything of the person, if that is known.
+    /// Counts a completed step. `found` is whether the target had data on the subject, if that is
+    /// known.
     pub fn ended(&self, outcome: &Outcome, found: Option<bool>) {
         let labels = EndLabels {
             sink: self.target.name.clone(),
@@ -310,22 +309,22 @@ impl OfTarget<'_> {
         self.all.ended.get_or_create(&labels).inc();
     }
 
-    /// A probe couldn't tell.
+    /// Counts a probe that could not determine whether the data is gone.
     pub fn probe_failed(&self) {
         self.all.probe_failures.get_or_create(&self.sink()).inc();
     }
 
-    /// What was erased is there again.
+    /// Counts erased data that was found again.
     pub fn resurrected(&self) {
         self.all.resurrections.get_or_create(&self.sink()).inc();
     }
 
-    /// A batch was stopped.
+    /// Counts a batch that was aborted because its lease ended.
     pub fn lease_lost(&self) {
         self.all.lease_losses.get_or_create(&self.sink()).inc();
     }
 
-    /// Results weren't taken.
+    /// Counts results that the ledger discarded because the lease was no longer held.
     pub fn outdated(&self, results: usize) {
         let results = u64::try_from(results).unwrap_or(u64::MAX);
         self.all
@@ -334,7 +333,6 @@ impl OfTarget<'_> {
             .inc_by(results);
     }
 
-    /// Where the breaker stands.
     pub fn breaker(&self, state: BreakerState) {
         let value = match state {
             BreakerState::Closed => 0,
@@ -344,7 +342,6 @@ impl OfTarget<'_> {
         self.all.breaker.get_or_create(&self.sink()).set(value);
     }
 
-    /// The ledger didn't do what it was asked.
     pub fn ledger_error(&self, call: &'static str) {
         let labels = CallLabels {
             sink: self.target.name.clone(),

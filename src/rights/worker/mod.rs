@@ -1,18 +1,21 @@
-//! The worker: `domicile worker`. Claims the steps of its own region's targets, erases or exports, and says so.
+//! Runs the worker (`domicile worker`), which claims the steps of its region's targets, erases or
+//! exports data, and records the results in the ledger.
 //!
-//! - [`targets`]: which targets there are; [`target`]: the work of one; [`unusable`]: one that can't be begun with
-//! - [`mod@open_request`]: whom a request is about
-//! - [`export_loop`], [`piece_writer`]: copies for people who ask for them
-//! - [`mod@erase_and_check`]: a batch carried out; [`find_culprit`]: who is to blame if it fails as a whole
-//! - [`step_outcome`], [`proof`]: what becomes of a step, on what evidence; [`results`]: the ledger is told
-//! - [`wakeups`], [`polling`]: when there is work; [`batch_size`], [`backoff`], [`breaker`]: how much, and when again
-//! - [`rules`]: whether a target's rules can be carried out, and trying again once they can
-//! - [`lease`], [`renewal`], [`clock`]: nothing begins under a lease that is over
-//! - [`upkeep`]: what the ledger needs beside
-//! - [`pace`], [`metrics`], [`http`]: how long it takes, and what it shows
+//! - [`erasure_loop`], [`export_loop`]: the two loops of each target; [`target_diff`]: which loops
+//!   to start and stop
+//! - [`decrypt`]: the identifiers of a claimed step
+//! - [`mod@erase_and_verify`], [`bisection`]: batch execution and isolation of poison items
+//! - [`chunk_writer`]: storage of exported data in the ledger
+//! - [`step_outcome`], [`evidence`], [`results`]: deciding and recording the result of a step
+//! - [`wakeups`], [`polling`], [`batch_size`], [`backoff`], [`breaker`]: scheduling and retries
+//! - [`rule_check`], [`failing_connector`]: detecting and reporting rules that cannot be applied
+//! - [`lease`], [`renewal`], [`clock`]: lease handling
+//! - [`maintenance`]: background tasks on the ledger
+//! - [`batch_stats`], [`metrics`], [`http`]: autoscaling input and observability
 //!
-//! Owns the process: configuration, targets, the end. Never: touches a target of another region; needs the API server;
-//! reads the time of day, so that a node's wrong clock changes nothing.
+//! This module reloads the configuration, supervises the loops and handles shutdown. A worker never
+//! accesses another region's targets, does not need the Kubernetes API server, and never reads the
+//! wall clock.
 
 pub mod backoff;
 pub mod batch_size;
@@ -70,13 +73,16 @@ use domicile_ledger::workflow_file::{self, Target, Workflow};
 use domicile_shared::http::serve_routes;
 use domicile_shared::log_line::name_process;
 
-/// How often the configuration is read again. The kubelet takes up to a minute to bring a change, so this adds little.
+/// How often the configuration is reread. The kubelet takes up to a minute to update the file, so
+/// this adds little delay.
 const REREAD: Duration = Duration::from_secs(1);
-/// Connections to the ledger beside the one that listens, for all targets together: each is held for one call.
+/// Size of the ledger connection pool that all targets share, excluding the `LISTEN` connection. A
+/// connection is held for one call.
 const CONNECTIONS: usize = 6;
-/// How many of these may carry pieces of exports at a time.
+/// Maximum number of pooled connections that write export chunks at the same time.
 const EXPORTING: usize = 2;
-/// After the grace of what is under way, the ledger is told; then the process ends.
+/// Time allowed for recording results in the ledger after the shutdown grace period, before the
+/// process exits.
 const LAST_WORDS: Duration = Duration::from_secs(10);
 
 /// Arguments of `domicile worker`.
@@ -105,10 +111,8 @@ pub struct Args {
     pub listen: SocketAddr,
 }
 
-/// Runs until `stop`, and then until what is under way is over.
-///
-/// # Errors
-/// If the port for probes can't be had.
+/// Runs the worker until `stop` is canceled, and then waits for running steps. Fails if the probe
+/// port cannot be bound.
 pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     let listener = TcpListener::bind(args.listen)
         .await
@@ -137,27 +141,27 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
 
 struct Worker {
     args: Args,
-    /// Once they are there; later they read themselves again.
+    /// Set after the first successful load. The keyring then reloads its own files.
     keys: OnceLock<Keyring>,
     metrics: Arc<Metrics>,
     health: watch::Sender<Health>,
     stop: CancellationToken,
 }
 
-/// The workflow that is worked on, with everything that hangs on its ledger.
+/// The current workflow configuration, and the state that is tied to its ledger.
 struct ActiveWorkflow {
     workflow: Workflow,
-    /// The same, for whoever must hear of a change.
+    /// Publishes configuration changes to the maintenance tasks.
     announced: watch::Sender<Workflow>,
     ledger: Ledger,
     wakeups: Wakeups,
-    /// Whether the ledger answered whoever asked it last.
+    /// Whether the most recent claim reached the ledger.
     answers: Arc<AtomicBool>,
-    /// For exports on their way to the ledger.
+    /// Limits concurrent chunk writes across all export loops.
     room: Arc<Semaphore>,
-    /// The targets that are worked on, and what ends the loop of each.
+    /// The running targets by name, each with the token that stops its loops.
     running: BTreeMap<String, (Target, CancellationToken)>,
-    /// Ends all loops, and the listener.
+    /// Stops all loops, the listener and the maintenance tasks.
     stop: CancellationToken,
 }
 
@@ -173,7 +177,7 @@ impl Worker {
                     self.apply(&mut active, workflow, &keys, &mut tasks);
                 }
                 Err(error) => {
-                    // Once: a file that is wrong stays wrong. What was read last stays in force.
+                    // Log each distinct error once. The last valid configuration stays in effect.
                     let words = format!("{error:#}");
                     if words != said {
                         warn!(error = %words, "failed to load the configuration");
@@ -218,7 +222,8 @@ impl Worker {
         }
     }
 
-    /// What is to be worked on, and the keys without which nothing is claimed.
+    /// Reads the workflow configuration and the keyring. No step is claimed until both are
+    /// available.
     fn wanted(&self) -> anyhow::Result<(Workflow, Keyring)> {
         let workflow = workflow_file::read(&self.args.config)?;
         let keys = match self.keys.get() {
@@ -231,7 +236,7 @@ impl Worker {
         Ok((workflow, keys))
     }
 
-    /// Begins and ends loops, so that there is one for each target of the region.
+    /// Starts and stops loops so that they match the workflow's targets in this region.
     fn apply(
         &self,
         active: &mut Option<ActiveWorkflow>,
@@ -249,7 +254,8 @@ impl Worker {
             match self.connect(workflow.clone(), keys, tasks) {
                 Ok(new) => {
                     if let Some(old) = active.replace(new) {
-                        // Its loops finish what they have with the ledger they had it from.
+                        // The old loops record their remaining results in the ledger from which
+                        // they claimed the steps.
                         old.stop.cancel();
                     }
                 }
@@ -331,8 +337,8 @@ impl Worker {
         })
     }
 
-    /// A connector of its own for whoever asks. One that can't be made refuses everything: who waits for it is told why, as of any
-    /// target that fails.
+    /// Creates a connector with its own connections. If that fails, returns a connector that fails
+    /// every call with the error, so that the waiting steps report the cause.
     fn connector(&self, workflow: &str, target: &Target) -> Box<dyn Connector> {
         let (tls, credentials) = (&self.args.tls, &self.args.targets);
         let role = role(workflow, Role::Worker);
@@ -369,7 +375,7 @@ impl Worker {
         }
     }
 
-    /// The exports from a target, beside its erasures.
+    /// Creates the export loop for the same target as `erasures`.
     fn export_loop(&self, active: &ActiveWorkflow, beside: &TargetLoop) -> ExportLoop {
         ExportLoop {
             target: beside.target.clone(),
@@ -388,8 +394,8 @@ impl Worker {
     }
 }
 
-/// How long connectors wait. For a connection less than they would by themselves: a target that was away is to be found
-/// again within seconds, also if the last attempt to reach it hangs.
+/// Returns the connectors' timeouts. The connect timeout is shorter than the default, so that a
+/// recovered target is detected within seconds even if the previous attempt hangs.
 fn limits() -> Limits {
     Limits {
         connect: Duration::from_secs(2),
@@ -397,7 +403,7 @@ fn limits() -> Limits {
     }
 }
 
-/// Whether two configurations have the same ledger, and so the same connections to it.
+/// Returns whether two configurations use the same ledger, and can therefore share its connections.
 fn have_same_ledger(a: &Workflow, b: &Workflow) -> bool {
     (&a.name, &a.ledger) == (&b.name, &b.ledger)
 }

@@ -1,6 +1,5 @@
-//! Reading whom a request is about.
-//!
-//! Owns why that can't be done, in words. Never: shows an identifier.
+//! Decrypts the identifiers of a claimed step's data subject. Errors and logs never contain an
+//! identifier.
 
 use tracing::warn;
 
@@ -9,12 +8,11 @@ use domicile_ledger::Claimed;
 use domicile_ledger::model::{Identifiers, Kind};
 use domicile_ledger::sealing::{Keyring, SecrecyError};
 
-/// The identifiers of the person whom a step is about.
-///
-/// # Errors
-/// If the request isn't of the kind that is `wanted`, or can't be decrypted.
+/// Returns the identifiers of the step's data subject. Fails if the request is not of
+/// `expected_kind` or cannot be decrypted.
 pub fn open_request(keys: &Keyring, step: &Claimed, wanted: Kind) -> Result<Identifiers, Failure> {
-    // The ledger gives out no other. But nobody is erased who asked for something else, whatever the ledger does.
+    // Defense in depth: the ledger only assigns steps of the requested kind, but a bug there must
+    // never erase a subject who asked for something else.
     if step.kind != wanted {
         let words = format!(
             "the ledger assigned a request of kind {} to the handler for kind {wanted}, so the step was not processed; this is a bug \
@@ -33,11 +31,13 @@ pub fn open_request(keys: &Keyring, step: &Claimed, wanted: Kind) -> Result<Iden
     opened.map_err(|why| unreadable(step, &why))
 }
 
-/// What is said of a request that doesn't open. Of a key that is gone nothing can be carried out, ever: a person must know.
+/// Logs a decryption error and converts it to a step failure. Without its key, a request can never
+/// be executed, so an administrator must be alerted.
 pub fn unreadable(step: &Claimed, why: &SecrecyError) -> Failure {
     warn!(request = %step.step.request, error = %why, "failed to read the request's identifiers");
     let words = format!("failed to read the request's identifiers: {why}");
-    // Not `Identifier`: `gateway.supersede` ends for good whatever failed of that, and the key may come back.
+    // Not `Identifier`: `gateway.supersede` permanently cancels steps that failed for that reason,
+    // but a missing key may be restored.
     Failure::new(Reason::Refused, words)
 }
 
@@ -48,7 +48,7 @@ mod tests {
     use jiff::Timestamp;
     use uuid::Uuid;
 
-    /// A step of a request that was sealed on this day, by a key that nobody has.
+    /// Returns a step whose request was encrypted on `day` with a key that does not exist.
     fn sealed_on(day: &str) -> Claimed {
         Claimed {
             step: StepId {
@@ -71,7 +71,7 @@ mod tests {
         }
     }
 
-    /// The one mistake that nobody could undo.
+    /// Erasing a subject who did not ask for erasure cannot be undone.
     #[test]
     fn who_asks_for_something_else_is_not_given_to_an_eraser() {
         let dir = tempfile::tempdir().unwrap();
@@ -95,7 +95,8 @@ mod tests {
         );
     }
 
-    /// Steps that lack an identifier end for good once the person was filed anew. A key that is missing may be restored.
+    /// Steps that lack an identifier are permanently canceled when the request is superseded, but a
+    /// missing key may be restored.
     #[test]
     fn a_request_without_its_key_is_not_taken_for_one_that_lacks_an_identifier() {
         let dir = tempfile::tempdir().unwrap();

@@ -1,6 +1,8 @@
-//! How long batches take: what the operator reckons the number of workers from.
+//! Accumulates batch durations, from which the operator's autoscaler estimates the service time per
+//! step.
 //!
-//! Owns the sums, and when the ledger is told of them. Pure. What isn't told is only forgotten.
+//! The statistics are reported to the ledger on a best-effort basis. A report that fails is
+//! dropped.
 
 use std::time::Duration;
 
@@ -9,12 +11,13 @@ use jiff::Timestamp;
 use super::clock::Moment;
 use domicile_ledger::Spent;
 
-/// Between two times that the ledger is told. What a burst takes should be known while it lasts.
+/// Minimum interval between reports. It is short, so that the cost of a burst is known while the
+/// burst lasts.
 const EVERY: Duration = Duration::from_secs(2);
-/// A request is fresh for so long after it was filed.
+/// A request counts as fresh for this long after its submission.
 const FRESH: Duration = Duration::from_secs(60);
 
-/// What batches took since the ledger was told.
+/// The batch statistics accumulated since the last report.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pace {
     spent: Spent,
@@ -22,7 +25,7 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// A batch of `steps` took `time`.
+    /// Records that a batch of `steps` steps took `duration`.
     pub fn took(&mut self, steps: u32, time: Duration) {
         let (n, t) = (f64::from(steps), time.as_secs_f64());
         self.spent.time += t * n;
@@ -30,8 +33,9 @@ impl Pace {
         self.spent.longest = self.spent.longest.max(t);
     }
 
-    /// A step ended, of a request that was filed at `filed` and claimed at `claimed`, both by the ledger's clock. What is done within a
-    /// minute would otherwise be seen by nobody who counts what came in.
+    /// Counts a completed step if its request was fresh when it was claimed. Both times are from
+    /// the ledger's clock. Without this count, the arrival rate would miss requests that finish
+    /// within a minute.
     pub fn ended(&mut self, filed: Timestamp, claimed: Timestamp) {
         let age = Duration::try_from(claimed.duration_since(filed));
         if age.is_ok_and(|age| age < FRESH) {
@@ -39,7 +43,7 @@ impl Pace {
         }
     }
 
-    /// What the ledger is to be told now, if anything.
+    /// Returns and resets the statistics, if there are any and a report is due.
     pub fn take(&mut self, now: Moment) -> Option<Spent> {
         let early = self.told_at.is_some_and(|at| now.since(at) < EVERY);
         if early || self.spent.weight == 0.0 {
@@ -83,11 +87,11 @@ mod tests {
     #[test]
     fn the_ledger_is_told_now_and_then_and_of_each_batch_once() {
         let mut pace = Pace::default();
-        assert_eq!(pace.take(Moment(0)), None, "nothing was done");
+        assert_eq!(pace.take(Moment(0)), None, "no batch was recorded");
         pace.took(1, Duration::from_secs(1));
         assert!(pace.take(Moment(0)).is_some());
         pace.took(1, Duration::from_secs(1));
-        assert_eq!(pace.take(Moment(100)), None, "a moment ago");
+        assert_eq!(pace.take(Moment(100)), None, "the last report is too recent");
         assert!(pace.take(Moment(2_000)).is_some());
         assert_eq!(pace.take(Moment(9_000)), None);
     }

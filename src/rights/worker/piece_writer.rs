@@ -1,7 +1,7 @@
-//! Where a connector puts what it exports: encrypted, in pieces, into the ledger.
+//! Stores a connector's exported data in the ledger as encrypted chunks.
 //!
-//! Owns the pieces of one export until they are kept. Never: holds more than a piece and a record; goes on for a step that is
-//! another's by now.
+//! The writer buffers at most one chunk and one record. It fails as soon as the ledger reports that
+//! the step's lease was lost.
 
 use std::time::Duration;
 
@@ -16,30 +16,28 @@ use domicile_connectors::{ExportWriter, Failure, Reason};
 use domicile_ledger::sealing::PieceKey;
 use domicile_ledger::{Claimed, Kept, Ledger, LedgerError};
 
-/// The most files of one target. A gateway has to list them.
+/// Maximum number of files per target. The gateway keeps the list of files in memory when it builds
+/// the archive.
 const FILES: u32 = 20_000;
-/// Between two attempts to reach the ledger.
+/// Range of the delay between attempts to reach the ledger.
 const AGAIN: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
 
-/// Takes what a target has of one person.
+/// Writes the export of one data subject from one target.
 pub struct PieceWriter<'a> {
     ledger: &'a Ledger,
-    /// For so many at a time: erasures need the ledger, too.
+    /// Limits concurrent chunk writes, so that ledger connections remain available for erasures.
     room: &'a Semaphore,
     step: &'a Claimed,
     key: PieceKey,
-    /// Frames that aren't kept yet.
+    /// Encoded frames that have not been stored yet.
     stream: Vec<u8>,
-    /// Of the next piece.
     number: i32,
     collection: Option<String>,
     files: u32,
-    /// The export must begin anew, and it is nobody's fault.
     lost: bool,
 }
 
 impl<'a> PieceWriter<'a> {
-    /// For a step that was claimed.
     #[must_use]
     pub fn new(ledger: &'a Ledger, room: &'a Semaphore, step: &'a Claimed, key: PieceKey) -> Self {
         Self {
@@ -55,16 +53,15 @@ impl<'a> PieceWriter<'a> {
         }
     }
 
-    /// Whether the export must begin anew, by whoever has the step.
+    /// Returns whether the lease was lost, in which case the step's next holder restarts the
+    /// export.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.lost
     }
 
-    /// That was all. How many pieces there are: one at least, which replaces what an earlier claim left.
-    ///
-    /// # Errors
-    /// As any call of this.
+    /// Stores the remaining data and returns the number of chunks. Always stores at least one
+    /// chunk, which replaces any chunks from an earlier attempt.
     pub async fn end(&mut self) -> Result<i32, Failure> {
         if self.number == 0 || !self.stream.is_empty() {
             self.keep(self.stream.len()).await?;
@@ -80,7 +77,8 @@ impl<'a> PieceWriter<'a> {
         Ok(())
     }
 
-    /// Keeps the first bytes of the stream as the next piece, however long the ledger is away: the lease ends the wait.
+    /// Encrypts the first `len` buffered bytes and stores them as the next chunk. Retries while the
+    /// ledger is unavailable, until lease expiry cancels the future.
     async fn keep(&mut self, bytes: usize) -> Result<(), Failure> {
         let piece = self.stream.get(..bytes).unwrap_or_default();
         let (step, number) = (self.step.step, self.number);

@@ -1,7 +1,7 @@
-//! When a target's loop asks for work though nobody woke it.
+//! Decides when an erasure loop polls the ledger without a notification.
 //!
-//! Owns the pause until the next look: what the loop itself has put off comes due at a known moment; for everything
-//! else, such as the steps of a worker that died, there is a slow poll. Pure.
+//! Steps that the loop itself deferred become due at known times. A slow poll finds all other work,
+//! such as the steps of a worker that died.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -9,29 +9,30 @@ use std::time::Duration;
 
 use super::clock::Moment;
 
-/// Between two looks, more or less. Calls for work come by themselves; nobody calls when a lease runs out.
+/// Average poll interval. New work triggers a notification, but an expired lease does not.
 const POLL: Duration = Duration::from_millis(1_000);
-/// More moments aren't remembered; the poll finds what belongs to them.
+/// Further due times are dropped. The regular poll finds their steps.
 const MOST: usize = 4_096;
-/// The database's clock decides what is due; to come a little early would be in vain.
+/// Added to each due time. The database's clock decides what is due, so an early poll would find
+/// nothing.
 const LATER: Duration = Duration::from_millis(5);
 
-/// When comes due what a loop has put off.
+/// The times at which a loop's deferred steps become due.
 #[derive(Clone, Debug, Default)]
 pub struct DueTimes {
     due: BinaryHeap<Reverse<Moment>>,
 }
 
 impl DueTimes {
-    /// Something comes due at `at`.
+    /// Records that a step becomes due at `at`.
     pub fn add(&mut self, at: Moment) {
         if self.due.len() < MOST {
             self.due.push(Reverse(at.after(LATER)));
         }
     }
 
-    /// How long to wait at most. What is due by now is taken off: the look that follows finds it. `dice` is from 0 to
-    /// 1, so that workers don't all look at once.
+    /// Returns how long to wait before the next poll, and drops the times that are already due.
+    /// `jitter` is in `0..=1`, and keeps workers from polling at the same time.
     pub fn pause(&mut self, now: Moment, dice: f64) -> Duration {
         let mut due_now = false;
         while self.due.peek().is_some_and(|Reverse(at)| *at <= now) {
@@ -72,7 +73,7 @@ mod tests {
             for at in due.iter().map(|at| Moment(*at).after(LATER)).filter(|at| *at > now) {
                 prop_assert!(due_times.pause(now, dice) <= at.since(now));
             }
-            prop_assert!(!due_times.pause(now, dice).is_zero(), "it would look again and again");
+            prop_assert!(!due_times.pause(now, dice).is_zero(), "a zero delay would cause a busy loop");
         }
     }
 

@@ -1,34 +1,36 @@
-//! What is kept of a step's erasures until it ends, and then proves its end.
+//! Merges the evidence of a step across all of its attempts.
 //!
-//! Owns the form of that evidence, over all claims of a step: what erasures said, what the last probe said, and whether there
-//! was anything of the person at all. Never: says that there was nothing if one answer is missing. Pure.
+//! The evidence holds the results of the erasures, the result of the last probe, and whether the
+//! target had any data on the subject (`found`). If any erasure's result is missing, `found` is
+//! never false:
 //!
-//! | found so far | the next erasure says | found then |
+//! | `found` so far | The next erasure reports | New `found` |
 //! |---|---|---|
-//! | something | anything, or nothing | something |
-//! | nothing | it found nothing | nothing |
-//! | nothing | no answer, or not whether it found anything | unknown |
-//! | unknown | it found something | something |
-//! | unknown | anything else | unknown |
+//! | true | anything | true |
+//! | false or unknown | data found | true |
+//! | false | no data found | false |
+//! | false | no response, or no `found` value | unknown |
+//! | unknown | anything except data found | unknown |
 
 use serde_json::{Map, Value};
 
 use domicile_ledger::model::Evidence;
 
-/// What the erasures said: the first and the last.
+/// Holds the evidence of the first and the last erasure.
 const ERASED: &str = "erased";
-/// What the last probe said.
+/// Holds the evidence of the last probe.
 const PROBED: &str = "probed";
-/// Stands for the answer of an erasure that nobody heard. The ledger writes the same where a lease ran out.
+/// Marks an erasure whose response was lost. The ledger writes the same marker when a lease
+/// expires.
 const UNANSWERED: &str = "unanswered";
 
-/// In place of what an erasure would have said whose answer was lost.
+/// Returns the placeholder evidence for an erasure whose response was lost.
 #[must_use]
 pub fn unanswered() -> Evidence {
     Evidence(Map::from_iter([(UNANSWERED.to_owned(), true.into())]))
 }
 
-/// What earlier claims left, and what was erased since, the last one last.
+/// Merges `new_erasures`, oldest first, into the evidence from earlier attempts.
 #[must_use]
 pub fn erasures(before: Evidence, then: impl IntoIterator<Item = Evidence>) -> Evidence {
     let said = before.found();
@@ -48,8 +50,8 @@ pub fn erasures(before: Evidence, then: impl IntoIterator<Item = Evidence>) -> E
             (Some(false), Some(false)) => Some(false),
             _ => None,
         };
-        // The first says what there was, the last what came back last. A cache refilled for days must not grow a
-        // proof for days.
+        // Keep only the first erasure, which shows the original data, and the latest one.
+        // Otherwise, the evidence for a cache that is refilled for days would grow without limit.
         erasures.truncate(1);
         erasures.push(Value::Object(erased.0));
     }
@@ -61,7 +63,7 @@ pub fn erasures(before: Evidence, then: impl IntoIterator<Item = Evidence>) -> E
     Evidence(kept)
 }
 
-/// `erased`: what the last erasure said; `probed`: what the last probe said.
+/// Merges the latest erasure, if any, and the latest probe into the evidence from earlier attempts.
 #[must_use]
 pub fn gathered(before: Evidence, erased: Option<Evidence>, probed: Evidence) -> Evidence {
     let Evidence(mut all) = erasures(before, erased);
@@ -69,7 +71,7 @@ pub fn gathered(before: Evidence, erased: Option<Evidence>, probed: Evidence) ->
     Evidence(all)
 }
 
-/// What an earlier claim's evidence says of its last erasure; a probe of a settling step is given it.
+/// Returns the evidence of the most recent erasure, which the probe of a settling step needs.
 #[must_use]
 pub fn last_erasure(before: &Evidence) -> Evidence {
     let last = before
@@ -103,7 +105,8 @@ mod tests {
     }
 
     proptest! {
-        /// However the erasures are spread over claims: one that found something wins, then one of which nobody knows.
+        /// However the erasures are spread over attempts, `true` takes precedence over unknown, and
+        /// unknown over `false`.
         #[test]
         fn nothing_was_found_only_if_every_erasure_says_so(
             claims in prop::collection::vec(prop::collection::vec(any::<Option<bool>>(), 0..4), 1..6)

@@ -1,7 +1,7 @@
-//! Keeping a lease in the ledger while something is under way.
+//! Renews a batch's lease in the ledger while the batch runs, and abandons the lease at shutdown.
 //!
-//! Owns the calls that renew it, and its end when the worker stops. Never returns: what is under way ends first, or finds that its
-//! lease has ended.
+//! The futures here never complete. Callers race them against the work, which either finishes or
+//! observes that its lease has ended.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -15,18 +15,19 @@ use super::lease::{self, Lease};
 use super::metrics::OfTarget;
 use domicile_ledger::{Claimed, Ledger, StepId};
 
-/// What is under way when the worker stops may go on for so long.
+/// How long running work may continue after shutdown begins.
 pub const GRACE: Duration = Duration::from_secs(8);
-/// Between two attempts to reach the ledger.
+/// Range of the delay between attempts to reach the ledger.
 pub const LEDGER_AGAIN: (Duration, Duration) =
     (Duration::from_millis(50), Duration::from_millis(500));
 
-/// What is held of these steps.
+/// Returns the ID and the lease token of each step.
 pub fn leases(steps: &[Claimed]) -> Vec<(StepId, domicile_ledger::Lease)> {
     steps.iter().map(|step| (step.step, step.lease)).collect()
 }
 
-/// Renews the lease of these steps, for as long as that is possible.
+/// Renews the steps' leases periodically. Abandons `lease` if the ledger refuses to renew any of
+/// them.
 pub async fn keep(
     ledger: &Ledger,
     lease: &Lease,
@@ -43,7 +44,8 @@ pub async fn keep(
                 pause = lease::RENEW;
             }
             Ok(_) => {
-                // Another has one of them: this batch has been away for too long.
+                // The lease of at least one step has expired, and another worker may have claimed
+                // it.
                 lease.give_up();
                 return std::future::pending().await;
             }
@@ -56,7 +58,7 @@ pub async fn keep(
     }
 }
 
-/// Gives the lease up when the worker has been stopping for [`GRACE`].
+/// Abandons the lease [`SHUTDOWN_GRACE_PERIOD`] after `stop` is canceled.
 pub async fn give_up_when_stopped(lease: &Lease, stop: &CancellationToken) -> Infallible {
     stop.cancelled().await;
     tokio::time::sleep(GRACE).await;

@@ -1,8 +1,8 @@
-//! Telling the ledger how steps ended, and how long they took.
+//! Records step results and batch statistics in the ledger.
 //!
-//! Owns what it is told of each, the call that ends a batch, and its repetitions: what was erased and proven must not be lost because the ledger
-//! fails over at that moment. To repeat it is safe, since a result counts once, and only from the step's holder.
-//! Never: lets one result that the ledger refuses hold up the others of its batch.
+//! The call is retried, so that a ledger failover does not lose verified erasures. Retrying is
+//! safe, because the ledger accepts a result only once, and only from the lease holder. If the
+//! ledger rejects a batch, the batch is split, so that one bad result does not block the others.
 
 use std::borrow::Borrow;
 use std::time::Duration;
@@ -20,22 +20,24 @@ use domicile_connectors::Failure;
 use domicile_ledger::model::Evidence;
 use domicile_ledger::{Claimed, Finished, How, Ledger, LedgerError, Spent};
 
-/// For how long the ledger is told again. Longer than a lease: as long as nobody else has claimed the steps, it counts.
+/// How long to retry while the ledger is unavailable. This exceeds the lease duration, because a
+/// result is accepted until another worker claims the step.
 const PATIENCE: Duration = Duration::from_secs(8);
-/// Between two attempts.
+/// Range of the delay between attempts.
 const AGAIN: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(400));
 
-/// For how long a subject is put back that was tried when its target failed, so that others get the next turn.
+/// Range of the delay for a step that was being tried when its target failed, so that the next
+/// trial batch uses other steps.
 const ANOTHERS_TURN: (Duration, Duration) =
     (Duration::from_millis(500), Duration::from_millis(2_000));
 
-/// How a step ended.
+/// The result of one attempt at a step.
 #[derive(Debug)]
 pub struct EndedStep {
-    /// What the ledger is told.
+    /// The result to store in the ledger.
     pub finished: Finished,
-    /// The person was read as absent for the first time: when the request was filed, and when the step was claimed, both
-    /// by the ledger's clock.
+    /// Set if this attempt first verified the data as absent. Holds the request's submission time
+    /// and the step's claim time, both from the ledger's clock.
     pub filed: Option<(Timestamp, Timestamp)>,
 }
 
@@ -45,17 +47,16 @@ impl Borrow<Finished> for EndedStep {
     }
 }
 
-/// What the ledger is told of a batch.
+/// The results of one batch.
 #[derive(Debug)]
 pub struct Batch {
-    /// Of each step.
     pub results: Vec<EndedStep>,
-    /// Before the claim was sent.
+    /// The time just before the claim was sent.
     pub sent: Moment,
 }
 
-/// What the ledger is told of a step by this outcome, at `now` by its clock. `erased`: what was said of erasures that nothing
-/// proves yet.
+/// Converts a step's outcome to its result for the ledger. `now` is the ledger's time. `unverified`
+/// is the evidence of erasures that no probe has verified yet.
 #[must_use]
 pub fn conclude(
     step: &Claimed,
@@ -92,14 +93,15 @@ pub fn conclude(
     }
 }
 
-/// When a step was claimed, by the ledger's clock.
+/// Returns when the step was claimed, by the ledger's clock.
 #[must_use]
 pub fn claimed_at(step: &Claimed) -> Timestamp {
     let claimed = step.leased_until.checked_sub(lease::LENGTH);
     claimed.unwrap_or(Timestamp::MIN)
 }
 
-/// Tells the ledger. What it doesn't hear in time is found by whoever claims these steps next: still absent.
+/// Records a batch's results in the ledger. If that does not succeed in time, the steps are claimed
+/// again, and the next attempt finds the data still absent.
 pub async fn finish(ledger: &Ledger, batch: Batch, metrics: OfTarget<'_>) {
     let sent = batch.sent;
     let give_up = Moment::now().after(PATIENCE);
@@ -162,7 +164,7 @@ pub async fn finish(ledger: &Ledger, batch: Batch, metrics: OfTarget<'_>) {
     }
 }
 
-/// Says what became of steps, as far as the ledger has taken that: a line for all that went the same way.
+/// Logs the results that the ledger accepted, with one line for each kind of result.
 fn log_ends(part: &[EndedStep], taken: &[bool]) {
     let which = |went: fn(&How) -> bool| {
         let all = part.iter().zip(taken).filter(|(_, taken)| **taken);
@@ -186,12 +188,12 @@ fn log_ends(part: &[EndedStep], taken: &[bool]) {
     }
 }
 
-/// Tells the ledger how long batches took, if there is anything to tell.
+/// Records batch statistics in the ledger, if there are any.
 pub async fn tell_pace(ledger: &Ledger, target: &str, region: &str, spent: Option<Spent>) {
     if let Some(spent) = spent
         && let Err(error) = ledger.pace(target, region, spent).await
     {
-        // What comes next tells as much.
+        // No retry is needed, because the next report is equally representative.
         debug!(%error, "failed to record batch durations in the ledger");
     }
 }

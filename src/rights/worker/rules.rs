@@ -1,8 +1,11 @@
-//! Looking at a target's rules, so that nobody has to find out by their own deadline that they can't be carried out, and no request
-//! ends over something that they leave out; and having what failed tried again as soon as its cause is mended.
+//! Periodically checks a target's rules against the target, and reports the findings to the ledger.
 //!
-//! Owns when a target is looked at, what the ledger hears of it, and when failed steps are hurried. Beside the target's loops, which
-//! wait for the first look and no other. Never: asks for a person.
+//! Rules that cannot be applied are therefore noticed before a request misses its deadline, and no
+//! request finishes despite an unaccepted omission. Once a problem is fixed, the target's failed
+//! steps are retried immediately.
+//!
+//! The checker runs alongside the target's loops, which wait only for the first check. A check
+//! never queries a data subject's data.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -24,56 +27,63 @@ use domicile_ledger::model::{Finding, Weight};
 use domicile_ledger::workflow_file::Target;
 use domicile_ledger::{CHANGED_AT_ONCE, Ledger, LedgerError};
 
-/// Between two looks, more or less, and how old what the ledger was told may become.
+/// Approximate interval between checks. Unchanged findings are reported to the ledger again after
+/// this time.
 const EVERY: Duration = Duration::from_secs(60);
-/// The same while something is wrong: who mends it is watching. Also the least, however often somebody asks for a look.
+/// Interval while there is a problem, so that a fix is noticed quickly. Also the minimum interval
+/// for requested checks.
 const SOON: Duration = Duration::from_secs(5);
-/// What stays wrong for hours isn't looked at more often than this: a look costs the target something.
+/// The interval to which checks back off when a problem persists, because each check puts load on
+/// the target.
 const LATER: Duration = Duration::from_secs(30);
-/// So many looks in a row, and the pause is longer by its first length.
+/// The interval grows by [`MIN_CHECK_INTERVAL`] after each run of this many failing checks.
 const PATIENCE: u32 = 60;
-/// Between two glances at the files of the credentials.
+/// How often the credential files are checked for changes.
 const GLANCE: Duration = Duration::from_secs(1);
-/// A look is given up after this.
 const LONGEST: Duration = Duration::from_secs(60);
-/// For so long requests wait for the first look. A target that can't be looked at mustn't keep them for ever.
+/// How long the loops wait for the first check. A target that cannot be checked must not block
+/// requests forever.
 const FIRST_LOOK: Duration = Duration::from_secs(60);
-/// Until the ledger is told again that didn't know these rules yet.
+/// Delay before reporting again if the ledger does not know this version of the rules yet.
 const UNKNOWN_YET: Duration = Duration::from_millis(100);
 const FIRST_TRIES: u32 = 50;
-/// Transactions for one hurry: a million steps. What is beyond comes by itself.
+/// Maximum number of transactions for rescheduling failed steps, which covers a million steps. Any
+/// others are retried at their scheduled time.
 const MOST_CALLS: u32 = 500;
-/// So often the rules are read before a hurry needs a reason: they may be new, and other workers can have the old ones for a
-/// minute, by which steps go on failing.
+/// The first checks that succeed always reschedule failed steps. The rules may be new, and other
+/// workers can keep failing steps with the old rules for up to a minute.
 const NEW: u32 = 2;
-/// Between two hurries of a target that fails and works in turn, by whether that can only be the target's fault. If not, some
-/// people may be to blame, who mustn't be tried each time that somebody else succeeds.
+/// Minimum intervals between immediate retries for a flapping target: the first for target-wide
+/// failures, the second for failures that a subject may have caused. Poison items must not be
+/// retried each time another subject succeeds.
 const HURRIES: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
 
-/// What a target's loop and the watch over its target tell each other.
+/// Notifications between a target's erasure loop and its rule checker.
 #[derive(Debug, Default)]
 pub struct Signals {
-    /// The target fails: to be looked at now.
+    /// From the loop: the target is failing, so check the rules now.
     pub check_rules: Notify,
-    /// The target works again: what failed is to be tried at once.
+    /// From the loop: the target has recovered, so retry its failed steps now.
     pub hurry: Notify,
-    /// What was wrong may be mended: the loop needs to wait no longer.
+    /// From the checker: a problem may have been fixed, so the loop can stop waiting.
     pub mended: Notify,
 }
 
-/// Whether the ledger knows what the target's rules leave out. Before that, nobody's request may end.
+/// Becomes true once the ledger has the target's findings, or once a check has failed. Until then,
+/// a request could finish despite an unreported omission.
 pub type Looked = watch::Receiver<bool>;
 
-/// Waits until the ledger knows it, but not for ever.
+/// Waits for the first rule check, for at most [`FIRST_CHECK_WAIT`].
 pub async fn first_look(mut looked: Looked, stop: &CancellationToken) {
     tokio::select! {
         () = stop.cancelled() => {}
-        // Who would say so may be gone: then there is nothing to wait for.
+        // If the sender has been dropped, there is nothing to wait for.
         _ = tokio::time::timeout(FIRST_LOOK, looked.wait_for(|looked| *looked)) => {}
     }
 }
 
-/// Whether it is worth a hurry that a target works again that failed for this reason. The last hurry was so long ago.
+/// Returns whether to retry failed steps immediately after the target recovers from a failure with
+/// `reason`. `since_last` is the time since this was last done.
 #[must_use]
 pub fn may_hurry(failed: Reason, last: Option<Duration>) -> bool {
     let pause = match scope(failed) {
@@ -83,30 +93,25 @@ pub fn may_hurry(failed: Reason, last: Option<Duration>) -> bool {
     last.is_none_or(|last| last >= pause)
 }
 
-/// Watches over one target.
+/// Checks the rules of one target.
 pub struct Watch {
-    /// The target.
     pub target: Target,
-    /// The target's [rules](Target::rules), as the ledger is told of them. None: nobody tells it.
+    /// The [digest](Target::rules) of the target's rules. `None` if the workflow has no revision,
+    /// in which case the ledger does not track digests.
     pub rules: Option<Arc<str>>,
-    /// The worker's region.
     pub region: Arc<str>,
-    /// Where its credentials are, if it has any of its own.
+    /// Directory with the target's credentials, if it has any.
     pub credentials: PathBuf,
-    /// The ledger.
     pub ledger: Ledger,
-    /// Who can look.
     pub connector: Arc<dyn Connector>,
-    /// The metrics.
     pub metrics: Arc<Metrics>,
-    /// What it and the loop tell each other.
     pub signals: Arc<Signals>,
-    /// Hears when the ledger has been told for the first time.
+    /// The sending side of [`RulesChecked`].
     pub looked: watch::Sender<bool>,
 }
 
 impl Watch {
-    /// Looks until it is dropped.
+    /// Checks the rules periodically until the future is dropped.
     pub async fn run(self) {
         let mut looks = Looks::default();
         let mut reported: Option<(Vec<Finding>, Moment)> = None;
@@ -121,7 +126,8 @@ impl Watch {
             };
             let checked = checked.unwrap_or_else(unheard);
             if checked.is_err() {
-                // Nobody's request ends at a target that fails, and who waits is to be told at once.
+                // Unblock the loops: no request can finish at a failing target, and the waiting
+                // steps should report the error immediately.
                 self.looked.send_replace(true);
             }
             let news = looks.take(checked);
@@ -153,7 +159,7 @@ impl Watch {
         }
     }
 
-    /// Tells the ledger what was found. Whether that counts.
+    /// Reports the findings to the ledger, and returns whether the ledger accepted them.
     async fn report(&self, findings: &[Finding]) -> bool {
         let known = *self.looked.borrow();
         for _ in 0..if known { 1 } else { FIRST_TRIES } {
@@ -164,8 +170,9 @@ impl Watch {
                     self.looked.send_replace(true);
                     return true;
                 }
-                // At the beginning another task is telling it of these rules at this moment. Later there are newer ones, of which this
-                // worker will hear.
+                // The ledger has a different version of the rules. At startup, another task is
+                // about to publish this version. Later, it means that there is a newer version,
+                // which this worker will load.
                 Ok(false) => tokio::time::sleep(UNKNOWN_YET).await,
                 Err(error) => return self.heard("report", &Err(error)),
             }
@@ -173,7 +180,7 @@ impl Watch {
         false
     }
 
-    /// Until the next look is due, or somebody asks for it, or the credentials are others.
+    /// Waits until `delay` has passed, a check is requested, or the credentials change.
     async fn wait(&self, pause: Duration) {
         let credentials = self.fingerprint();
         let began = Moment::now();
@@ -199,7 +206,7 @@ impl Watch {
         }
     }
 
-    /// Which files the credentials are, and since when: not what is in them.
+    /// Returns the inode and change time of each credential file, without reading its contents.
     fn fingerprint(&self) -> [Option<(u64, i64, i64)>; 2] {
         ["url", "ca.crt"].map(|name| {
             let file = std::fs::metadata(self.credentials.join(name)).ok()?;
@@ -213,7 +220,8 @@ impl Watch {
         }
     }
 
-    /// Has everything that failed tried at once. Whether the ledger heard it.
+    /// Reschedules the target's failed steps for an immediate retry, and returns whether the ledger
+    /// calls succeeded.
     async fn hurry(&self) -> bool {
         let mut all = 0;
         for _ in 0..MOST_CALLS {
@@ -237,6 +245,7 @@ impl Watch {
         true
     }
 
+    /// Logs and counts a failed ledger call, and returns whether the call succeeded.
     fn heard(&self, call: &'static str, answer: &Result<(), LedgerError>) -> bool {
         if let Err(error) = answer {
             self.metrics
@@ -248,26 +257,26 @@ impl Watch {
     }
 }
 
-/// What looks have shown so far.
+/// The state accumulated over all checks so far.
 #[derive(Debug, Default)]
 struct Looks {
     findings: Vec<Finding>,
-    /// There was a look that showed something.
+    /// Whether any check has produced a result to report.
     any: bool,
-    /// How often the rules could be read.
+    /// The number of checks that completed without an error.
     read: u32,
-    /// How often in a row something was wrong.
+    /// The number of consecutive checks that found a problem.
     wrong: u32,
-    /// The last look failed, perhaps for a moment only.
+    /// A transient failure has been ignored since the last completed check.
     missed: bool,
 }
 
-/// What a look brings.
+/// The consequences of one check.
 #[derive(Debug, PartialEq, Eq)]
 struct News {
-    /// What failed may work now.
+    /// Whether failed steps may succeed now.
     mended: bool,
-    /// Until the next look.
+    /// The delay until the next check.
     pause: Duration,
 }
 
@@ -286,7 +295,7 @@ impl Looks {
                 }
                 (findings, mended, if wrong { self.soon() } else { EVERY })
             }
-            // A server that is started again is no news.
+            // Ignore a single transient failure, such as a server restart.
             Err(failure) if !self.missed && passes(failure.reason) => {
                 self.missed = true;
                 let (mended, pause) = (false, SOON);
@@ -313,7 +322,7 @@ impl Looks {
     }
 }
 
-/// Whether a failure may be over in a moment, without anybody's doing.
+/// Returns whether a failure may resolve without intervention.
 fn passes(reason: Reason) -> bool {
     match reason {
         Reason::Unreachable
@@ -354,7 +363,7 @@ mod tests {
         assert_eq!(looks.take(Ok(vec![another])), news(true, SOON));
         assert_eq!(looks.take(Ok(vec![advice()])), news(true, EVERY));
         assert_eq!(looks.take(Ok(Vec::new())), news(false, EVERY));
-        // Nobody mends it for hours.
+        // The problem persists for hours.
         for _ in 0..1_000 {
             looks.take(Ok(vec![missing()]));
         }
@@ -376,7 +385,8 @@ mod tests {
         assert_eq!(details(&looks), ["nobody answers"]);
         assert_eq!(looks.take(Ok(Vec::new())), news(true, EVERY));
 
-        // A person must act: said at once, and no account is locked out for it.
+        // Rejected credentials need an administrator, so they are reported immediately. Retries are
+        // slow enough to avoid an account lockout.
         let refused = Err(Failure::new(Reason::Credentials, "no password"));
         assert_eq!(looks.take(refused), news(false, PROBE_CREDENTIALS));
         assert_eq!(details(&looks), ["no password"]);

@@ -1,15 +1,16 @@
-//! What becomes of a step, from what was seen of it.
+//! Decides the outcome of an erasure step from the result of its erasure and probe.
 //!
-//! Owns the way from a reading to an end. Never: ends a step without a probe that found nothing. Pure.
+//! A step completes only after a probe has found no data. To settle means to probe once more after
+//! a delay.
 //!
-//! | claimed as | probe after the erasure | then |
+//! | Claimed as | Probe result | Outcome |
 //! |---|---|---|
-//! | new | nothing there, nothing to settle | done |
-//! | new | nothing there | settle: probed once more later |
-//! | either | nothing there, but the target may lose the erasure | settle until it can't |
-//! | settling | nothing there, and nothing was erased | done |
-//! | settling | nothing there, but it had come back and was erased again | settle again |
-//! | either | still there, twice | retry |
+//! | new | absent, and the target has no settle time | done |
+//! | new | absent | settle |
+//! | either | absent, but the target may still lose the erasure | settle until the erasure is durable |
+//! | settling | absent, and nothing was erased | done |
+//! | settling | absent after data reappeared and was erased again | settle again |
+//! | either | still present after two erasures | retry |
 
 use jiff::{SignedDuration, Timestamp};
 use std::time::Duration;
@@ -19,15 +20,16 @@ use super::proof::gathered;
 use domicile_connectors::{Failure, Reason, Residue};
 use domicile_ledger::model::{Evidence, Outcome};
 
-/// Whose fault a call's failure may be.
+/// Classifies a failure by whether a single subject can have caused it.
 #[must_use]
 pub fn scope(reason: Reason) -> Scope {
     match reason {
-        // No subject can make a table vanish, or a login fail.
+        // No subject can cause a missing table or a failed login.
         Reason::Unreachable | Reason::Credentials | Reason::Missing | Reason::Protocol => {
             Scope::Target
         }
-        // One person's ten million rows can time out, one person's value can be refused.
+        // One subject's ten million rows can cause a timeout, and one subject's value can be
+        // rejected.
         Reason::Timeout
         | Reason::Refused
         | Reason::Locked
@@ -36,57 +38,59 @@ pub fn scope(reason: Reason) -> Scope {
     }
 }
 
-/// What was seen of one step.
+/// The result of erasing and probing one step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProbeResult {
-    /// A probe read where the person would be, and they weren't.
+    /// A probe found none of the subject's data.
     Gone {
-        /// What the erasure under this claim said; none: nothing was erased under it.
+        /// The evidence of this attempt's erasure, or `None` if this attempt only probed.
         erased: Option<Evidence>,
-        /// What the probe said.
+        /// The evidence of the probe.
         probed: Evidence,
-        /// A copy that serves nobody may hold bytes until then.
+        /// A replica or snapshot that serves no queries may retain the data until this time.
         bounded: Option<Timestamp>,
-        /// The target could still lose the erasure: to be looked at once more after this time.
+        /// Set if the target could still lose the erasure. The step must be probed again after this
+        /// delay.
         again: Option<Duration>,
     },
-    /// It failed, and it is the subject's own.
+    /// The step failed, and the failure is attributed to its subject.
     Failed(Failure),
-    /// The target failed while it was this one's turn. It is put back a little, so that another gets the next turn.
+    /// The target failed while this step was being tried. The step is deferred briefly, so that
+    /// another step is tried next.
     Tried(Failure),
-    /// Nothing was done for it.
+    /// The step was not attempted.
     Untouched,
 }
 
-/// What becomes of a step.
+/// What to do with a step after an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepOutcome {
-    /// It ended.
+    /// Complete the step.
     Done(Outcome, Evidence),
-    /// It is probed once more after this time.
+    /// Probe again after this delay.
     Settle(Duration, Evidence),
-    /// It failed, and waits the longer the more often it did.
+    /// Retry with a backoff that grows with the number of failures.
     Retry(Failure),
-    /// It is put back for a moment, however often it failed.
+    /// Retry after a short delay that does not depend on the number of failures.
     Later(Failure),
-    /// It is given back at once, as if it had never been claimed.
+    /// Release the step immediately, as if it had never been claimed.
     Back,
 }
 
-/// What the outcome depends on beside what was seen.
+/// The inputs of [`decide_outcome`] other than the erasure result.
 #[derive(Clone, Copy, Debug)]
 pub struct StepContext {
-    /// The step was claimed for its second probe.
+    /// Whether the step was claimed for its second probe.
     pub settling: bool,
-    /// The target is to be probed once more after this time; none: not.
+    /// The target's delay before the second probe, or `None` if it needs no second probe.
     pub settle: Option<Duration>,
-    /// What the target keeps.
+    /// How long the target retains erased bytes.
     pub residue: Option<Residue>,
-    /// The database's time, not before which the erasure was over.
+    /// An upper bound on the time at which the erasure finished, by the database's clock.
     pub now: Timestamp,
 }
 
-/// Decides it. `before` is what earlier claims of the step left as evidence.
+/// Decides the outcome of a step. `prior_evidence` is the evidence from its earlier attempts.
 #[must_use]
 pub fn decide_outcome(facts: &StepContext, before: Evidence, seen: ProbeResult) -> StepOutcome {
     match seen {
@@ -113,8 +117,8 @@ pub fn decide_outcome(facts: &StepContext, before: Evidence, seen: ProbeResult) 
     }
 }
 
-/// The database's time now, at the latest: what it was when a claim was answered, and what has passed since the claim
-/// was sent.
+/// Returns an upper bound on the database's current time: its time at the claim, plus the local
+/// time elapsed since the claim was sent.
 #[must_use]
 pub fn database_time(claimed: Timestamp, since_sent: Duration) -> Timestamp {
     let passed = SignedDuration::try_from(since_sent).unwrap_or(SignedDuration::MAX);
@@ -221,13 +225,13 @@ mod tests {
                     Outcome::Absent => prop_assert!(bounds.is_empty()),
                     Outcome::Bounded { until } => prop_assert!(bounds.iter().all(|b| *b <= until)),
                     Outcome::Excepted { .. } | Outcome::Retired | Outcome::Exported => {
-                        return Err(TestCaseError::fail("neither a law nor a person was asked"));
+                        return Err(TestCaseError::fail("unexpected outcome for an erasure"));
                     }
                 }
             }
         }
 
-        /// A cache that is refilled again and again, and at last isn't: two erasures are kept, the first and the last.
+        /// Simulates a cache that is refilled repeatedly before it finally stays empty.
         #[test]
         fn a_proof_stays_small_and_keeps_the_first_and_the_last_erasure(
             erasures in prop::collection::vec(evidence(), 1..20), now in time()

@@ -1,10 +1,12 @@
-//! One target's work: claim, carry out, tell the ledger, again.
+//! Runs the erasure loop of one target: claims a batch of steps, executes it, and records the
+//! results in the ledger.
 //!
-//! Owns the loop of one target. It has its own connector, breaker and batch size, and shares nothing with other loops
-//! but the pool of connections to the ledger, which it holds only for the moment of a call: a target that hangs holds up
-//! nobody else. While the ledger writes down one batch's end, the next batch is under way.
-//! Never: tells the time of day; carries out what isn't a deletion; says more of a failure than a [`Reason`] and what the
-//! connector puts into words without identifiers.
+//! Each loop has its own connector, circuit breaker and batch size. Loops share only the ledger
+//! connection pool, and hold a connection for one call at a time, so a hung target does not block
+//! other targets. The next batch runs while the results of the previous one are being recorded.
+//!
+//! The loop executes only erasure requests. It reports a failure only as a [`Reason`] and the
+//! connector's message, which contains no identifiers.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -41,72 +43,68 @@ use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::Target;
 use domicile_ledger::{Claimed, How, Ledger};
 
-/// Batches whose end the ledger is being told of. With one more, the loop waits.
+/// Maximum number of batches whose results are being recorded concurrently. At this limit, the loop
+/// waits.
 const FINISHING: usize = 2;
-/// What is given back calls nobody, and is there once the ledger has been told.
+/// Delay before polling for a released step. A release sends no notification, and takes effect only
+/// once the ledger has recorded it.
 const GIVEN_BACK: Duration = Duration::from_millis(100);
-/// How often those who look at a target's steps are told that it fails, and for how long each time counts: longer than the
-/// longest pause between two attempts.
+/// How often a failing target is reported to the ledger, which shows the failure with the target's
+/// steps.
 const TELL_EVERY: Duration = Duration::from_secs(10);
+/// How long each report stays valid. This exceeds the longest delay between two attempts.
 const TOLD_FOR: Duration = Duration::from_secs(45);
 
-/// One target's work.
+/// The erasure loop of one target.
 pub struct TargetLoop {
-    /// The target.
     pub target: Target,
-    /// The worker's region.
     pub region: Arc<str>,
-    /// The worker's name.
+    /// The name that identifies this worker in the ledger.
     pub worker: Arc<str>,
-    /// The ledger.
     pub ledger: Ledger,
-    /// How to erase from the target.
     pub connector: Arc<dyn Connector>,
-    /// Where the target's credentials are, if it has any of its own.
+    /// Directory with the target's credentials, if it has any.
     pub credentials: PathBuf,
-    /// The target's [rules](Target::rules), as the ledger is told of them.
+    /// The [digest](Target::rules) of the target's rules, which is recorded with each result.
     pub rules: Arc<str>,
-    /// Whether it is told of them: the workflow has a revision.
+    /// Whether the workflow has a revision. Only then does the ledger track rule digests.
     pub revised: bool,
-    /// Whether the ledger knows what the rules leave out.
+    /// Becomes true after the first rule check.
     pub looked: watch::Sender<bool>,
-    /// The keys of requests.
     pub keys: Keyring,
-    /// The metrics.
     pub metrics: Arc<Metrics>,
-    /// Whether there is something to do.
     pub wakeups: Wakeups,
-    /// Whether the ledger answered whoever asked it last.
+    /// Whether the most recent claim of any loop reached the ledger.
     pub answers: Arc<AtomicBool>,
-    /// When to end.
     pub stop: CancellationToken,
 }
 
-/// What a loop has learnt of its target.
+/// The state that the loop keeps between batches.
 #[derive(Default)]
 struct TargetState {
     breaker: Breaker,
     size: BatchSize,
     due_times: DueTimes,
     pace: Pace,
-    /// What is wrong with the target as a whole.
+    /// The current target-wide failure, if any.
     trouble: Option<Failure>,
-    /// What the ledger was told of that, and when.
+    /// The failure that was last reported to the ledger, and when.
     reported: Option<(Reason, Moment)>,
-    /// When failed steps were hurried last since the target worked again.
+    /// When a recovery last caused the failed steps to be rescheduled.
     hurried: Option<Moment>,
     signals: Arc<Signals>,
 }
 
 impl TargetLoop {
-    /// Works until it is to stop, and then until what is under way is over.
+    /// Claims and executes batches until `stop` is canceled, and then waits for the pending results
+    /// to be recorded.
     pub async fn run(mut self) {
         let residue = self.connector.residue();
         let residue = residue.map(|r| Duration::from_secs(u64::from(r.days) * 86_400));
         self.metrics.of(&self.target, &self.region).begin(residue);
         let mut state = TargetState::default();
         let signals = state.signals.clone();
-        // Ends with this.
+        // Dropping the set aborts the checker.
         let mut watching = JoinSet::new();
         watching.spawn(self.rules_watch(signals.clone()).run().in_current_span());
         let mut finishing = JoinSet::new();
@@ -127,7 +125,8 @@ impl TargetLoop {
                     continue;
                 }
             };
-            // From before the claim is sent: what it takes to arrive is not ours.
+            // Measure the lease from before the claim is sent, so that network latency shortens the
+            // local lease instead of extending it.
             let sent = Moment::now();
             let claim = self.ledger.claim(
                 &self.target.name,
@@ -147,7 +146,7 @@ impl TargetLoop {
                 Ok(claimed) => {
                     let count = u32::try_from(claimed.len()).unwrap_or(u32::MAX);
                     if count == 0 {
-                        // Nobody waits for it now.
+                        // The loop is idle, so reporting inline delays no step.
                         let spent = state.pace.take(Moment::now());
                         tell_pace(&self.ledger, &self.target.name, &self.region, spent).await;
                     } else {
@@ -168,20 +167,21 @@ impl TargetLoop {
                         finishing.spawn(telling.instrument(span));
                         self.report_trouble(&mut state).await;
                     }
-                    // Fewer than asked for: that was all there was.
+                    // A partial batch means that the queue is drained.
                     if count < most {
                         self.await_work(&mut state, sent, count).await;
                     }
                 }
             }
         }
-        // Each is bounded by itself.
+        // Each task has its own timeout.
         while finishing.join_next().await.is_some() {}
         self.metrics.of(&self.target, &self.region).end();
     }
 
-    /// Waits until there may be something to do, and for its company: what comes while others come is claimed together.
-    /// `claimed` is when how many were claimed last.
+    /// Waits until there may be work, and then for the rest of the claim interval, so that steps
+    /// that arrive close together share a batch. The previous claim was sent at `claim_sent_at` and
+    /// returned `count` steps.
     async fn await_work(&mut self, state: &mut TargetState, claimed: Moment, count: u32) {
         let dice = rand::rng().random();
         let pause = state.due_times.pause(Moment::now(), dice);
@@ -195,7 +195,6 @@ impl TargetLoop {
         self.sleep(next.since(Moment::now())).await;
     }
 
-    /// Who looks at the target's rules.
     fn rules_watch(&self, signals: Arc<Signals>) -> Watch {
         Watch {
             target: self.target.clone(),
@@ -217,7 +216,7 @@ impl TargetLoop {
         }
     }
 
-    /// One batch: what the ledger is to be told of it.
+    /// Executes one batch while renewing its lease, and returns the results to record.
     async fn carry_out(
         &self,
         state: &mut TargetState,
@@ -227,7 +226,8 @@ impl TargetLoop {
         let lease = Lease::new(sent);
         let metrics = self.metrics.of(&self.target, &self.region);
         let count = u32::try_from(claimed.len()).unwrap_or(u32::MAX);
-        // Also of those that nobody can read: the ledger is told of them when the batch is over.
+        // Also renew the leases of steps that cannot be decrypted, because their results are
+        // recorded with the rest of the batch.
         let held = renewal::leases(&claimed);
         let (mut steps, mut people, mut results) = (Vec::new(), Vec::new(), Vec::new());
         for mut step in claimed {
@@ -283,7 +283,7 @@ impl TargetLoop {
         results::Batch { results, sent }
     }
 
-    /// What a batch says about its target.
+    /// Updates the circuit breaker and the metrics from a batch's outcome.
     fn judge_target(
         &self,
         state: &mut TargetState,
@@ -330,8 +330,9 @@ impl TargetLoop {
         metrics.breaker(state.breaker.state());
     }
 
-    /// Tells the ledger, for those who look at the target's steps, that they wait for the target; and when they don't any
-    /// more. What it doesn't hear is said again with the next batch, or runs out.
+    /// Reports to the ledger that the target is failing or has recovered, so that users can see why
+    /// its steps are waiting. A report that fails is repeated after the next batch, or the previous
+    /// report expires.
     async fn report_trouble(&self, state: &mut TargetState) {
         let now = Moment::now();
         let current = match (&state.trouble, &state.reported) {
@@ -359,8 +360,9 @@ impl TargetLoop {
         }
     }
 
-    /// What the ledger is told of a step, of which earlier claims left `before` as evidence, and this one `unproven`
-    /// erasures beside what was seen in the end.
+    /// Builds the result of a step and schedules a poll for when the step is next due.
+    /// `prior_evidence` comes from earlier attempts, and `unverified` holds the erasures of this
+    /// attempt that no probe verified.
     fn conclude_step(
         &self,
         state: &mut TargetState,
@@ -370,7 +372,7 @@ impl TargetLoop {
         unproven: Vec<Evidence>,
         seen: ProbeResult,
     ) -> EndedStep {
-        // The lease's end is by the ledger's clock, and so is its beginning.
+        // The claim time is derived from the lease expiry, so it is also by the ledger's clock.
         let now = database_time(claimed_at(step), Moment::now().since(sent));
         let facts = StepContext {
             settling: step.settling,
@@ -398,7 +400,8 @@ impl TargetLoop {
 }
 
 impl TargetState {
-    /// The target works again: what failed meanwhile is tried at once, if that is worth it.
+    /// Handles the target's recovery: reschedules its failed steps, unless that was done too
+    /// recently.
     fn works_again(&mut self, now: Moment) {
         let last = self.hurried.map(|at| now.since(at));
         let failed = self.trouble.as_ref().map(|trouble| trouble.reason);

@@ -1,21 +1,21 @@
-//! Which targets this worker works on: those of its own region, each in a loop of its own.
-//!
-//! Owns the difference between the loops there are and those that the configuration wants. Pure.
+//! Computes which target loops to start and stop, so that the worker processes exactly the
+//! configured targets of its region.
 
 use std::collections::BTreeMap;
 
 use domicile_ledger::workflow_file::Target;
 
-/// What to do to get from the loops there are to those wanted.
+/// The difference between the running and the desired targets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
-    /// To be ended: gone, of another region now, or changed.
+    /// Targets that were removed, changed or moved to another region.
     pub end: Vec<String>,
-    /// To be begun: new, or changed.
+    /// Targets that are new or changed.
     pub begin: Vec<Target>,
 }
 
-/// The changes. A target that is as it was keeps its loop, with its connections and what its breaker knows.
+/// Compares the running targets with the desired targets of `region`. An unchanged target keeps its
+/// loops, connections and circuit breaker state.
 #[must_use]
 pub fn changes(running: &BTreeMap<String, Target>, wanted: &[Target], region: &str) -> Changes {
     let ours: BTreeMap<&str, &Target> = wanted
@@ -74,7 +74,7 @@ mod tests {
 
     fn apply(running: &mut BTreeMap<String, Target>, changes: Changes) {
         for name in changes.end {
-            assert!(running.remove(&name).is_some(), "ended twice");
+            assert!(running.remove(&name).is_some(), "stopped a target that was not running");
         }
         for target in changes.begin {
             assert!(
@@ -93,7 +93,7 @@ mod tests {
             let next = changes(&running, &after, "r0");
             for target in &after {
                 if kept.get(&target.name) == Some(target) && target.regions.contains(&"r0".to_owned()) {
-                    prop_assert!(!next.end.contains(&target.name), "a loop was disturbed for nothing");
+                    prop_assert!(!next.end.contains(&target.name), "an unchanged target was restarted");
                 }
             }
             apply(&mut running, next);

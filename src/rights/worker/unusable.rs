@@ -1,7 +1,8 @@
-//! A target that this worker can't even begin with: its rules contradict themselves, say.
+//! Provides a stand-in connector for a target whose real connector cannot be created, for example
+//! because its rules are contradictory.
 //!
-//! Owns a connector that refuses everything in the same words, so that its steps say why they wait as those of any target that
-//! fails. Never: erases; says that anything is gone.
+//! Every call fails with the same error, so the target's steps report the cause like those of any
+//! other failing target.
 
 use futures::future::{BoxFuture, ready};
 
@@ -10,11 +11,11 @@ use domicile_connectors::{
 };
 use domicile_ledger::model::{Evidence, Finding};
 
-/// Refuses everything.
+/// A connector that fails every call.
 pub struct Unusable(Failure);
 
 impl Unusable {
-    /// For this reason, in words without any value of a person.
+    /// Creates a connector that fails with `cause`, which must not contain personal data.
     #[must_use]
     pub fn new(why: &str) -> Self {
         let words = format!("failed to initialize the connector for this target: {why}");

@@ -1,9 +1,11 @@
-//! What a worker does for the ledger beside carrying out steps: says which targets the workflow has and what may be left out there, lets
-//! requests go on that waited for that, ends those that nobody can read any more or whose archive nobody has fetched in time, removes
-//! old records, and re-encrypts contact addresses.
+//! Runs the worker's background maintenance of the ledger.
 //!
-//! Owns these calls and their repetitions. Every worker makes them, and each can be made by many at once. Never: decides
-//! that keys are lost; a person does, and the configuration says so.
+//! The tasks publish the workflow's targets and accepted omissions, resume held requests, close
+//! requests whose keys are lost, expire exports that were not downloaded, purge old requests, and
+//! re-encrypt contact addresses.
+//!
+//! Every worker runs all tasks, and they are safe to run concurrently. A worker never decides that
+//! keys are lost: an administrator declares that in the configuration.
 
 use std::time::Duration;
 
@@ -15,18 +17,19 @@ use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::{LostKeys, Workflow};
 use domicile_ledger::{Ledger, LedgerError};
 
-/// Between two times that records are looked through for those that are kept no longer, after the first minute.
+/// Average interval between purges. The first purge runs about a minute after startup.
 const FORGET: Duration = Duration::from_secs(3_600);
-/// Between two looks for requests that can't be read any more, while there may be some.
+/// Interval between checks for unreadable requests, while the configuration declares lost keys.
 const UNREADABLE: Duration = Duration::from_secs(60);
-/// Between two times that a worker says which targets there are: the ledger takes an older state only if nobody says the later one.
+/// How often the targets are published again. The ledger accepts an older revision only if no
+/// worker keeps publishing the newer one.
 const REPEAT: Duration = Duration::from_secs(30);
-/// Between two attempts, and between two calls where there is more to do.
+/// Delay after a failed call, and between calls while more work remains.
 const AGAIN: Duration = Duration::from_secs(1);
 /// How often the worker polls for contact addresses to re-encrypt or delete.
 const CONTACT_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Does all of it until `stop`, as the workflow is at any time.
+/// Runs all maintenance tasks with the latest workflow configuration until `stop` is canceled.
 pub async fn keep_up(
     ledger: Ledger,
     keys: Keyring,
@@ -47,14 +50,14 @@ pub async fn keep_up(
     }
 }
 
-/// Lets requests go on that were held since the rules left something out, if they may.
+/// Resumes held requests whose omissions are now covered by the rules or accepted.
 pub async fn resume(ledger: &Ledger) {
     let mut all = 0;
     loop {
         match ledger.resume().await {
             Ok(0) => break,
             Ok(resumed) => all += resumed,
-            // The next time comes soon.
+            // No retry is needed, because this function is called periodically.
             Err(error) => {
                 debug!(%error, "failed to resume held requests");
                 break;
@@ -69,11 +72,13 @@ pub async fn resume(ledger: &Ledger) {
     }
 }
 
-/// Says which targets the workflow has, whenever it has changed, and again and again: open requests are to be done in all of them.
+/// Publishes the workflow's targets periodically and on every change, so that open requests are
+/// executed in all of them.
 async fn adopt(ledger: &Ledger, mut workflow: watch::Receiver<Workflow>) {
     loop {
         let current = workflow.borrow_and_update().clone();
-        // An operator of an earlier release doesn't say which state it is; then nobody could tell which is the later one.
+        // An operator from an earlier release sets no revision. Without one, the ledger could not
+        // determine which configuration is newer.
         if current.revision > 0 {
             while let Err(error) = tell(ledger, &current).await {
                 if let LedgerError::Refused(code) = &error {
@@ -105,7 +110,7 @@ async fn tell(ledger: &Ledger, workflow: &Workflow) -> Result<(), LedgerError> {
     ledger.accept(revision, &workflow.accepted_omissions).await
 }
 
-/// Ends requests whose keys were lost, as long as the configuration says that they were.
+/// Closes the requests whose keys the configuration declares as lost.
 async fn give_up(ledger: &Ledger, mut workflow: watch::Receiver<Workflow>) {
     loop {
         let lost: Vec<LostKeys> = workflow.borrow_and_update().lost_keys().collect();
@@ -139,11 +144,12 @@ async fn give_up(ledger: &Ledger, mut workflow: watch::Receiver<Workflow>) {
     }
 }
 
-/// Removes archives that nobody has fetched in time, and records of requests that ended longer ago than they are to be kept.
+/// Periodically expires exports that were not downloaded in time, and deletes finished requests
+/// that are past the retention period.
 async fn forget(ledger: &Ledger, workflow: watch::Receiver<Workflow>) {
     let mut pause = Duration::from_secs(60);
     loop {
-        // Workers that started together needn't look together.
+        // Jitter keeps workers that started together from purging at the same time.
         tokio::time::sleep(pause.mul_f64(0.5 + rand::random::<f64>())).await;
         match ledger.expire().await {
             Ok(0) => {}

@@ -1,20 +1,20 @@
-//! Hearing that there is something to do.
+//! Broadcasts the ledger's notifications of new work to all target loops.
 //!
-//! Owns what the loops of targets wait for. One connection listens for all of them; it is a hint and no more: a call that
-//! isn't heard costs the pause of a poll. Never: counts calls; one that comes while a loop is busy is kept, two are one.
+//! One connection listens on behalf of all loops. Notifications are only hints: a missed one delays
+//! work until the next poll. A notification that arrives while a loop is busy is retained, and
+//! several are coalesced into one.
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// What one loop hears.
+/// The receiving side of the channel, with one clone per loop.
 #[derive(Clone, Debug)]
 pub struct Wakeups(watch::Receiver<()>);
 
-/// Wakes every loop.
+/// The sending side of the channel.
 #[derive(Debug)]
 pub struct WakeupSender(watch::Sender<()>);
 
-/// Whoever wakes, and what hears it.
 #[must_use]
 pub fn channel() -> (WakeupSender, Wakeups) {
     let (sender, wakeups) = watch::channel(());
@@ -22,12 +22,12 @@ pub fn channel() -> (WakeupSender, Wakeups) {
 }
 
 impl WakeupSender {
-    /// There is something to do.
+    /// Wakes every loop.
     pub fn wake(&self) {
         self.0.send_replace(());
     }
 
-    /// Passes on what the ledger's listener hears, until `stop`.
+    /// Forwards notifications from the ledger's listener until `stop` is canceled.
     pub async fn pass_on(self, listener: domicile_ledger::Listener, stop: CancellationToken) {
         let pass_on = async {
             loop {
@@ -43,10 +43,11 @@ impl WakeupSender {
 }
 
 impl Wakeups {
-    /// Returns at the next call, or at once if one came since the last.
+    /// Waits for the next notification. Returns immediately if one has arrived since the previous
+    /// call.
     pub async fn next(&mut self) {
         if self.0.changed().await.is_err() {
-            // Nobody calls any more: the worker ends. The loop's poll goes on until it does.
+            // The sender is dropped at shutdown. The loop keeps polling until it stops.
             std::future::pending::<()>().await;
         }
     }

@@ -1,6 +1,7 @@
-//! Numbers: what the API and `kubectl domicile requests` are told of all requests together.
+//! Defines the aggregate request statistics that the API and `kubectl domicile requests` report.
 //!
-//! Read by other versions, too: whatever came later may be absent.
+//! Other Domicile versions also deserialize these types, so every field that is added must be
+//! optional or have a default.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -44,7 +45,8 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// How many requests wait for a person to carry them out: corrections and opt-outs.
+    /// Returns the number of corrections and opt-outs that are waiting for a user to carry them
+    /// out.
     #[must_use]
     pub fn by_hand(&self) -> u64 {
         let of = self.others.iter();
@@ -52,14 +54,15 @@ impl Tally {
         of.map(|o| o.count).sum()
     }
 
-    /// How many wait for a person to look, since nobody was found.
+    /// Returns the number of requests that are in review because no target had data on the data
+    /// subject.
     #[must_use]
     pub fn nobody_found(&self) -> u64 {
         self.in_state("in-review")
             .saturating_sub(self.by_hand() + self.held)
     }
 
-    /// How many requests are in a state that isn't an end.
+    /// Returns the number of requests in the given non-terminal state.
     #[must_use]
     pub fn in_state(&self, state: &str) -> u64 {
         let of = self.requests.iter().filter(|r| r.state == state);
@@ -138,13 +141,15 @@ pub struct RuleTally {
 }
 
 impl RuleTally {
-    /// Whether requests fail or wait for it.
+    /// Returns whether the finding needs action: it is more than advice, and it is unaccepted or
+    /// pending review.
     #[must_use]
     pub fn is_serious(&self) -> bool {
         self.weight != "advice" && (self.accepted.is_none() || self.is_pending_review())
     }
 
-    /// Whether an upgrade found it, and it holds no request although nobody has accepted it.
+    /// Returns whether an upgrade revealed this omission. Such an omission holds no requests,
+    /// although no user has accepted it.
     #[must_use]
     pub fn is_pending_review(&self) -> bool {
         let reason = self
@@ -205,7 +210,7 @@ pub struct TargetTally {
 }
 
 impl TargetTally {
-    /// How many steps aren't done.
+    /// Returns the number of steps that are not complete.
     #[must_use]
     pub fn undone(&self) -> u64 {
         self.parked + self.ready + self.leased + self.waiting + self.settling

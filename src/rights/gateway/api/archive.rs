@@ -1,6 +1,7 @@
-//! Fetching the copy that somebody asked for.
+//! Handles the download of an access request's export archive.
 //!
-//! Owns who may have it, and that the request ends when it has arrived. Never: ends a request over a download that broke off.
+//! The request is closed only after the client has received the whole archive, so an interrupted
+//! download can be retried.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ use domicile_ledger::Act;
 use domicile_ledger::model::{Kind as Asked, State as Stand};
 use domicile_rules::deadlines::received_on;
 
-/// Archives that a gateway sends at a time: each takes a thread, and some MiB.
+/// Maximum number of concurrent archive downloads per gateway. Each takes a blocking thread and a
+/// few MiB of memory.
 pub const AT_A_TIME: usize = 4;
 
 /// Download the export archive of an access request.
@@ -71,7 +73,7 @@ pub async fn fetch(
     })?;
     let archive = match view.state {
         Stand::Ready => {
-            // Who had it stands in the record before they have it.
+            // Write the audit log entry before any data is sent.
             act(&gateway, id, &caller, &Act::Fetch).await?;
             patiently(&gateway.settings, |ledger| async move {
                 ledger.archive(id).await
@@ -132,7 +134,7 @@ pub async fn fetch(
     Ok(response)
 }
 
-/// Ends the request, since the caller has the archive.
+/// Closes the request after the caller has received the archive.
 async fn close(gateway: &Shared, id: Uuid, caller: &Caller) {
     match act(gateway, id, caller, &Act::Close { outcome: None }).await {
         Ok(_) => tracing::info!("export archive downloaded"),

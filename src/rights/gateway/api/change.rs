@@ -1,4 +1,5 @@
-//! Changes: withdraw, approve, extend, retry, close, supersede, record the response.
+//! Handles user actions on an existing request: withdraw, approve, retry, close, supersede, record
+//! the response, and extend the deadline.
 
 use axum::Json;
 use axum::body::HttpBody as _;
@@ -23,7 +24,7 @@ use domicile_ledger::{Act, Changed, RequestView};
 
 type Answer = Result<Json<answers::Request>, Problem>;
 
-/// Who asks for a change that needs no body, and of which request.
+/// Admits the caller for an action that takes no body, and parses the request ID.
 async fn admitted(
     gateway: &Shared,
     id: &str,
@@ -324,7 +325,8 @@ pub async fn extend(
         return done(&gateway, id, Changed::TooLate, too_late).await;
     }
     let to = match view.extended_to {
-        // The ledger tells a repetition from a second time.
+        // Already extended. The ledger distinguishes a retry of the same call from a second
+        // extension.
         Some(to) => to,
         None => extended(&view, notice, Timestamp::now())?,
     };
@@ -333,7 +335,7 @@ pub async fn extend(
     done(&gateway, id, changed, too_late).await
 }
 
-/// What came of a request that a person carried out, as a body says it.
+/// Parses the body of a `close` call and returns the outcome of the manually executed request.
 fn conclusion(body: serde_json::Value) -> Result<&'static str, Problem> {
     let mut faults = Vec::new();
     let Some(mut fields) = Fields::of(body, String::new(), &mut faults) else {
@@ -347,7 +349,7 @@ fn conclusion(body: serde_json::Value) -> Result<&'static str, Problem> {
     }
 }
 
-/// What an extension's body says.
+/// Parses the body of an `extend` call and returns the time of the notice and the reason.
 fn extension(body: serde_json::Value) -> Result<(Timestamp, &'static str), Problem> {
     let mut faults = Vec::new();
     let Some(mut fields) = Fields::of(body, String::new(), &mut faults) else {
@@ -369,9 +371,9 @@ fn extension(body: serde_json::Value) -> Result<(Timestamp, &'static str), Probl
     }
 }
 
-/// Until when the request's laws permit to extend it.
+/// Returns the extended deadline that the request's regimes permit.
 fn extended(view: &RequestView, notice: Timestamp, now: Timestamp) -> Result<Timestamp, Problem> {
-    // A client's clock may be ahead.
+    // Tolerate a client clock that is slightly ahead.
     let ahead = notice.duration_since(now);
     let told = if ahead.is_positive() && ahead.unsigned_abs() <= AHEAD_MAX {
         now
@@ -381,7 +383,8 @@ fn extended(view: &RequestView, notice: Timestamp, now: Timestamp) -> Result<Tim
     extendable_to(view, told, now).map_err(|why| Problem::new(ProblemKind::NoExtension, why))
 }
 
-/// What became of a change, and the request as it is now.
+/// Converts the outcome of an action to a response: the current request on success, and a problem
+/// otherwise. `conflict_detail` explains why the request's state does not allow the action.
 pub(super) async fn done(gateway: &Shared, id: Uuid, changed: Changed, too_late: &str) -> Answer {
     if changed != Changed::Unknown {
         call_is_about(id);

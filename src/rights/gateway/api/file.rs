@@ -1,4 +1,4 @@
-//! Filing: one, and many.
+//! Handles single and bulk submissions of privacy requests.
 
 use axum::Json;
 use axum::extract::{Request as HttpRequest, State};
@@ -23,10 +23,10 @@ use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::Workflow;
 use domicile_ledger::{Filed, SealedFiling};
 
-/// The most requests of a bulk.
+/// Maximum number of requests in a bulk submission.
 pub const BULK_MAX: usize = 1000;
 
-/// A filing, ready for the ledger, and how it is counted.
+/// A prepared submission with its metric labels.
 struct Counted {
     it: Prepared,
     labels: Labels,
@@ -34,7 +34,7 @@ struct Counted {
     self_approvable: bool,
 }
 
-/// From a body to what the ledger takes.
+/// Validates and encrypts a submission, and applies the two-person rule to staff.
 fn prepare(
     body: Value,
     sent: Sent,
@@ -59,7 +59,8 @@ fn prepare(
     })
 }
 
-/// Submits requests in one transaction. Those of staff get an audit entry each.
+/// Submits the requests in one transaction. If the caller is staff, each request gets an audit log
+/// entry.
 async fn submit(
     gateway: &Shared,
     caller: &Caller,
@@ -164,9 +165,11 @@ pub async fn one(State(gateway): State<Shared>, request: HttpRequest) -> Result<
             .ok_or_else(super::unknown)?;
             Ok(answer(StatusCode::OK, view.into()))
         }
-        // Also the same as its own: its first answer from the ledger was lost.
+        // A duplicate with its own ID is also new: an earlier attempt committed, but its response
+        // was lost.
         Filed::New | Filed::Same(_) => {
-            // Nothing else is said of the call but what it is answered, and there may be thousands a second.
+            // Only the debug-level completion line uses the span field, and there may be thousands
+            // of submissions per second.
             if tracing::enabled!(tracing::Level::DEBUG) {
                 call_is_about(id);
             }
@@ -231,7 +234,7 @@ pub async fn bulk(
             })
             .collect()
     };
-    // A thousand encryptions would hold up whoever shares this thread.
+    // Encrypting up to 1,000 requests would block other tasks on this runtime thread.
     let prepared = tokio::task::spawn_blocking(prepare_all)
         .await
         .map_err(|_| {
@@ -260,7 +263,7 @@ pub async fn bulk(
     Ok(Json(result))
 }
 
-/// The requests of a bulk.
+/// Extracts the list of items from a bulk body and checks its length.
 fn items(body: Value) -> Result<Vec<Value>, Problem> {
     let mut faults = Vec::new();
     let items = Fields::of(body, String::new(), &mut faults).and_then(|mut fields| {
@@ -290,7 +293,7 @@ fn items(body: Value) -> Result<Vec<Value>, Problem> {
     }
 }
 
-/// A request of a bulk, and its key.
+/// Splits item `n` of a bulk submission into its request body and its idempotency key.
 fn parts_of(item: Value, n: usize) -> Result<(Value, Option<String>), Problem> {
     let mut faults = Vec::new();
     let at = format!("/requests/{n}");
@@ -319,7 +322,8 @@ fn parts_of(item: Value, n: usize) -> Result<(Value, Option<String>), Problem> {
     }
 }
 
-/// What became of each. `filed` is of those that were prepared, in their order.
+/// Builds the bulk response and records metrics. `submit_results` has one entry for each `Ok` item
+/// of `prepared`, in the same order.
 fn result(
     prepared: Vec<Result<Counted, Problem>>,
     filed: Vec<Filed>,
@@ -378,7 +382,7 @@ fn result(
                     gateway.metrics.filed(&p.labels, FilingOutcome::Conflict);
                     refused(key_reused())
                 }
-                // Can't be: there are as many answers as filings.
+                // Unreachable: the ledger returns one result per submission.
                 None => {
                     all.refused += 1;
                     refused(super::broken())

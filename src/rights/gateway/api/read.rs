@@ -1,4 +1,4 @@
-//! Reading: one, a list, counts.
+//! Handles the read-only endpoints: get a request, list requests, and get statistics.
 
 use std::time::Duration;
 
@@ -22,14 +22,12 @@ use crate::log_fields::call_is_about;
 use domicile_ledger::model::State as Stand;
 use domicile_ledger::{Cursor, ListFilter};
 
-/// For how long a count is used: counting a million requests isn't free.
+/// How long request counts are cached. Counting a million requests is expensive.
 const COUNTED: Duration = Duration::from_secs(5);
-/// The most entries of a page.
 const PAGE_MAX: u32 = 500;
-/// Entries of a page if nothing is said.
 const PAGE: u32 = 100;
 
-/// What was counted last, and when.
+/// The most recent request counts, and when they were read.
 pub type Counted = Mutex<Option<(Instant, Tally)>>;
 
 /// Get a request.
@@ -140,7 +138,7 @@ pub async fn counts(
         .admit(request.headers(), request.extensions().get(), Verb::List)
         .await?;
     Limits::none(&request)?;
-    // Held while counting: who comes meanwhile gets the same numbers.
+    // Hold the lock during the query, so that concurrent callers share its result.
     let mut last = timeout(LEDGER, gateway.counts.lock())
         .await
         .map_err(|_| super::away())?;
@@ -157,7 +155,7 @@ pub async fn counts(
     Ok(Json(counts))
 }
 
-/// What a list is asked for.
+/// The query parameters of `GET /v1/requests`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Wanted {
     filter: ListFilter,
@@ -226,7 +224,7 @@ fn wanted(pairs: Vec<(String, String)>) -> Result<Wanted, Problem> {
     Ok(wanted)
 }
 
-/// A place in a list, as clients get it: not for them to read.
+/// Encodes a pagination cursor as an opaque string.
 fn text_of(cursor: Cursor) -> String {
     let mut bytes = cursor.at.as_microsecond().to_be_bytes().to_vec();
     bytes.extend(cursor.id.as_bytes());

@@ -1,4 +1,4 @@
-//! Fetching the record of what people did.
+//! Handles the download of the audit log.
 
 use axum::extract::{Request as HttpRequest, State};
 use axum::response::Response;

@@ -1,4 +1,5 @@
-//! Refusing a request, for a reason that yearly reports count.
+//! Handles the refusal of a request. The reason is one of a fixed set, which the annual compliance
+//! metrics count.
 
 use axum::Json;
 use axum::extract::{Path, Request as HttpRequest, State};
@@ -56,7 +57,8 @@ pub async fn refuse(
     done(&gateway, id, changed, too_late).await
 }
 
-/// Why, as a body says it.
+/// Parses the body of a `refuse` call. `section` is required for an exemption and forbidden
+/// otherwise.
 fn refusal(body: Value) -> Result<Refusal, Problem> {
     let mut faults = Vec::new();
     let Some(mut fields) = Fields::of(body, String::new(), &mut faults) else {

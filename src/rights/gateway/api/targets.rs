@@ -1,4 +1,5 @@
-//! What is done about a target as a whole: ending what waits for one that is gone.
+//! Handles the retirement of a target that was removed from the workflow, which cancels its pending
+//! steps.
 
 use std::time::Duration;
 
@@ -13,9 +14,9 @@ use crate::gateway::limits::SINGLE;
 use crate::gateway::problem::{Problem, ProblemKind};
 use crate::gateway::strict_json::Fields;
 
-/// For how long requests are ended before the answer: so many may wait that they don't fit into one.
+/// How long one call keeps canceling steps before it responds. A large backlog takes several calls.
 const TIME: Duration = Duration::from_secs(8);
-/// When to ask again if workers haven't heard yet that the target is gone.
+/// `Retry-After` while the workers have not yet registered the removal of the target.
 const HEARD: Duration = Duration::from_secs(10);
 
 /// Retire a target that was removed from the workflow.
@@ -94,7 +95,7 @@ pub async fn retire(
     }
 }
 
-/// Whether a workflow could have a target of this name: nothing else is asked of the ledger.
+/// Returns whether `name` is a valid target name. Invalid names are never sent to the ledger.
 fn can_be_a_name(name: &str) -> bool {
     let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     (1..=63).contains(&name.len())
@@ -103,7 +104,7 @@ fn can_be_a_name(name: &str) -> bool {
         && !name.ends_with('-')
 }
 
-/// Why, as a body says it.
+/// Parses the body of a `retire` call and returns the reason.
 fn reason(body: serde_json::Value) -> Result<&'static str, Problem> {
     let mut faults = Vec::new();
     let Some(mut fields) = Fields::of(body, String::new(), &mut faults) else {

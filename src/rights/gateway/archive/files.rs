@@ -1,6 +1,7 @@
-//! The files of an archive: a ZIP, written as it is sent.
+//! Writes the files of an export archive as a streaming ZIP, and records each file's size and
+//! SHA-256 for the manifest.
 //!
-//! Owns the format, and what the manifest says of each file: its length and its hash. Never: has a file whole, or knows what is in it.
+//! No file is buffered whole, and file contents are opaque to this module.
 
 use std::cell::Cell;
 use std::io::{self, Write};
@@ -15,21 +16,21 @@ use zip::{CompressionMethod, DateTime, ZipWriter};
 
 use super::names::Names;
 
-/// A file that is written.
+/// The manifest entry of a completed file.
 #[derive(Debug, Serialize)]
 pub struct WrittenFile {
-    /// Where it is in the archive.
+    /// Path within the archive.
     pub path: String,
-    /// What the target calls it, if it is a file there.
+    /// The original name, if the entry is a file or object in the target.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// How long it is.
+    /// Uncompressed size.
     pub bytes: u64,
-    /// Its hash, in hexadecimal digits.
+    /// Hex-encoded digest of the contents.
     pub sha256: String,
 }
 
-/// The one that is being written.
+/// The file that is currently being written.
 struct Open {
     path: String,
     name: Option<String>,
@@ -37,8 +38,8 @@ struct Open {
     hash: Context,
 }
 
-/// Lets bytes through until it is shut. What writes a ZIP ends it when it goes, also if something is missing: nobody may take that for
-/// the whole.
+/// A writer that discards all output once `aborted` is set. `ZipWriter` writes the central
+/// directory when it is dropped, which would make a truncated archive look complete.
 struct Valve<W> {
     out: W,
     shut: Rc<Cell<bool>>,
@@ -58,23 +59,22 @@ impl<W: Write> Write for Valve<W> {
     }
 }
 
-/// The files, one after another. What is written goes into the one that began last.
+/// A streaming ZIP writer. Writes go to the most recently started file.
 pub struct ArchiveFiles<W: Write> {
     zip: ZipWriter<StreamWriter<Valve<W>>>,
     shut: Rc<Cell<bool>>,
     options: SimpleFileOptions,
-    /// What they are called.
     pub names: Names,
     open: Option<Open>,
-    /// Those that have ended.
+    /// The files that are complete.
     pub written: Vec<WrittenFile>,
 }
 
 impl<W: Write> ArchiveFiles<W> {
-    /// None yet; all of them of this time.
+    /// Creates an empty archive whose files all have the modification time `modified_at`.
     pub fn new(out: W, at: Timestamp) -> Self {
         let shut = Rc::new(Cell::new(false));
-        // Unpacked, it is for nobody else on that machine.
+        // Extracted files must not be readable by other users of the machine.
         let options = SimpleFileOptions::default()
             .compression_method(CompressionMethod::Deflated)
             .unix_permissions(0o600);
@@ -94,7 +94,7 @@ impl<W: Write> ArchiveFiles<W> {
         }
     }
 
-    /// The file at this path begins, which [`Names`] gave; the one before ends.
+    /// Finishes the current file and starts a new one. `path` must come from [`PathAllocator`].
     pub fn begin(&mut self, path: String, name: Option<String>) -> io::Result<()> {
         self.end();
         self.zip.start_file(path.as_str(), self.options)?;
@@ -107,7 +107,7 @@ impl<W: Write> ArchiveFiles<W> {
         Ok(())
     }
 
-    /// The last file ends.
+    /// Finishes the current file, if any, and records its manifest entry.
     pub fn end(&mut self) {
         if let Some(open) = self.open.take() {
             let hash = open.hash.finish();
@@ -120,13 +120,13 @@ impl<W: Write> ArchiveFiles<W> {
         }
     }
 
-    /// The archive ends.
+    /// Writes the central directory and returns the underlying writer.
     pub fn finish(mut self) -> io::Result<W> {
         self.end();
         Ok(self.zip.finish()?.into_inner().out)
     }
 
-    /// The archive is given up: nothing more of it is written.
+    /// Drops the archive without writing the central directory.
     pub fn abandon(self) {
         self.shut.set(true);
     }

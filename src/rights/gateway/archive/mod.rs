@@ -1,18 +1,16 @@
-//! What an access request is answered with: one archive that a person can open, and a program can read.
+//! Builds the export archive of an access request: a ZIP file with the data in human-readable and
+//! machine-readable form.
 //!
-//! - `names`: what its files are called
-//! - `files`: the ZIP, with a hash of each file
-//! - `pages`: what people look at
-//!
-//! | file | has |
+//! | Path | Contents |
 //! |---|---|
-//! | `index.html` | where to begin, and the data that is omitted |
-//! | `TARGET/TARGET.html` | what a target has of the person, as tables; several pages if it is much |
-//! | `TARGET/COLLECTION.json` | the same for programs, collection by collection |
-//! | `TARGET/files/…` | files, as they are |
-//! | `manifest.json` | length and SHA-256 of every other file, when it was exported, and from where |
+//! | `index.html` | Overview of the targets, and the data that is omitted |
+//! | `TARGET/TARGET.html` | The target's data as tables, split into several pages if large |
+//! | `TARGET/COLLECTION.json` | The same data as JSON, one file per collection |
+//! | `TARGET/files/…` | Exported files, unchanged |
+//! | `manifest.json` | Size and SHA-256 of every other file, and each target's export time |
 //!
-//! Owns the order of all that. Never: has more in memory than a piece, a record and the list of files; does I/O of its own.
+//! Memory use is limited to one chunk, one record and the list of files. The caller provides all
+//! I/O.
 
 mod files;
 mod names;
@@ -34,36 +32,33 @@ use domicile_shared::html::escaped;
 use files::{ArchiveFiles, WrittenFile};
 use pages::{HtmlTable, link};
 
-/// A page ends with the record by which it becomes longer: browsers are slow with large tables.
+/// A new HTML page starts once this many bytes of records are on the current one. Browsers render
+/// large tables slowly.
 const PAGE: u64 = 2 << 20;
 
-/// Where pieces come from. They are read twice, for people and for programs.
+/// A source of decrypted export chunks. Each chunk is read twice: once for the JSON files and once
+/// for the HTML pages.
 pub trait ArchivePieces {
-    /// The piece of this number of a part of the archive.
-    ///
-    /// # Errors
-    /// If it can't be had.
+    /// Returns chunk `number` of the archive part that `queue` identifies.
     fn piece(&mut self, lane: i32, number: i32) -> io::Result<Zeroizing<Vec<u8>>>;
 }
 
-/// What an archive is of.
+/// Describes the archive to build.
 #[derive(Clone, Debug)]
 pub struct Contents {
-    /// The request.
     pub request: Uuid,
-    /// When it came.
     pub received_at: Timestamp,
-    /// On which day that was where its law holds.
+    /// The date of receipt in the time zone of the governing law.
     pub received_on: Date,
-    /// When the last target was read.
+    /// When the last target was exported.
     pub ready_at: Timestamp,
-    /// What each target had.
+    /// One part per target.
     pub parts: Vec<ArchivePart>,
     /// The data that the archive does not contain.
     pub omitted: Vec<ExportOmission>,
 }
 
-/// What came of a target.
+/// A target's entry in the manifest and the index page.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Summary {
@@ -86,10 +81,8 @@ struct Manifest<'a> {
     files: &'a [WrittenFile],
 }
 
-/// Writes an archive.
-///
-/// # Errors
-/// If a piece can't be had or read, or nobody takes more.
+/// Writes the archive to `out`. Fails if a chunk is missing or malformed, or if `out` fails. The
+/// output is then not a valid ZIP file.
 pub fn write<W: Write>(
     out: W,
     contents: &Contents,
@@ -155,7 +148,7 @@ fn write_all<W: Write>(
     Ok(())
 }
 
-/// The frames of one part.
+/// Reads the frames of one archive part, fetching chunks on demand.
 struct Reader<'a> {
     pieces: &'a mut dyn ArchivePieces,
     part: &'a ArchivePart,
@@ -189,14 +182,14 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Each collection as a list in JSON, and files as they are.
+/// Writes each collection as a JSON array, and each exported file unchanged.
 fn for_programs<W: Write>(
     files: &mut ArchiveFiles<W>,
     folder: &str,
     part: &mut Reader<'_>,
     summary: &mut Summary,
 ) -> io::Result<()> {
-    // Whether a list is open, and has a record.
+    // `Some` while a JSON array is open, and `Some(true)` once it has a record.
     let mut list: Option<bool> = None;
     while let Some(frame) = part.next_frame()? {
         if list.is_some() && matches!(frame, Frame::Collection(_) | Frame::File(_)) {
@@ -232,7 +225,8 @@ fn for_programs<W: Write>(
     Ok(())
 }
 
-/// The same on pages, with links to the files. `paths`: where these are, in their order.
+/// Writes the records as HTML pages, with links to the exported files. `paths` holds the archive
+/// paths of those files, in frame order.
 fn for_people<W: Write>(
     files: &mut ArchiveFiles<W>,
     folder: &str,

@@ -1,28 +1,31 @@
-//! What files are called in an archive.
+//! Assigns safe, unique paths to the files of an export archive.
 //!
-//! Owns names that every system can write, and that no two files have, also where upper and lower case are one. What a target calls an
-//! object may be anything. Never: a name that leaves the folder it is unpacked in. Pure.
+//! Object names from a target are untrusted. The resulting paths are valid on all common file
+//! systems, are unique even on case-insensitive ones, and never escape the extraction directory.
 
 use std::collections::HashMap;
 
 use unicode_normalization::UnicodeNormalization as _;
 
-/// The longest name, in bytes: with its folder and where it is unpacked, Windows takes 260 characters.
+/// Maximum length of a file stem, in bytes. Windows limits the full path, including the extraction
+/// directory, to 260 characters.
 const LONGEST: usize = 120;
-/// The longest ending that counts as one.
+/// Maximum length of a file extension, in bytes, including the dot. A longer suffix is treated as
+/// part of the stem.
 const ENDING: usize = 12;
-/// Names of devices on Windows, whatever their ending.
+/// Device names that Windows reserves, regardless of the extension.
 const DEVICES: [&str; 6] = ["CON", "PRN", "AUX", "NUL", "CONIN$", "CONOUT$"];
 
-/// The names that are taken.
+/// Tracks the paths in use and disambiguates collisions with a numeric suffix.
 #[derive(Debug, Default)]
 pub struct Names {
-    /// As systems compare them that don't tell cases apart, with how many wanted each.
+    /// Maps each [`collision_key`] in use to its highest suffix so far.
     taken: HashMap<String, u32>,
 }
 
 impl Names {
-    /// A path in `folder` for what is called `wanted`, and ends as `ending` if that isn't empty.
+    /// Returns an unused path in `dir` for the name `requested`. A non-empty `extension` is
+    /// appended; otherwise the name keeps its own.
     pub fn path(&mut self, folder: &str, wanted: &str, ending: &str) -> String {
         let name = safe(wanted);
         let (stem, own) = match name.rsplit_once('.') {
@@ -33,7 +36,7 @@ impl Names {
         };
         let mut stem = shortened(stem);
         if own.is_empty() {
-            // Nothing may end in a space or a point on Windows.
+            // Windows does not allow a name to end in a space or a dot.
             stem = stem.trim_end_matches([' ', '.']);
         }
         let first = format!("{folder}{stem}{own}");
@@ -55,6 +58,7 @@ impl Names {
     }
 }
 
+/// Normalizes a path the way that case-insensitive file systems compare paths.
 fn compared(path: &str) -> String {
     path.nfc().collect::<String>().to_lowercase()
 }
@@ -65,13 +69,13 @@ fn shortened(stem: &str) -> &str {
     stem.get(..end.unwrap_or(0)).unwrap_or_default()
 }
 
-/// One name, without folders, that every system takes.
+/// Converts `name` to a single path component that is valid on all common file systems.
 fn safe(name: &str) -> String {
     let plain: String = name
         .chars()
         .map(|c| match c {
             '/' | '\\' | ':' | '*' | '?' | '"' | '<' | '>' | '|' => '_',
-            // These would hide a file's true ending.
+            // Bidirectional control characters could disguise the file's real extension.
             '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => '_',
             c if c.is_control() => '_',
             c => c,
@@ -133,7 +137,7 @@ mod tests {
         assert_eq!(path("X.JPG"), "a/X-2.JPG");
         assert_eq!(path("x-3.jpg"), "a/x-3.jpg");
         assert_eq!(path("x.jpg"), "a/x-4.jpg");
-        // Either form of an accent.
+        // The composed and decomposed forms of a character collide.
         assert_eq!(path("é"), "a/é");
         assert_eq!(path("e\u{301}"), "a/e\u{301}-2");
     }

@@ -1,7 +1,7 @@
-//! Pages for people: HTML that any browser shows, without a network.
+//! Renders exported records as self-contained HTML pages.
 //!
-//! Owns how records look. Never: lets anything that a target has be more than text. Values come from strangers, who may have written
-//! markup or a script; and a page forbids its browser to run or load anything.
+//! Values from a target are untrusted and may contain markup or scripts. They are always escaped,
+//! and each page's Content Security Policy also forbids scripts and external resources.
 
 use std::io::{self, Write};
 
@@ -9,7 +9,7 @@ use domicile_ledger::export_omissions::is_withheld_marker;
 use domicile_shared::html::escaped;
 use serde_json::{Map, Value};
 
-/// Before everything. Nothing may be loaded, and no script run.
+/// The start of every page, including its Content Security Policy.
 const HEAD: &str = r#"<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
@@ -24,14 +24,14 @@ td table, td ul { margin: 0 }
 </style>
 "#;
 
-/// A page begins.
+/// Writes the head and the title of a page.
 pub fn begin(out: &mut impl Write, title: &str) -> io::Result<()> {
     out.write_all(HEAD.as_bytes())?;
     let title = escaped(title);
     writeln!(out, "<title>{title}</title>\n<h1>{title}</h1>")
 }
 
-/// A link to a file of the archive.
+/// Returns a relative HTML link to a file in the archive.
 #[must_use]
 pub fn link(path: &str, text: &str) -> String {
     let mut url = String::with_capacity(path.len() + 16);
@@ -46,15 +46,16 @@ pub fn link(path: &str, text: &str) -> String {
     format!("<a href=\"./{url}\">{}</a>", escaped(text))
 }
 
-/// Records of a collection, as a table for as long as they have the same fields.
+/// Renders consecutive records with the same fields as one table.
 #[derive(Debug, Default)]
 pub struct HtmlTable {
-    /// What the columns are called; none: no table is begun.
+    /// The column names of the open table, or `None` if no table is open.
     columns: Option<Vec<String>>,
 }
 
 impl HtmlTable {
-    /// Another record.
+    /// Writes a record as a row. Starts a new table if the record's fields differ from the current
+    /// columns.
     pub fn record(&mut self, out: &mut impl Write, record: Value) -> io::Result<()> {
         let fields = match record {
             Value::Object(fields) => fields,
@@ -82,7 +83,7 @@ impl HtmlTable {
         writeln!(out, "</tr>")
     }
 
-    /// The table ends, if one is begun.
+    /// Closes the open table, if any.
     pub fn end(&mut self, out: &mut impl Write) -> io::Result<()> {
         match self.columns.take() {
             Some(_) => writeln!(out, "</table>"),
@@ -91,7 +92,7 @@ impl HtmlTable {
     }
 }
 
-/// A value, with what is in it. JSON was read with a bounded depth.
+/// Writes a value recursively. The JSON parser has already limited the nesting depth.
 fn cell(out: &mut impl Write, value: &Value) -> io::Result<()> {
     match value {
         Value::Null => Ok(()),

@@ -1,3 +1,5 @@
+//! Tests the archive layout, the manifest and the handling of truncated exports.
+
 use std::collections::BTreeMap;
 use std::io::Read as _;
 
@@ -7,7 +9,7 @@ use domicile_ledger::model::Evidence;
 use ring::digest::{SHA256, digest};
 use serde_json::json;
 
-/// Pieces in memory, cut small.
+/// In-memory chunks, keyed by queue.
 #[derive(Default)]
 struct Kept(BTreeMap<i32, Vec<Vec<u8>>>);
 
@@ -23,7 +25,7 @@ fn at(text: &str) -> Timestamp {
     text.parse().unwrap()
 }
 
-/// An archive of these targets, each with its frames.
+/// Builds the archive input for the given targets and their frames, split into small chunks.
 fn archive(targets: &[(&str, Vec<Frame>)]) -> (Contents, Kept) {
     let mut kept = Kept::default();
     let mut parts = Vec::new();
@@ -59,7 +61,7 @@ fn archive(targets: &[(&str, Vec<Frame>)]) -> (Contents, Kept) {
     (contents, kept)
 }
 
-/// Every file with what is in it, as the archive's own list has them.
+/// Extracts every file that the central directory lists.
 fn unpacked(archive: Vec<u8>) -> BTreeMap<String, Vec<u8>> {
     let mut zip = zip::ZipArchive::new(io::Cursor::new(archive)).unwrap();
     let mut files = BTreeMap::new();

@@ -1,8 +1,9 @@
-//! What the API server said of somebody, remembered for a while.
+//! Caches the authentication and authorization decisions of the Kubernetes API server.
 //!
-//! Owns how long an answer is used. Tokens are known by their SHA-256; the memory is bounded, and a flood of worthless
-//! tokens doesn't push out those in use (moka's admission is by frequency).
-//! Pure but for its lock and [`recall`]: the time is given. Never: keeps a token.
+//! Entries are keyed by a SHA-256 digest, so no token is stored. The cache is bounded, and a flood
+//! of invalid tokens does not evict the tokens in use, because moka admits entries by frequency.
+//! [`CacheEntry`] is a pure state machine that takes the time as an argument; [`get_or_review`]
+//! drives it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,31 +13,33 @@ use tokio::sync::Mutex;
 
 use super::Caller;
 
-/// For how long a yes is used: also how long a revoked token or role lives on.
+/// How long an allow decision is cached. This is also how long a revoked token or role remains
+/// effective.
 pub const YES: Duration = Duration::from_secs(10);
-/// From this age on a yes is asked for again while it is still used: whoever comes when it runs out would wait for the
-/// API server, and behind them everybody else with the same token.
+/// The age at which an allow decision that is in use is refreshed in the background. Without this,
+/// all requests with the same token would wait for the API server when the decision expires.
 pub const AHEAD: Duration = Duration::from_secs(5);
-/// For how long a no is. Short: somebody is waiting for a role just granted.
+/// How long a deny decision is cached. It is short so that a newly granted role takes effect
+/// quickly.
 pub const NO: Duration = Duration::from_secs(3);
-/// For how long a yes is used while the API server can't be asked.
+/// How long an allow decision remains usable while the API server is unavailable.
 pub const WITHOUT_SERVER: Duration = Duration::from_secs(300);
 
-/// For how long an answer is used.
+/// The lifetimes of cached decisions.
 #[derive(Clone, Copy, Debug)]
 pub struct Terms {
-    /// A yes.
+    /// Lifetime of an allow decision.
     pub yes: Duration,
-    /// From this age on it is asked for again while it is still used.
+    /// The age at which an allow decision that is in use is refreshed in the background.
     pub ahead: Duration,
-    /// A no.
+    /// Lifetime of a deny decision.
     pub no: Duration,
-    /// A yes while the API server can't be asked.
+    /// Lifetime of an allow decision while the API server is unavailable.
     pub without_server: Duration,
 }
 
 impl Default for Terms {
-    /// A gateway's.
+    /// Returns the lifetimes that the gateway uses.
     fn default() -> Self {
         Self {
             yes: YES,
@@ -47,51 +50,50 @@ impl Default for Terms {
     }
 }
 
-/// After a vain question, the next is asked this much later.
+/// Delay before a failed review is retried.
 pub const PAUSE: Duration = Duration::from_secs(2);
-/// A question that isn't answered by then never will be: longer than it may take.
+/// A background refresh that has not completed after this time is considered lost. Must exceed the
+/// review timeout.
 const LOST: Duration = Duration::from_secs(10);
-/// The most answers remembered.
 const ENTRIES: u64 = 10_000;
 
-/// What the API server says of somebody.
+/// The API server's decision about a caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Access<T = Caller> {
-    /// Somebody who may.
+    /// The caller is authenticated and authorized.
     May(T),
-    /// Somebody who may not.
+    /// The caller is authenticated but not authorized.
     MayNot(T),
-    /// Nobody.
+    /// The credentials were not accepted.
     Unknown,
 }
 
-/// What is remembered of somebody: at a gateway, of a token and a verb.
+/// The cached state for one key. In the gateway, the key is a token and a verb.
 #[derive(Debug)]
 pub struct Slot<T = Caller> {
     terms: Terms,
-    /// The answer, and when it was asked for.
+    /// The latest decision, and when its review started.
     known: Option<(Access<T>, Instant)>,
-    /// When the last question failed, if none was answered since.
+    /// When the last review failed, unless a review has succeeded since.
     failed: Option<Instant>,
-    /// Since when it is asked for while it is used.
+    /// When the running background refresh started.
     asking: Option<Instant>,
 }
 
-/// What to do.
+/// The result of a cache lookup.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Next<T = Caller> {
-    /// Use it.
+    /// Use the cached decision.
     Use(Access<T>),
-    /// Use it, and ask meanwhile.
+    /// Use the cached decision, and refresh it in the background.
     Renew(Access<T>),
-    /// Ask.
+    /// Wait for a new review.
     Ask,
-    /// Asking has just failed, and nothing is known that could be used.
+    /// A review has just failed, and no usable decision is cached.
     Fail,
 }
 
 impl<T: Clone> Slot<T> {
-    /// Nothing is known.
     #[must_use]
     pub fn new(terms: Terms) -> Self {
         Self {
@@ -102,7 +104,7 @@ impl<T: Clone> Slot<T> {
         }
     }
 
-    /// What to do now.
+    /// Looks up the entry at `now`. Returning `HitAndRefresh` marks a refresh as running.
     #[must_use]
     pub fn next(&mut self, now: Instant) -> Next<T> {
         let terms = self.terms;
@@ -111,8 +113,9 @@ impl<T: Clone> Slot<T> {
         if let Some((verdict, at)) = &self.known {
             let age = since(at);
             let may = matches!(verdict, Access::May(_));
-            // Whoever asked a moment ago found nobody: to let everybody wait while it is tried again would be an outage of
-            // ours. A failure of long ago says nothing of now.
+            // If a review failed recently, keep using the stale allow decision: making every
+            // request wait for a retry would turn an API server outage into a gateway outage. An
+            // older failure does not indicate a current outage.
             let alone =
                 self.failed.is_some_and(|at| since(&at) < terms.yes) && age < terms.without_server;
             let alone = may && alone;
@@ -128,9 +131,9 @@ impl<T: Clone> Slot<T> {
         if paused { Next::Fail } else { Next::Ask }
     }
 
-    /// The API server said so, when it was asked at this time.
+    /// Records the decision of a review that started at `started_at`.
     pub fn said(&mut self, verdict: Access<T>, asked: Instant) {
-        // Of two that asked at the same time, the later question's answer holds.
+        // Of two concurrent reviews, the one that started later wins.
         if self.outdated(asked) {
             return;
         }
@@ -140,7 +143,8 @@ impl<T: Clone> Slot<T> {
         };
     }
 
-    /// The API server said nothing, when it was asked at this time. What is left to do, which is never to ask at once.
+    /// Records the failure of a review that started at `started_at`, and repeats the lookup. Never
+    /// requests an immediate retry of the failed review.
     pub fn silent(&mut self, asked: Instant, now: Instant) -> Next<T> {
         if !self.outdated(asked) {
             self.asking = None;
@@ -154,11 +158,12 @@ impl<T: Clone> Slot<T> {
     }
 }
 
-/// What is known of somebody, or else what `ask` finds out; `None`: the API server says nothing. `ask` hears whether somebody waits
-/// for the answer: a yes in use is renewed while it is used. Its error says that it didn't ask.
+/// Returns the cached decision, or obtains one by calling `review`. Returns `None` if the API
+/// server is unavailable and no usable decision is cached.
 ///
-/// # Errors
-/// That of `ask`.
+/// The argument of `review` is true if the caller waits for the result, and false for a background
+/// refresh. `review` returns `Ok(None)` if the API server did not respond, and an error if it did
+/// not send the review. The error of a foreground review is propagated.
 pub async fn recall<T, E, F>(
     slot: Arc<Mutex<Slot<T>>>,
     ask: impl FnOnce(bool) -> F,
@@ -200,8 +205,8 @@ where
     })
 }
 
-/// All slots. A slot's lock is held while the API server is asked and nothing is known that could be used meanwhile, so
-/// that thousands of requests with the same token ask once.
+/// A bounded cache of access decisions. An entry's lock is held during a foreground review, so that
+/// concurrent requests with the same token cause a single review.
 pub struct Memory<T = Caller> {
     slots: moka::sync::Cache<[u8; 32], Arc<Mutex<Slot<T>>>>,
     terms: Terms,
@@ -214,7 +219,6 @@ impl<T> std::fmt::Debug for Memory<T> {
 }
 
 impl<T: Clone + Send + Sync + 'static> Memory<T> {
-    /// An empty one.
     #[must_use]
     pub fn new(terms: Terms) -> Self {
         let slots = moka::sync::Cache::builder()
@@ -224,12 +228,13 @@ impl<T: Clone + Send + Sync + 'static> Memory<T> {
         Self { slots, terms }
     }
 
-    /// The slot of whoever is known by these texts, such as a token and a verb.
+    /// Returns the entry for the key that consists of `key_parts`, such as a verb and a token.
+    /// Creates the entry if necessary.
     #[must_use]
     pub fn slot(&self, of: &[&str]) -> Arc<Mutex<Slot<T>>> {
         let mut hash = Sha256::new();
         for text in of {
-            // Each with its length, so that no two lists are the same bytes.
+            // Length prefixes ensure that different lists never hash the same bytes.
             hash.update((text.len() as u64).to_be_bytes());
             hash.update(text);
         }
@@ -267,10 +272,10 @@ mod tests {
         slot.said(may(), begin);
         assert_eq!(slot.next(at(4)), Next::Use(may()));
         assert_eq!(slot.next(at(5)), Next::Renew(may()));
-        assert_eq!(slot.next(at(6)), Next::Use(may()), "one asks");
+        assert_eq!(slot.next(at(6)), Next::Use(may()), "only one refresh runs at a time");
         slot.said(may(), at(5));
         assert_eq!(slot.next(at(9)), Next::Use(may()));
-        assert_eq!(slot.next(at(15)), Next::Ask, "nobody used it meanwhile");
+        assert_eq!(slot.next(at(15)), Next::Ask, "an unused decision expires");
         slot.said(may_not(), at(15));
         assert_eq!(slot.next(at(17)), Next::Use(may_not()));
         assert_eq!(slot.next(at(18)), Next::Ask);
@@ -285,7 +290,7 @@ mod tests {
         assert_eq!(slot.next(at(10)), Next::Ask);
         assert_eq!(slot.silent(at(10), at(13)), Next::Use(may()));
         assert_eq!(slot.next(at(14)), Next::Use(may()));
-        assert_eq!(slot.next(at(15)), Next::Renew(may()), "nobody waits for it");
+        assert_eq!(slot.next(at(15)), Next::Renew(may()), "the retry runs in the background");
         assert_eq!(slot.next(at(16)), Next::Use(may()));
         assert_eq!(slot.silent(at(15), at(18)), Next::Use(may()));
         assert_eq!(slot.silent(at(290), at(299)), Next::Use(may()));
@@ -319,13 +324,14 @@ mod tests {
         assert_eq!(
             slot.next(at(5)),
             Next::Ask,
-            "no pause: it was answered since"
+            "no backoff: a later review succeeded"
         );
     }
 
     proptest! {
-        /// Whatever happened: what is used is what was last asked for, no longer ago than the bound; beyond the shorter
-        /// one only if a question has just failed; and a no is never overridden by an earlier yes.
+        /// For any sequence of events, the cache serves only the latest decision, and only within
+        /// its TTL. The outage TTL applies only after a recent failure, and an earlier allow
+        /// decision never overrides a denial.
         #[test]
         fn nothing_older_than_the_bound_is_used(
             events in prop::collection::vec((0u64..60, 0u8..4, 0u64..5), 1..60),

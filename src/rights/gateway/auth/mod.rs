@@ -1,9 +1,11 @@
-//! Who asks, and whether they may.
+//! Authenticates and authorizes API callers.
 //!
-//! Two ways, and no third: a token that the Kubernetes API server vouches for ([`reviews`] asks [`questions`] and has [`memory`]
-//! remember the answers for seconds), or a client certificate of an authority and a name that were given on the command line.
-//! Never: open by default; writes a token, a hash of one or a user's name to a log (names of people are e-mail
-//! addresses in many clusters).
+//! There are exactly two methods: a bearer token that the Kubernetes API server verifies
+//! ([`token_auth`], using [`review_client`] and [`cache`]), or a client certificate whose CA and
+//! common name are configured on the command line. Access is denied by default.
+//!
+//! Tokens, token hashes and user names must never be logged. User names are email addresses in many
+//! clusters.
 
 pub mod memory;
 pub mod questions;
@@ -19,20 +21,21 @@ use axum::http::{HeaderMap, header};
 use super::problem::{Problem, ProblemKind};
 use reviews::Tokens;
 
-/// What is asked for, as Kubernetes' RBAC names it: on `rightsworkflows/requests`.
+/// An RBAC verb on the subresource `rightsworkflows/requests`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Verb {
-    /// File.
+    /// Submit requests.
     Create,
-    /// Read one.
+    /// Read a request.
     Get,
-    /// List and count.
+    /// List and count requests.
     List,
-    /// Withdraw, approve, extend.
+    /// Act on a request, for example withdraw, approve or extend it.
     Update,
-    /// Have a person's data. Apart from the others: who may look after requests need not see what they are about.
+    /// Download an export. This is a separate verb because users who manage requests do not need to
+    /// see the exported data.
     Fetch,
-    /// See what people did.
+    /// Download the audit log.
     Audit,
     /// See a data subject's identifiers at the desk. A caller with this verb is staff.
     Identify,
@@ -41,7 +44,7 @@ pub enum Verb {
 }
 
 impl Verb {
-    /// Its name.
+    /// Returns the verb as it is written in RBAC rules.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -57,7 +60,7 @@ impl Verb {
     }
 }
 
-/// Who asks: a user's name at the API server, or a certificate's.
+/// An authenticated caller: a Kubernetes user, or the holder of a client certificate.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Caller {
     /// The name in the audit log.
@@ -74,7 +77,7 @@ pub struct StaffPermissions {
 }
 
 impl Caller {
-    /// A service integration.
+    /// Creates a caller that is a service integration rather than staff.
     #[must_use]
     pub fn service(name: impl Into<Arc<str>>) -> Self {
         Self {
@@ -83,10 +86,8 @@ impl Caller {
         }
     }
 
-    /// Checks that the caller may approve and refuse requests.
-    ///
-    /// # Errors
-    /// 403 for staff without the verb `approve`.
+    /// Checks that the caller may approve and refuse requests. Returns 403 for staff without the
+    /// verb `approve`.
     pub fn authorize_decision(&self) -> Result<(), Problem> {
         match self.staff {
             Some(staff) if !staff.approve => Err(missing_staff_verb(
@@ -97,10 +98,8 @@ impl Caller {
         }
     }
 
-    /// Checks that the caller may record an export as delivered, which deletes it.
-    ///
-    /// # Errors
-    /// 403 for staff without the verb `fetch`.
+    /// Checks that the caller may record an export as delivered, which deletes it. Returns 403 for
+    /// staff without the verb `fetch`.
     pub fn authorize_delivery(&self) -> Result<(), Problem> {
         match self.staff {
             Some(staff) if !staff.fetch => Err(missing_staff_verb(
@@ -129,28 +128,28 @@ impl fmt::Debug for Caller {
     }
 }
 
-/// The other end of a connection.
+/// The client side of a connection.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// Its address; a load balancer's, if there is one.
+    /// The remote address. Behind a load balancer, this is the load balancer's address.
     pub address: IpAddr,
-    /// Its certificate, if it showed one and the authority given signed it.
+    /// The client certificate, if the client presented one that the configured CA signed.
     pub certificate: PeerCertificate,
 }
 
-/// What a connection's certificate says.
+/// The identity in a verified client certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerCertificate {
-    /// There is none.
+    /// The client presented no certificate.
     None,
-    /// One whose subject has exactly one common name.
+    /// The certificate's subject has exactly one common name.
     Named(Arc<str>),
-    /// One without, or with several.
+    /// The certificate has no usable common name, or more than one.
     Nameless,
 }
 
 impl PeerCertificate {
-    /// Reads a certificate that TLS has verified.
+    /// Extracts the common name from a certificate that the TLS handshake has verified.
     #[must_use]
     pub fn of(der: &[u8]) -> Self {
         let Ok((_, cert)) = x509_parser::parse_x509_certificate(der) else {
@@ -164,7 +163,7 @@ impl PeerCertificate {
     }
 }
 
-/// Who may do what.
+/// Authenticates callers by bearer token or client certificate, and authorizes them.
 #[derive(Debug)]
 pub struct Authentication {
     tokens: Tokens,
@@ -172,34 +171,37 @@ pub struct Authentication {
 }
 
 impl Authentication {
-    /// `allowed`: common names whose certificates may do everything.
+    /// Creates an authenticator. Client certificates with one of the `allowed_common_names` have
+    /// full access.
     #[must_use]
     pub fn new(tokens: Tokens, allowed: BTreeSet<String>) -> Self {
         Self { tokens, allowed }
     }
 
-    /// Forgets who hasn't asked for a while. To be called now and then.
+    /// Drops the rate limiter state of idle clients. Call this periodically.
     pub fn tidy(&self) {
         self.tokens.tidy();
     }
 
-    /// Who asks, if they may.
+    /// Authenticates the caller and checks that it is authorized for `verb`.
     ///
     /// # Errors
-    /// 401: nobody known; 403: known, and may not; 503: can't be found out now.
+    /// Returns 401 for missing or invalid credentials, 403 if the caller is not authorized, and 503
+    /// if the API server is unavailable.
     pub async fn caller(
         &self,
         headers: &HeaderMap,
         peer: &Peer,
         verb: Verb,
     ) -> Result<Caller, Problem> {
-        // A token says more precisely who asks than the connection it comes over, which may be a proxy's.
+        // A token takes precedence over the certificate, because the connection may belong to a
+        // proxy.
         if let Some(token) = bearer(headers)? {
             return self.tokens.caller(token, verb, peer.address).await;
         }
         match &peer.certificate {
             PeerCertificate::Named(name) if self.allowed.contains(&**name) => {
-                // Users of the API server begin with "user/": nobody is somebody else's namesake.
+                // Kubernetes users have the prefix "user/", so the two kinds of name never collide.
                 Ok(Caller::service(format!("certificate/{name}")))
             }
             PeerCertificate::None => Err(Problem::new(
@@ -216,10 +218,8 @@ impl Authentication {
     }
 }
 
-/// The token of a request.
-///
-/// # Errors
-/// If there is an `Authorization`, but not one of these.
+/// Returns the request's bearer token, or `None` if there is no `Authorization` header. Fails if
+/// the header is repeated or does not hold a bearer token.
 pub fn bearer(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
     let wrong = |what: &str| {
         Err(Problem::new(

@@ -1,6 +1,6 @@
-//! Questions to the API server: whose is this token (TokenReview), and may they (SubjectAccessReview).
+//! Sends TokenReview and SubjectAccessReview requests to the Kubernetes API server.
 //!
-//! Owns the two calls. Never: remembers an answer; says anything of a token.
+//! Results are not cached here. Errors are static strings, so that they cannot leak a token.
 
 use std::collections::BTreeMap;
 
@@ -13,18 +13,16 @@ use kube::api::{Api, PostParams};
 
 use domicile_api::GROUP;
 
-/// The workflow whose requests it is about.
+/// The workflow for which access is reviewed, and the token audiences that it accepts.
 #[derive(Clone, Debug)]
 pub struct Subject {
-    /// Its namespace.
     pub namespace: String,
-    /// Its name.
     pub workflow: String,
-    /// Audiences of which a token must have one.
+    /// A token must be issued for at least one of these audiences.
     pub audiences: Vec<String>,
 }
 
-/// Asks the API server.
+/// A client for the token and access reviews of one workflow.
 #[derive(Clone)]
 pub struct Questions {
     client: Client,
@@ -32,22 +30,18 @@ pub struct Questions {
 }
 
 impl Questions {
-    /// About a workflow.
     #[must_use]
     pub fn new(client: Client, subject: Subject) -> Self {
         Self { client, subject }
     }
 
-    /// The workflow.
     #[must_use]
     pub fn subject(&self) -> &Subject {
         &self.subject
     }
 
-    /// Whose a token is, with their name; `None`: nobody's who is known.
-    ///
-    /// # Errors
-    /// Why the API server can't say.
+    /// Returns the name and details of the token's user, or `None` if the token is not valid for an
+    /// accepted audience. Fails if the API server call fails.
     pub async fn whose(&self, token: &str) -> Result<Option<(String, UserInfo)>, &'static str> {
         let review = TokenReview {
             spec: TokenReviewSpec {
@@ -66,7 +60,8 @@ impl Questions {
         if status.authenticated != Some(true) {
             return Ok(None);
         }
-        // An authenticator that doesn't know audiences leaves them empty, and then vouches for the API server's own.
+        // An authenticator without audience support leaves the list empty. The token is then valid
+        // only for the API server's own audience.
         let ours = status
             .audiences
             .unwrap_or_default()
@@ -79,10 +74,8 @@ impl Questions {
         }))
     }
 
-    /// Whether somebody may do this with the workflow's requests.
-    ///
-    /// # Errors
-    /// Why the API server can't say.
+    /// Returns whether `user` may perform `verb` on the workflow's requests. Fails if the API
+    /// server call fails.
     pub async fn may(&self, user: UserInfo, verb: &str) -> Result<bool, &'static str> {
         let review = SubjectAccessReview {
             spec: SubjectAccessReviewSpec {
@@ -116,7 +109,8 @@ impl Questions {
     }
 }
 
-/// An error's kind. Its words may quote what was sent.
+/// Returns a static description of the error. The original message may quote the request, which
+/// contains the token.
 fn kind_of(e: &kube::Error) -> &'static str {
     match e {
         kube::Error::Api(s) if s.is_forbidden() => {

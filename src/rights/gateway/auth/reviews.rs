@@ -1,8 +1,9 @@
-//! Whether the bearer of a token may do something, by the API server's word.
+//! Authenticates and authorizes bearer tokens through the Kubernetes API server, with caching and
+//! rate limiting.
 //!
-//! Owns the bounds of asking. Never: lets a stranger make it ask without end; worthless tokens are bounded per
-//! address, and questions at a time in all. Or lets somebody wait for it who has just been known: a yes in use is renewed
-//! while it is used.
+//! An untrusted client cannot cause unbounded reviews: they are rate-limited per IP address, and
+//! their total concurrency is limited. Allow decisions that are in use are refreshed in the
+//! background, so active callers do not wait for the API server.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::num::NonZeroU32;
@@ -21,24 +22,25 @@ use crate::gateway::metrics::Metrics;
 use crate::gateway::problem::{Problem, ProblemKind};
 use domicile_api::GROUP;
 
-/// The timeout for all calls about one token and verb.
+/// Timeout for all API server calls that review one token and verb.
 const CALL: Duration = Duration::from_secs(3);
-/// Questions at a time, of those who wait for the answer, and again of those by which a yes is renewed: strangers can't
-/// keep these from being asked. More wait, within [`CALL`].
+/// Maximum number of concurrent reviews. Foreground reviews and background refreshes each have this
+/// limit, so a flood of invalid tokens cannot starve the refreshes. Further reviews queue within
+/// [`REVIEW_TIMEOUT`].
 const AT_A_TIME: usize = 16;
-/// Questions of one address: a second, and at once. A correct client needs one for each token and verb, and another when it
-/// has been quiet; those by which a yes is renewed don't count.
+/// Rate limit for foreground reviews per IP address. A well-behaved client needs one review per
+/// token and verb, and another after it has been idle. Background refreshes do not count.
 const PER_SECOND: NonZeroU32 = NonZeroU32::MIN.saturating_add(19);
 const AT_ONCE: NonZeroU32 = NonZeroU32::MIN.saturating_add(99);
 
-/// Asks the API server, and remembers.
+/// Authenticates and authorizes bearer tokens, and caches the decisions.
 pub struct Tokens {
     server: Arc<Server>,
     memory: Memory,
     asked: DefaultKeyedRateLimiter<IpAddr>,
 }
 
-/// Asks the API server.
+/// Runs reviews under the concurrency limits and the timeout.
 struct Server {
     questions: Questions,
     room: Semaphore,
@@ -56,7 +58,6 @@ impl std::fmt::Debug for Tokens {
 }
 
 impl Tokens {
-    /// For a workflow.
     #[must_use]
     pub fn new(client: Client, subject: Subject, metrics: Arc<Metrics>) -> Self {
         let quota = Quota::per_second(PER_SECOND).allow_burst(AT_ONCE);
@@ -72,15 +73,16 @@ impl Tokens {
         }
     }
 
-    /// Forgets addresses that haven't asked for a while. To be called now and then.
+    /// Drops the rate limiter state of idle IP addresses. Call this periodically.
     pub fn tidy(&self) {
         self.asked.retain_recent();
     }
 
-    /// Whose the token is, if they may.
+    /// Returns the token's user if that user is authorized for `verb`.
     ///
     /// # Errors
-    /// 401, 403, 503; 429 for an address with too many unknown tokens.
+    /// Returns 401 for an invalid token, 403 if the user is not authorized, 429 if `client_ip` sent
+    /// too many uncached tokens, and 503 if the API server is unavailable.
     pub async fn caller(&self, token: &str, verb: Verb, from: IpAddr) -> Result<Caller, Problem> {
         let slot = self.memory.slot(&[verb.name(), token]);
         let said = recall(slot, |waited_for| {
@@ -133,7 +135,8 @@ impl Tokens {
 }
 
 impl Server {
-    /// What the API server says now; none: it says nothing.
+    /// Reviews the token and records the result in the metrics. Returns `None` if the review fails
+    /// or times out.
     async fn ask(&self, token: &str, verb: Verb, room: &Semaphore) -> Option<Access> {
         let said = tokio::time::timeout(CALL, self.review(token, verb, room)).await;
         match said.unwrap_or(Err("timed out after 3s")) {
@@ -147,7 +150,7 @@ impl Server {
             }
             Err(why) => {
                 self.metrics.reviewed("failed");
-                // Nothing of the token is in it: the API server's words are left out.
+                // `reason` is a static string, so it cannot contain the token.
                 warn!(error = why, "failed to review a token with the API server");
                 None
             }
@@ -180,7 +183,8 @@ impl Server {
     }
 }
 
-/// Addresses that count as one: a host has a whole /64 of IPv6 to itself.
+/// Returns the rate limiting key for an address. IPv6 addresses are grouped by /64, because a
+/// single host can own a whole /64.
 fn neighbourhood(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() & !u128::from(u64::MAX)).into(),

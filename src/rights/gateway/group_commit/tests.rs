@@ -1,3 +1,5 @@
+//! Tests batching, retries and backpressure against a fake ledger.
+
 use super::*;
 use std::collections::BTreeMap;
 use std::sync::Mutex as StdMutex;
@@ -32,28 +34,27 @@ fn sealed(n: u128) -> SealedFiling {
     }
 }
 
-/// What a ledger does with one transaction.
+/// How the fake ledger handles one transaction.
 #[derive(Clone, Copy, Debug)]
 enum Does {
-    /// It commits, and says so.
+    /// Commits and responds.
     Commits,
-    /// It commits, and nobody hears of it.
+    /// Commits, but the response is lost.
     CommitsUnheard,
-    /// It isn't there.
+    /// Fails without committing.
     Away,
-    /// Its disk is full.
     Full,
-    /// It commits, after two seconds.
+    /// Commits after two seconds.
     Hangs,
 }
 
-/// A ledger that does what it is told, and then commits.
+/// A ledger that follows `script`, last entry first, and commits once the script is empty.
 #[derive(Default)]
 struct Fake {
     rows: StdMutex<BTreeMap<Uuid, usize>>,
     sizes: StdMutex<Vec<usize>>,
     next: StdMutex<Vec<Does>>,
-    /// Filings that it refuses.
+    /// The ledger rejects every transaction that contains this ID.
     poison: Option<Uuid>,
 }
 
@@ -135,7 +136,8 @@ async fn what_comes_during_a_commit_goes_in_the_next() {
         }
     });
     let took = futures::future::join_all(all).await;
-    // The rest of the one that is under way, and its own; a few milliseconds of the clock's grain.
+    // The latency covers the rest of the running commit and the submission's own commit, plus timer
+    // granularity.
     assert!(
         took.iter().all(|t| *t <= Duration::from_millis(14)),
         "{took:?}"
@@ -163,7 +165,7 @@ async fn one_that_hangs_holds_up_nobody_for_long() {
 #[tokio::test(start_paused = true)]
 async fn a_commit_that_nobody_heard_of_is_found_again() {
     let fake = Fake::default();
-    // From the end.
+    // The script runs last entry first.
     *fake.next.lock().unwrap() = vec![Does::Commits, Does::Away, Does::CommitsUnheard];
     let (fake, group_commit, _tasks) = start(fake, 10);
     let filed = group_commit.file(sealed(7), until()).await;
@@ -237,7 +239,7 @@ async fn without_room_nothing_is_taken() {
     assert!(fake.rows.lock().unwrap().is_empty());
 }
 
-/// Whatever the ledger does: who is told that it is in the ledger finds it there, once.
+/// Whatever the ledger does, an acknowledged submission is stored exactly once.
 #[tokio::test(start_paused = true)]
 async fn nobody_is_told_what_is_not_so() {
     use rand::SeedableRng as _;

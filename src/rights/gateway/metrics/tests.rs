@@ -1,3 +1,5 @@
+//! Tests the gateway's metric output and its documentation.
+
 use super::*;
 use serde_json::{Value, json};
 
@@ -37,7 +39,7 @@ fn what_is_shown() {
     }
     drop(up);
     assert!(metrics.text().contains("rights_requests_in_flight 0"));
-    // Nobody is told of a target for which nothing waits any more.
+    // A target's series is removed once the target has no steps.
     metrics.backlog(&tally(&json!([])));
     assert!(!metrics.text().contains("oldcache"));
 }

@@ -1,9 +1,11 @@
+//! Tests the error messages for bodies that are not valid JSON.
+
 use super::super::strict_json::parse;
 use proptest::prelude::*;
 
-/// What is said of a body, which must be refused.
+/// Returns the error message for a body that must be rejected.
 fn said(body: impl AsRef<[u8]>) -> String {
-    parse(body.as_ref()).expect_err("it is refused").detail
+    parse(body.as_ref()).expect_err("the body must be rejected").detail
 }
 
 const WHOLE: &str = r#"{"kind":"deletion","identifiers":{"customerId":"Zoë-4711"}}"#;
@@ -72,7 +74,8 @@ fn what_people_and_programs_write_is_refused_with_its_cause() {
         ("{\"a\":007}", "an invalid number", "line 1, column 6"),
         ("{\"a\":+49170}", "an invalid number", "line 1, column 6"),
         ("{\"a\":1_000}", "an invalid number", "line 1, column 6"),
-        // What PowerShell and cmd leave of '{"kind":"deletion"}'.
+        // The result of passing '{"kind":"deletion"}' through PowerShell or cmd, which strip the
+        // quotes.
         (
             "{kind:deletion,identifiers:{customerId:1}}",
             "unquoted key or string",
@@ -139,7 +142,8 @@ fn the_first_fault_is_the_one_that_is_named() {
 }
 
 proptest! {
-    /// Whatever it is: no panic, and none of it in the words. What is JSON is read.
+    /// Parsing never panics, error messages never quote the input, and valid JSON is parsed
+    /// correctly.
     #[test]
     fn any_text_is_read_or_has_a_cause(secret in "[qxz]{8,12}", mix in "[\\{\\}\\[\\]\",:' \\\\n0-9a-c“#/\u{a0}-]{0,40}", cut in 0usize..50) {
         let body = format!("{mix}{secret}{mix}");

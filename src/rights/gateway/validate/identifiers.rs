@@ -1,7 +1,8 @@
-//! Who a request is about, as people and programs say it: texts, numbers, lists of both.
+//! Validates the identifiers of a submission, which may be strings, integers or lists of both.
 //!
-//! Owns the one form that all of these come down to, so that a repetition is known as one however it is written. Never: changes
-//! a value. What is the same in a table, and what isn't, its rule says.
+//! All forms are reduced to sorted sets of strings, so that a repeated submission is recognized
+//! however it is written. The values themselves are never changed: each target's rules define which
+//! values match.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,13 +18,9 @@ use domicile_ledger::model::{Identifiers, Kind};
 use domicile_ledger::spelling::trim;
 use domicile_ledger::workflow_file::Workflow;
 
-/// The longest value, in bytes.
 pub const VALUE_MAX: usize = 512;
-/// The most identifiers of a request.
 pub const IDENTIFIERS_MAX: usize = 16;
-/// The most values of one identifier.
 pub const EACH_MAX: usize = 8;
-/// The most values of a request.
 pub const VALUES_MAX: usize = 32;
 
 /// The value of an identifier, or a list of 1 to 8 values if the data subject has several, such as two email addresses. All values must
@@ -49,8 +46,8 @@ pub enum OneValue {
     Number(i64),
 }
 
-/// Takes the identifiers out of a request; or says what is wrong with them. Those that targets need must be there, unless no target is
-/// involved or the request is submitted as incomplete.
+/// Takes the `identifiers` field from a request and validates it. The identifiers that the targets
+/// require must be present, unless the request is executed manually or is submitted as incomplete.
 pub fn identifiers(
     fields: &mut Fields,
     workflow: &Workflow,
@@ -122,7 +119,7 @@ pub fn identifiers(
     (faults.len() == before).then_some(identifiers)
 }
 
-/// The values of one identifier: in one order, none twice.
+/// Parses the values of one identifier into a sorted set without duplicates.
 fn values(given: Value, at: &str, faults: &mut Vec<Fault>) -> BTreeSet<String> {
     let Value::Array(given) = given else {
         return text(given, at.to_owned(), faults).into_iter().collect();
@@ -146,7 +143,7 @@ fn values(given: Value, at: &str, faults: &mut Vec<Fault>) -> BTreeSet<String> {
     values
 }
 
-/// A value as a text, if it can be one.
+/// Converts one identifier value to a string, or records a fault.
 fn text(value: Value, at: String, faults: &mut Vec<Fault>) -> Option<String> {
     let (kind, why) = match value {
         Value::String(text) => match unusable(&text) {
@@ -175,7 +172,7 @@ fn text(value: Value, at: String, faults: &mut Vec<Fault>) -> Option<String> {
     None
 }
 
-/// Why a text can't be an identifier's value.
+/// Returns an error message if `value` is not a valid identifier value.
 fn unusable(value: &str) -> Option<String> {
     if trim(value).is_empty() {
         return Some(
@@ -189,12 +186,14 @@ fn unusable(value: &str) -> Option<String> {
             "an identifier value must be 1 to {VALUE_MAX} bytes long in UTF-8, but this one has {len} bytes"
         ));
     }
-    // NUL can't be stored, and no person is known by a line feed: it comes from a form gone wrong.
+    // PostgreSQL cannot store NUL. Other control characters are never part of a real identifier,
+    // and indicate a broken form.
     value.chars().any(char::is_control).then(|| {
         "an identifier value must not contain control characters, such as line breaks".to_owned()
     })
 }
 
+/// Records a fault for each target that requires an identifier that was not supplied.
 fn lacking(
     workflow: &Workflow,
     given: &BTreeMap<String, BTreeSet<String>>,
@@ -218,7 +217,8 @@ fn lacking(
     }
 }
 
-/// What a worker would refuse, since a rule would have to be asked for too many combinations of values.
+/// Records a fault for each target in which a rule would need more combinations of values than a
+/// worker accepts.
 fn too_many(workflow: &Workflow, person: &Identifiers, at: &str, faults: &mut Vec<Fault>) {
     for target in &workflow.targets {
         let refused = target

@@ -1,3 +1,5 @@
+//! Tests the validation of submissions.
+
 use super::identifiers::{EACH_MAX, VALUE_MAX};
 use super::*;
 use domicile_ledger::model::Identifiers;
@@ -96,7 +98,7 @@ fn the_bounds_of_time() {
     };
     let days = 86_400;
     assert!(at(0).is_ok() && at(90 * days).is_ok());
-    // By a clock that is ahead: no deadline counts from a day that has yet to begin.
+    // A client clock that is ahead must not move the deadline to a later day.
     assert_eq!(at(-60).unwrap(), now());
     assert!(at(-61).is_err() && at(90 * days + 1).is_err());
 }
@@ -176,7 +178,7 @@ fn a_request_has_no_more_values_than_one_person() {
     );
 }
 
-/// A worker looks for a hundred combinations, and would refuse more for ever.
+/// A worker searches at most 100 combinations, so a request with more would fail forever.
 #[test]
 fn a_request_has_no_more_combinations_than_a_worker_looks_for() {
     let mut workflow = workflow();
@@ -222,7 +224,7 @@ fn who_comes_on_a_list_is_reviewed_as_lists_are() {
     assert!(!looked_at("registry", Sent::Alone));
 }
 
-/// JSON of any kind, with the names that mean something now and then.
+/// Generates arbitrary JSON that sometimes uses valid field names.
 fn anything() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),
@@ -256,7 +258,8 @@ fn anything() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
-    /// Whatever is sent: either all is well, and the filing can be carried out, or it is said what is wrong.
+    /// Any body either yields a submission that the targets can execute, or is rejected with at
+    /// least one fault.
     #[test]
     fn a_filing_can_be_carried_out_or_is_refused(body in anything()) {
         match of(body) {
@@ -273,7 +276,7 @@ proptest! {
         }
     }
 
-    /// A value is taken as it is or refused; and no fault repeats it.
+    /// A value is either kept unchanged or rejected, and no fault quotes it.
     #[test]
     fn values_are_kept_as_they_are(value in "\\PC{1,600}", other in "[qx]{12}") {
         let body = json!({"kind": "deletion", "identifiers": {"customerId": value, "email": other}});

@@ -1,4 +1,4 @@
-//! A batch against a connector that does what it is told to.
+//! Tests batch execution against a fake connector with injectable faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -12,33 +12,30 @@ use crate::worker::metrics::Metrics;
 use domicile_connectors::{ExportWriter, Residue};
 use domicile_ledger::workflow_file::{System, Target};
 
-/// A system of people, and everything that can be wrong with it.
+/// An in-memory target with injectable faults.
 #[derive(Default)]
 struct Fake {
     there: Mutex<BTreeSet<String>>,
-    /// Comes back so many times after it was erased.
+    /// How many times each subject's data reappears after an erasure.
     refilled: Mutex<BTreeMap<String, u32>>,
-    /// Makes every call fail that it is in.
+    /// Subjects that fail every call that includes them.
     poison: BTreeSet<String>,
-    /// Fails by itself, beside others that don't.
+    /// Subjects that fail individually, without affecting the rest of the call.
     locked: BTreeSet<String>,
-    /// Lacks an identifier.
+    /// Subjects that lack a required identifier.
     nameless: BTreeSet<String>,
-    /// Says nothing ever again.
     hangs: bool,
-    /// Nor when it is read back.
     hangs_later: bool,
-    /// Fails from the second erasure on.
     tires: bool,
-    /// Erases, and its answer is lost.
+    /// The erasure succeeds, but its response is lost.
     unheard: bool,
-    /// Says that it erased, and didn't.
+    /// The erasure reports success without deleting anything.
     lies: bool,
-    /// Answers for one less than it was asked about.
+    /// The erasure returns one result too few.
     short: bool,
-    /// Can't be read back, for want of a privilege.
+    /// Probes fail for lack of a privilege.
     unread: bool,
-    /// Was started again since those who settle were erased.
+    /// The server restarted after the settling subjects were erased.
     restarted: bool,
     erased: Mutex<Vec<Vec<String>>>,
     probed: Mutex<Vec<Vec<String>>>,
@@ -152,7 +149,7 @@ impl Connector for Fake {
         _: Subject<'a>,
         _: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, Failure>> {
-        unreachable!("nobody asks for a copy")
+        unreachable!("these tests never export")
     }
 
     fn residue(&self) -> Option<Residue> {
@@ -214,7 +211,7 @@ fn gone(seen: &ProbeResult) -> bool {
     matches!(seen, ProbeResult::Gone { .. })
 }
 
-/// Why each is said to have failed by itself.
+/// Returns the reason of each step that failed individually.
 fn failed(run: &Run) -> Vec<Option<Reason>> {
     let reason = |seen: &ProbeResult| match seen {
         ProbeResult::Failed(why) => Some(why.reason),
@@ -279,7 +276,7 @@ async fn who_settles_is_read_only_and_erased_again_only_if_there() {
     assert_eq!(*fake.erased.lock().unwrap(), [["b".to_owned()]]);
 }
 
-/// The next erasure finds nothing any more: what this one said is all that tells what there was.
+/// The next erasure finds nothing, so this evidence is the only record of what was erased.
 #[tokio::test]
 async fn what_was_erased_and_could_not_be_read_back_is_remembered() {
     let mut fake = Fake::of(&["a", "b"]);
@@ -294,7 +291,8 @@ async fn what_was_erased_and_could_not_be_read_back_is_remembered() {
     assert_eq!(run_of.outcome.unproven, [vec![], vec![]]);
 }
 
-/// To be asked for a proof of what another server process was told, it would say the same for ever.
+/// A restarted server cannot verify an erasure from before the restart, so repeating only the probe
+/// would fail forever.
 #[tokio::test]
 async fn who_settles_is_erased_again_from_a_server_that_was_started_again() {
     let mut fake = Fake::of(&["b"]);
@@ -328,7 +326,7 @@ async fn a_poison_holds_up_nobody() {
     let run = run(&fake, &people).await;
     for (name, seen) in names.iter().zip(&run.outcome.seen) {
         match name.as_str() {
-            // In the connector's words.
+            // The result carries the connector's own error message.
             "17" => assert_eq!(
                 *seen,
                 ProbeResult::Failed(Failure::new(Reason::Timeout, "too much"))
@@ -344,7 +342,8 @@ async fn a_poison_holds_up_nobody() {
     assert!(run.outcome.any_failed);
 }
 
-/// A locked table, of which a connector says that every row is: it is the target, and nobody's count goes up for ever.
+/// A connector reports a locked table as a failure of every subject. That must count as a target
+/// failure, so that the steps' failure counts do not grow forever.
 #[tokio::test]
 async fn where_each_fails_by_itself_the_target_does() {
     let mut fake = Fake::of(&["a", "b", "c"]);
@@ -362,7 +361,7 @@ async fn where_each_fails_by_itself_the_target_does() {
         assert_eq!(
             failed(&run)[2],
             Some(Reason::Identifier),
-            "the request's own"
+            "a missing identifier is the request's fault"
         );
     }
 }
@@ -411,10 +410,11 @@ async fn nothing_is_called_under_a_lease_that_is_over() {
     assert_eq!(run.outcome.finding, None);
     assert!(fake.erased.lock().unwrap().is_empty());
     assert_eq!(run.outcome.seen, [ProbeResult::Untouched]);
-    assert_eq!(run.outcome.unproven, [vec![]], "nobody was asked");
+    assert_eq!(run.outcome.unproven, [vec![]], "no erasure was started");
 }
 
-/// The next erasure finds nothing, and would say that there never was anything.
+/// Without the placeholder, the next erasure would find nothing and report that there never was any
+/// data.
 #[tokio::test]
 async fn an_answer_that_was_lost_is_remembered_and_a_refusal_isnt_one() {
     let mut fake = Fake::of(&["a", "b"]);
@@ -464,7 +464,8 @@ async fn what_an_erasure_said_outlives_whatever_ends_the_batch() {
     assert!(run.outcome.lost);
     assert_eq!(run.outcome.unproven, [[Evidence::default()]]);
 
-    // One comes back, and to erase them again fails: the other was there all the same.
+    // The data of "b" reappears, and its second erasure fails. The evidence for "a" must be kept
+    // too.
     let mut fake = Fake::of(&["a", "b"]);
     fake.refilled.lock().unwrap().insert("b".to_owned(), 1);
     fake.tires = true;
