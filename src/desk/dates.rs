@@ -1,7 +1,7 @@
-//! Dates as people read them.
+//! Formats deadlines and timestamps for display.
 //!
-//! Owns in whose time a legal date is said: that of the law by which a request is due, whose last day ends there. Never: reads a clock,
-//! or computes a deadline.
+//! A deadline is shown in the time zone of the law that governs the request, because its last day
+//! ends there. This module neither reads the clock nor defines deadline rules.
 
 use domicile_api::rights_workflow::Regime;
 use domicile_rules::deadlines::{Clocks, Kind, Rules, clocks, received_on, rules};
@@ -11,19 +11,17 @@ use jiff::{Timestamp, ToSpan as _, Unit};
 use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
 
-/// How near a date is.
+/// How close a deadline is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Nearness {
-    /// It has passed.
     Late,
-    /// A week is left, or less.
+    /// At most seven days remain.
     Soon,
-    /// More.
+    /// More than seven days remain.
     Far,
 }
 
 impl Nearness {
-    /// In the page's style.
     #[must_use]
     pub fn class(self) -> &'static str {
         match self {
@@ -34,39 +32,36 @@ impl Nearness {
     }
 }
 
-/// A legal date.
+/// A deadline, formatted for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Due {
-    /// The last day, such as `14 Jan 2027`; or, where no law's day ends then, the moment.
+    /// The last day, such as `14 Jan 2027`. Includes the time if the deadline is not the end of a
+    /// day under the governing law.
     pub day: String,
-    /// Where that day is meant, such as `California`.
+    /// The jurisdiction in whose time zone the day ends, such as `California`.
     pub place: Option<&'static str>,
-    /// How long that is, in words.
+    /// The remaining time, such as `22 days left`.
     pub left: String,
-    /// The same as a class.
     pub nearness: Nearness,
-    /// The very end of it.
+    /// The exact deadline.
     pub at: Timestamp,
 }
 
-/// What a date depends on.
+/// The properties of a request that determine its deadlines.
 #[derive(Clone, Copy, Debug)]
 pub struct Claim<'a> {
-    /// What was asked for.
     pub kind: Kind,
-    /// Under which laws.
+    /// The IDs of the applicable laws.
     pub regimes: &'a [String],
-    /// When it was received.
     pub received: Timestamp,
-    /// Whether the deadline was extended.
     pub extended: bool,
 }
 
 impl Claim<'_> {
-    /// The request's laws that this release knows.
+    /// Returns the request's laws that this release knows.
     fn known_regimes(&self) -> Vec<Regime> {
         let known = self.regimes.iter().filter_map(|id| {
-            // Of a newer release's laws nothing is known here.
+            // Skip laws that a newer release added.
             Regime::deserialize(StrDeserializer::<Error>::new(id)).ok()
         });
         known.collect()
@@ -76,18 +71,21 @@ impl Claim<'_> {
         clocks(&self.known_regimes(), self.kind, self.received).ok()
     }
 
-    /// The law by which a request is due then.
+    /// Returns the law that sets `deadline`, or `None` if `deadline` is not the end of a day under
+    /// that law.
     fn law(&self, deadline: Timestamp) -> Option<&'static Rules> {
         let clocks = self.clocks()?;
         let governing = match clocks.extension {
             Some(extension) if self.extended => extension.governing,
             _ => clocks.governing,
         };
-        // It may have been filed by the rules of another release, under which another law's day ended first.
+        // The request may have been submitted under another release, whose rules chose a different
+        // governing law.
         Some(rules(governing)).filter(|law| ends_a_day(deadline, law.zones.ends_in))
     }
 
-    /// The day of a moment where the law holds by which the request is due then.
+    /// Returns the date of `at` in the time zone of the law that sets `deadline`, or in UTC if that
+    /// law is unknown.
     #[must_use]
     pub fn day_of(&self, at: Timestamp, deadline: Timestamp) -> Date {
         let law = self.law(deadline);
@@ -95,7 +93,8 @@ impl Claim<'_> {
         day_in(at, &zone.unwrap_or(TimeZone::UTC))
     }
 
-    /// The day on which the request was received, as its law counts it: the one that somebody wrote down, if it was filed by day.
+    /// Returns the date of receipt under the request's law. If only a date was entered, this is
+    /// that date.
     #[must_use]
     pub fn received_on(&self) -> Date {
         received_on(self.regimes, self.kind, self.received)
@@ -108,13 +107,13 @@ impl Claim<'_> {
         laws.any(|law| ends_a_day(self.received, law.zones.received_in))
     }
 
-    /// The date as people read it.
     #[must_use]
     pub fn due(&self, deadline: Timestamp, now: Timestamp) -> Due {
         Due::new(self.law(deadline), deadline, now)
     }
 
-    /// The acknowledgment deadline, which another law can set than the response deadline.
+    /// Formats the acknowledgment deadline. Its governing law can differ from that of the response
+    /// deadline.
     #[must_use]
     pub fn acknowledgment_due(&self, deadline: Timestamp, now: Timestamp) -> Due {
         let law = self
@@ -134,7 +133,7 @@ impl Due {
         let days = today.until((Unit::Day, last)).map_or(0, |s| s.get_days());
         let late = now > deadline;
         let left = match days {
-            // By some hours, on the same day.
+            // Overdue by a few hours, on the same day.
             0 if late => "Overdue since today".to_owned(),
             -1 => "1 day overdue".to_owned(),
             ..=-2 => format!("{} days overdue", -days),
@@ -175,23 +174,23 @@ fn day_in(at: Timestamp, zone: &TimeZone) -> Date {
     zone.to_datetime(at).date()
 }
 
-/// Where a law holds, as it stands after "in".
+/// Returns the jurisdiction's name in the form that follows "in".
 fn place(law: &Rules) -> &'static str {
     match law.regime {
         Regime::EuGdpr => "the EU",
         Regime::UkGdpr => "the UK",
-        // Without what else the law is about.
+        // Drop the qualifier in parentheses.
         _ => law.place.split(" (").next().unwrap_or(law.place),
     }
 }
 
-/// A calendar day with its year, such as `2 Dec 2026`. All pages use this format.
+/// Formats a date such as `2 Dec 2026`. All pages use this format.
 #[must_use]
 pub fn full_day(day: Date) -> String {
     day.strftime("%-d %b %Y").to_string()
 }
 
-/// A moment, for whoever has no script that says it in their own time.
+/// Formats a timestamp in UTC. If JavaScript is enabled, the browser converts it to local time.
 #[must_use]
 pub fn moment(at: Timestamp) -> String {
     at.strftime("%-d %b %Y, %H:%M UTC").to_string()
@@ -223,7 +222,7 @@ mod tests {
         let far = due("2026-12-01T12:00:00Z");
         assert_eq!((&*far.day, far.place), ("23 Dec 2026", Some("California")));
         assert_eq!((&*far.left, far.nearness), ("22 days left", Nearness::Far));
-        // It is the 23rd in London already, and the 22nd where the day ends.
+        // It is already the 23rd in London, but still the 22nd in California.
         assert_eq!(due("2026-12-23T05:00:00Z").left, "Due tomorrow");
         assert_eq!(due("2026-12-23T20:00:00Z").left, "Due today");
         assert_eq!(due("2026-12-24T07:59:59Z").nearness, Nearness::Soon);

@@ -1,6 +1,6 @@
-//! What people did with a request, in words.
+//! Describes audit log events for display.
 //!
-//! Owns the sentences for entries of the record. Never: leaves one out that this version doesn't know.
+//! Events that this release does not recognize are still shown.
 
 use domicile_ledger::acts::Deed;
 use jiff::Timestamp;
@@ -10,7 +10,7 @@ use crate::dates::moment;
 use crate::pages::short;
 use crate::words;
 
-/// By which name the record has somebody who is signed in.
+/// Returns the name under which the audit log records a signed-in user.
 #[must_use]
 pub fn recorded(user: &str) -> String {
     format!("{USER}{user}")
@@ -21,14 +21,16 @@ const USER: &str = "user/";
 /// Stands for the user in entries that earlier releases wrote without one.
 pub const UNKNOWN_USER: &str = "An unknown user";
 
-/// Somebody as colleagues know them: without what tells a user from a certificate, and users of the desk from others.
+/// Strips the prefixes that distinguish users from certificates (`user/`) and desk users from other
+/// users (`desk:`).
 #[must_use]
 pub fn name(by: &str) -> &str {
     let by = by.strip_prefix(USER).unwrap_or(by);
     by.strip_prefix("desk:").unwrap_or(by)
 }
 
-/// Whether this user submitted the request and therefore cannot approve it.
+/// Returns whether `user` submitted the request and therefore cannot approve it. Ignores
+/// submissions that allow self-approval.
 #[must_use]
 pub fn filed_by(user: &str, deeds: &[Deed]) -> bool {
     let own = recorded(user);
@@ -37,7 +39,7 @@ pub fn filed_by(user: &str, deeds: &[Deed]) -> bool {
     deeds.iter().any(|deed| is_it(deed) && !self_approval(deed))
 }
 
-/// Who it was: `You`, for who reads it.
+/// Returns the actor's display name, or `You` if the actor is `viewer`.
 #[must_use]
 pub fn who(deed: &Deed, reader: &str) -> String {
     match &deed.by {
@@ -47,7 +49,7 @@ pub fn who(deed: &Deed, reader: &str) -> String {
     }
 }
 
-/// What they did.
+/// Describes the action as a phrase that follows the actor's name.
 #[must_use]
 pub fn what(deed: &Deed) -> String {
     let detail = |name: &str| deed.details.get(name).and_then(Value::as_str);
@@ -92,7 +94,7 @@ pub fn details(deed: &Deed) -> Vec<(String, String)> {
     }
 }
 
-/// Returns `None` for a detail that [`what`] already states.
+/// Returns `None` for a detail that [`describe_action`] already states.
 fn describe_detail(action: &str, key: &str, value: &Value) -> Option<(String, String)> {
     let text = value
         .as_str()
@@ -134,7 +136,6 @@ fn references(ids: &Value) -> String {
     }
 }
 
-/// Why a request was refused.
 #[must_use]
 pub fn reason(word: &str) -> &str {
     match word {
@@ -145,7 +146,7 @@ pub fn reason(word: &str) -> &str {
     }
 }
 
-/// How long ago that was; or when, if it is longer.
+/// Formats `at` relative to `now` if it is less than an hour ago, and as a timestamp otherwise.
 #[must_use]
 pub fn ago(at: Timestamp, now: Timestamp) -> String {
     match now.duration_since(at).as_mins() {
@@ -173,7 +174,7 @@ mod tests {
         assert_eq!(who(&deed, "desk:ben@example.com"), "You");
         assert_eq!(what(&deed), "denied the request");
         assert_eq!(ago(deed.at, now), "2 minutes ago");
-        assert_eq!(ago(now, deed.at), "just now", "clocks differ");
+        assert_eq!(ago(now, deed.at), "just now", "clock skew");
         let newer = Deed {
             act: "hold".to_owned(),
             ..deed

@@ -1,14 +1,14 @@
-//! What a proof says, for people.
+//! Summarizes the evidence of a step for display.
 //!
-//! Owns which numbers of it come first: what was there, and when somebody looked again. Never: leaves anything out; the page shows the
-//! whole of it as well, with the same labels as the CLI.
+//! The summary gives the amount of data found and the time of the last read. The page also shows
+//! every field of the evidence, with the same labels as the CLI.
 
 use domicile_ledger::evidence_labels::{has_fields, inline, label, sorted, unix_time};
 use domicile_ledger::model::Evidence;
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
-/// What connectors count, and what one of these is called.
+/// The counters that connectors report: the JSON key, the singular noun and the plural noun.
 const COUNTED: [(&str, &str, &str); 8] = [
     ("rows", "row", "rows"),
     ("keys", "key", "keys"),
@@ -24,23 +24,21 @@ const COUNTED: [(&str, &str, &str); 8] = [
     ),
 ];
 
-/// A proof in short.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
-    /// What there was, such as `2 rows in customer, 5 in orders`.
+    /// The data that was found, such as `2 rows in customer, 5 in orders`.
     pub what: Option<String>,
-    /// When somebody looked, after it was gone or for the copy.
+    /// When the target was read, to verify an erasure or to build an export.
     pub read_at: Option<Timestamp>,
-    /// Everything that it says, by name.
+    /// Every field of the evidence, as label and value.
     pub all: Vec<(String, String)>,
 }
 
 impl Seen {
-    /// Of this proof.
     #[must_use]
     pub fn of(evidence: &Evidence) -> Self {
         let all = &evidence.0;
-        // What the first erasure found is what there was; a copy has no erasures.
+        // The first erasure shows how much data existed. The evidence of an export has no erasures.
         let erased = all.get("erased").and_then(|all| all.get(0));
         let first = erased.and_then(Value::as_object).unwrap_or(all);
         let what = COUNTED.iter().filter_map(|names| counted(first, *names));
@@ -62,7 +60,7 @@ impl Seen {
     }
 }
 
-/// `2 rows in customer, 5 in orders`, or `14 keys`.
+/// Formats one counter, such as `2 rows in customer, 5 in orders` or `14 keys`.
 fn counted(said: &Map<String, Value>, (name, one, many): (&str, &str, &str)) -> Option<String> {
     let noun = |n: u64| if n == 1 { one } else { many };
     match said.get(name)? {
@@ -187,7 +185,7 @@ mod tests {
         let nobody =
             seen(json!({"found": false, "erased": [{"found": false, "rows": {"customer": 0}}]}));
         assert_eq!(nobody.what.unwrap(), "no matching data");
-        // An answer was lost: nobody knows what there was.
+        // The response to the erasure was lost, so the amount of data is unknown.
         assert_eq!(seen(json!({"erased": [{"unanswered": true}]})).what, None);
     }
 }

@@ -1,6 +1,7 @@
-//! A year's figures, as laws want them published: by what was asked for, and by what came of it.
+//! Builds the yearly compliance metrics, by request type and disposition.
 //!
-//! Owns which requests count for which line. 11 CCR 7102 and Civ. Code 1798.99.85 ask for these lines. Never: reads anything.
+//! The rows are those that 11 CCR 7102 and Civ. Code 1798.99.85 require. This module decides which
+//! requests count toward each row, and performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +12,10 @@ use crate::deeds;
 use crate::legacy_text::Labels;
 use crate::words;
 
-/// What people ask for.
+/// The request types, in column order.
 pub const KINDS: [Kind; 4] = [Kind::Deletion, Kind::Access, Kind::Correction, Kind::OptOut];
 
-/// What came of requests that have an answer.
+/// The dispositions that call for a final response.
 const ANSWERS: [Answered; 4] = [
     Answered::Whole,
     Answered::Part,
@@ -22,31 +23,28 @@ const ANSWERS: [Answered; 4] = [
     Answered::Refused,
 ];
 
-/// The figures of requests under a law.
+/// The metrics for the requests under one law, or for all requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// Which law.
+    /// The title of the law, or "All requests".
     pub title: String,
-    /// Its lines.
     pub lines: Vec<Line>,
 }
 
-/// A line of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
-    /// What is counted.
     pub label: String,
-    /// Whether it is a part of the last line that is none.
+    /// Whether this row breaks down the closest preceding row that is not a detail.
     pub detail: bool,
-    /// The figure for each of [`KINDS`]; empty: there is none.
+    /// One value for each of [`REQUEST_KINDS`]. Empty if there is no value.
     pub figures: [String; KINDS.len()],
 }
 
-/// The figures of all laws, and before them those of all requests, unless there is one law only.
+/// Returns one report per law. A report for all requests comes first, unless there is only one law.
 #[must_use]
 pub fn reports(tallies: &[Tally], labels: Labels) -> Vec<Report> {
     let mut laws: BTreeMap<&str, Requests<'_>> = BTreeMap::new();
-    // Who was filed anew counts once.
+    // A resubmitted request counts only once.
     for tally in tallies.iter().filter(|t| t.answer != Answered::Again) {
         laws.entry(&tally.law).or_default().0.push(tally);
     }
@@ -63,7 +61,7 @@ pub fn reports(tallies: &[Tally], labels: Labels) -> Vec<Report> {
     reports.collect()
 }
 
-/// Requests under a law.
+/// The tallies of the requests under one law.
 #[derive(Default)]
 struct Requests<'a>(Vec<&'a Tally>);
 
@@ -89,7 +87,7 @@ impl Requests<'_> {
         lines
     }
 
-    /// Why some of the data is kept.
+    /// Returns one row for each legal ground on which data was retained.
     fn kept(&self, labels: Labels) -> Vec<Line> {
         let part = self.0.iter().filter(|t| t.answer == Answered::Part);
         let grounds: BTreeSet<&String> = part.flat_map(|t| &t.grounds).collect();
@@ -102,7 +100,7 @@ impl Requests<'_> {
         grounds.into_iter().map(line).collect()
     }
 
-    /// Why requests were refused.
+    /// Returns one row for each combination of denial reason and legal grounds.
     fn refusals(&self, labels: Labels) -> Vec<Line> {
         let refused = self.0.iter().filter(|t| t.answer == Answered::Refused);
         let reasons: BTreeSet<_> = refused.map(|t| (&t.reason, &t.grounds)).collect();
@@ -144,7 +142,7 @@ impl Requests<'_> {
     }
 }
 
-/// Why a request was refused, and by which section.
+/// Returns the label for a denial reason and the legal provisions that support it.
 #[must_use]
 pub fn refusal(reason: Option<&str>, grounds: &[String]) -> String {
     let why = deeds::reason(reason.unwrap_or_default());
@@ -154,10 +152,10 @@ pub fn refusal(reason: Option<&str>, grounds: &[String]) -> String {
     }
 }
 
-/// How many requests were answered within so many days.
+/// The number of requests, by days to respond.
 type Days = BTreeMap<u32, u64>;
 
-/// A number with one digit behind the point.
+/// A number with one decimal place, stored in tenths.
 struct Tenths(u64);
 
 impl std::fmt::Display for Tenths {
@@ -169,7 +167,7 @@ impl std::fmt::Display for Tenths {
     }
 }
 
-/// The days of the request in the middle; of an even number, the mean of the two there.
+/// Returns the median. For an even number of requests, this is the mean of the two middle values.
 fn median(days: &Days) -> Option<Tenths> {
     let all: u64 = days.values().sum();
     let nth = |n: u64| {
@@ -233,7 +231,7 @@ mod tests {
             refused("exempt", Some("Art. 17(3)(b)")),
             refused("other", None),
             tally("eu-gdpr", Answered::Again, 1, 7),
-            // Who takes a request back isn't answered late.
+            // A withdrawn request never counts as late.
             Tally {
                 late: true,
                 ..tally("eu-gdpr", Answered::Withdrawn, 50, 1)
@@ -263,7 +261,7 @@ mod tests {
             assert_eq!(figure(report, label), expected, "{label}");
         }
         let none = report.lines.iter().find(|l| l.label.starts_with("mean"));
-        assert_eq!(none.unwrap().figures[1], "", "nobody has asked for a copy");
+        assert_eq!(none.unwrap().figures[1], "", "there are no access requests");
     }
 
     #[test]
@@ -275,7 +273,7 @@ mod tests {
         };
         assert_eq!(of(&["", "uk-gdpr"]), [words::law("uk-gdpr")]);
         assert_eq!(of(&["", "uk-gdpr", "eu-gdpr"])[0], "All requests");
-        // Those of a newer release's law are nowhere else.
+        // Requests under a law that a newer release added appear only in this report.
         assert_eq!(of(&[""]), ["All requests"]);
         assert!(of(&[]).is_empty());
     }

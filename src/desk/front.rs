@@ -1,8 +1,9 @@
-//! What is true of every answer.
+//! Middleware that adds security headers to every response and rejects forged requests.
 //!
-//! Owns the headers by which a browser runs and loads nothing but the desk's own, keeps no page, and tells nobody where it came from.
-//! Never: answers to a name that isn't the desk's, since a page of somebody else's could lead there; does anything because another site
-//! asks for it.
+//! The headers restrict the browser to the desk's own resources, disable caching and suppress the
+//! referrer. Requests for an unknown host name are rejected, because another site could point its
+//! own name at the desk (DNS rebinding). State-changing requests from other origins are rejected
+//! too (CSRF).
 
 use std::sync::Arc;
 
@@ -18,16 +19,16 @@ use crate::metrics::Metrics;
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; \
     frame-ancestors 'none'";
 
-/// By which names browsers know the desk.
+/// The host names and the origin under which browsers may reach the desk.
 #[derive(Clone)]
 pub struct Names {
-    /// Whether the desk is at this host, as `Host` has it.
+    /// Returns whether a `Host` header value names the desk.
     pub is_at: Arc<dyn Fn(&str) -> bool + Send + Sync>,
-    /// The desk's own address, as `Origin` has it.
+    /// The desk's own origin, in the format of the `Origin` header.
     pub origin: Option<String>,
 }
 
-/// Pages behind these rules.
+/// Wraps `pages` in the security middleware, which also records request metrics.
 pub fn guarded(pages: Router, names: Names, metrics: Arc<Metrics>) -> Router {
     pages.layer(from_fn_with_state((names, metrics), guard))
 }
@@ -50,7 +51,7 @@ async fn guard(
     ] {
         headers.insert(name, HeaderValue::from_static(value));
     }
-    // Style and script say for themselves how they are kept.
+    // Static assets set their own `Cache-Control` header.
     headers
         .entry(header::CACHE_CONTROL)
         .or_insert(HeaderValue::from_static("no-store"));
@@ -58,6 +59,7 @@ async fn guard(
     answer
 }
 
+/// Returns the status and message with which to reject the request, or `None` to accept it.
 fn refusal(
     names: &Names,
     method: &Method,
@@ -81,7 +83,7 @@ fn refusal(
     }
     let own = match headers.get("sec-fetch-site") {
         Some(site) => site == "same-origin",
-        // A browser that doesn't say so yet says where the form was.
+        // Older browsers send no `Sec-Fetch-Site`, but they do send `Origin`.
         None => names.origin.is_some() && text(header::ORIGIN) == names.origin.as_deref(),
     };
     (!own).then_some((
@@ -121,7 +123,7 @@ mod tests {
             (act(), 403),
             (act().header("origin", "https://evil.example"), 403),
             (act().header("sec-fetch-site", "cross-site"), 403),
-            // What a browser says of itself counts more than what it says of the form.
+            // `Sec-Fetch-Site` takes precedence over `Origin`.
             (
                 act()
                     .header("sec-fetch-site", "same-site")

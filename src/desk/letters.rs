@@ -1,7 +1,9 @@
-//! Letters to people: their receipt, why it takes longer, why it is refused, what came of it.
+//! Drafts the letters to a data subject: acknowledgment, extension notice, denial notice and final
+//! response.
 //!
-//! Owns the desk's own texts, which are to be copied, and when each is due; `own` has those of a team. Never: has a name in it; says more than
-//! the proof does.
+//! This module has the default texts, which users copy and send themselves, and decides which
+//! letters apply. `custom_templates` loads a team's own texts. A letter never contains a name, and
+//! never claims more than the evidence shows.
 
 mod own;
 mod remedies;
@@ -24,19 +26,17 @@ pub const REASON_PLACEHOLDER: &str = "[state the reason]";
 /// A letter that can be sent now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Draft {
-    /// Which.
     pub letter: Letter,
-    /// What it is called.
     pub title: &'static str,
     /// The default text, up to the signature.
     pub text: String,
-    /// What a team's own is called, the closest first.
+    /// The names of the custom templates that can replace `text`, most specific first.
     pub names: Vec<String>,
-    /// What that can say.
+    /// The values that a custom template can use.
     pub facts: Facts,
 }
 
-/// All that can be sent now.
+/// Returns the letters that can be sent in the request's current state.
 #[must_use]
 pub fn drafts(view: &RequestView, now: Timestamp) -> Vec<Draft> {
     let refused = view
@@ -55,7 +55,7 @@ pub fn drafts(view: &RequestView, now: Timestamp) -> Vec<Draft> {
         }];
     }
     if is_filed_anew(view) {
-        // The other request has the answer.
+        // The replacement request gets the final response.
         return Vec::new();
     }
     if view.state.has_ended() {
@@ -84,7 +84,7 @@ pub fn drafts(view: &RequestView, now: Timestamp) -> Vec<Draft> {
         None => extendable_to(view, now, now).ok(),
     };
     let later = to.map(|to| {
-        // Another law may be the one by which it is due then, whose days end elsewhere.
+        // After an extension, another law with a different time zone may govern the deadline.
         let to = claim(view, true).day_of(to, to);
         let reason = match view.extension_reason.as_deref() {
             Some("complexity") => "your request is complex",
@@ -108,7 +108,7 @@ pub fn drafts(view: &RequestView, now: Timestamp) -> Vec<Draft> {
     std::iter::once(receipt).chain(later).collect()
 }
 
-/// The desk's own, whole.
+/// Wraps `body` in the default greeting and closing.
 fn text(view: &RequestView, body: &str) -> String {
     format!(
         "Hello,\n\n{}\n\n{body}\n\nYour reference number is {}. Please include it if you contact us about this request.\n\nSincerely,",
@@ -134,7 +134,7 @@ fn facts<const N: usize>(
     always.into_iter().chain(more).collect()
 }
 
-/// When a letter was sent, if it was, and by whom.
+/// Returns the audit event that marked `letter` as sent.
 #[must_use]
 pub fn sent(deeds: &[Deed], letter: Letter) -> Option<&Deed> {
     let word = serde_json::to_value(letter).ok()?;
@@ -143,7 +143,7 @@ pub fn sent(deeds: &[Deed], letter: Letter) -> Option<&Deed> {
         .find(|deed| deed.act == "letter" && deed.details.get("letter") == Some(&word))
 }
 
-/// When the person was told that it takes longer; now, if they weren't yet.
+/// Returns when the extension notice was sent, or `now` if it has not been sent yet.
 #[must_use]
 pub fn told_of_extension(deeds: &[Deed], now: Timestamp) -> Timestamp {
     sent(deeds, Letter::Extension).map_or(now, |deed| deed.at)
@@ -245,7 +245,7 @@ fn omitted(view: &RequestView) -> Option<String> {
     (!lines.is_empty() && view.state != State::Expired).then(|| lines.join("\n"))
 }
 
-/// What is gone, what leaves the last copies later, and what a law keeps.
+/// Describes a completed deletion, including when residual copies expire and why data was retained.
 fn deleted(view: &RequestView) -> String {
     let mut text = "We have deleted your personal data.".to_owned();
     if let Some(until) = last_copies(view) {
@@ -262,7 +262,7 @@ fn deleted(view: &RequestView) -> String {
     text
 }
 
-/// Until when something of theirs is in copies, such as backups.
+/// Returns when the last residual copy of the data, such as a backup, expires.
 fn last_copies(view: &RequestView) -> Option<Timestamp> {
     let outcomes = view.steps.iter().filter_map(|step| step.outcome.as_ref());
     let last = outcomes.filter_map(|outcome| match outcome {
@@ -272,7 +272,7 @@ fn last_copies(view: &RequestView) -> Option<Timestamp> {
     last.max()
 }
 
-/// Whether the person was filed again, with something that this request lacked.
+/// Returns whether the request was replaced by one with an identifier that it lacked.
 #[must_use]
 pub fn is_filed_anew(view: &RequestView) -> bool {
     let mut steps = view.steps.iter();
@@ -283,7 +283,7 @@ pub fn is_filed_anew(view: &RequestView) -> bool {
         })
 }
 
-/// By which sections of laws, or for which reasons that somebody gave, something of theirs is kept.
+/// Lists the legal provisions and the accepted omissions under which data was retained.
 fn kept(view: &RequestView) -> Option<String> {
     let outcomes = view.steps.iter().filter_map(|step| step.outcome.as_ref());
     let sections = outcomes.filter_map(|outcome| match outcome {
@@ -307,12 +307,11 @@ fn claim(view: &RequestView, extended: bool) -> Claim<'_> {
     }
 }
 
-/// A day as it is where the request's law holds.
+/// Returns the date of `at` in the time zone of the request's governing law.
 fn day(view: &RequestView, at: Timestamp) -> Date {
     claim(view, view.extended_to.is_some()).day_of(at, view.deadline())
 }
 
-/// The day on which they asked.
 fn received(view: &RequestView) -> Date {
     claim(view, view.extended_to.is_some()).received_on()
 }
@@ -340,7 +339,7 @@ mod tests {
         let now = "2026-12-05T10:00:00Z".parse().unwrap();
         let drafts = drafts(&view(more), now).into_iter();
         let text = |draft: Draft| {
-            // A team's own has all the places that it may name.
+            // Each draft supplies every placeholder that a custom template may use.
             let places = own::examples(draft.letter);
             assert!(draft.facts.keys().eq(places.keys()), "{draft:?}");
             (draft.letter, draft.text)
@@ -414,7 +413,7 @@ mod tests {
             "{}",
             all[0].1
         );
-        // Who took it back needs no answer.
+        // A withdrawn request needs no response.
         assert_eq!(texts(&json!({"state": "withdrawn"})), []);
     }
 
@@ -450,7 +449,7 @@ mod tests {
         assert!(!texts(&request)[0].1.contains("does not include"));
     }
 
-    /// It would say that they are erased, while the other request is still at work.
+    /// The letter would confirm a deletion while the replacement request is still in progress.
     #[test]
     fn who_was_filed_again_gets_no_answer_from_the_first_request() {
         assert_eq!(texts(&done(&json!({}))).len(), 1);
@@ -460,7 +459,8 @@ mod tests {
         );
     }
 
-    /// A request that is filed by its day counts from the end of it, where it ends last.
+    /// A request that is submitted with only a date counts from the end of that day, in the time
+    /// zone where it ends last.
     #[test]
     fn a_letter_names_the_day_that_was_written_down() {
         let all = texts(&json!({"received_at": "2026-12-02T03:59:59Z"}));

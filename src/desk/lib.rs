@@ -1,19 +1,22 @@
-//! The desk: the web console of those who answer a workflow's requests.
+//! The desk: the web console in which a privacy team handles a workflow's data subject requests.
 //!
-//! - [`server`]: `domicile desk`, from its begin to its end
-//! - [`settings`]: what it is told when it begins
-//! - [`sign_in`]: who comes in
-//! - [`visitor`]: who asks, and what they may do
-//! - [`front`]: what is true of every answer
-//! - [`state`]: what all pages share
-//! - [`metrics`]: how long pages take; probes
-//! - [`pages`]: the pages
-//! - `offers`: what somebody can do with a request; `letters`: what they write to people
-//! - `figures`: what yearly reports have; `register`: what auditors are given; `legacy_text`: the default terms of their CSV files
-//! - `words`, `dates`, `evidence`, `deeds`: what they say
+//! - [`server`]: startup and shutdown of `domicile desk`
+//! - [`settings`]: flags and configuration files
+//! - [`sign_in`]: authentication and authorization
+//! - [`user`]: the signed-in user and their permissions
+//! - [`http_security`]: security headers, and host and origin checks
+//! - [`state`]: state that all handlers share
+//! - [`metrics`]: Prometheus metrics and health probes
+//! - [`pages`]: routes and handlers
+//! - `available_actions`: the actions that a user can take on a request
+//! - `letters`: letters to data subjects
+//! - `compliance_metrics`, `register`: the yearly reports; `legacy_text`: the default terms of
+//!   their CSV files
+//! - `ui_text`, `dates`, `evidence`, `audit_events`: text formatting
 //!
-//! It keeps no state but the last list: any number of desks may run. Never: touches a target; shows a page to somebody whom the API server
-//! doesn't let see it; shows who asked before the look is on record.
+//! The desk is stateless apart from a cached task list, so any number of replicas can run. It never
+//! connects to a target. It shows a page only to users whom the API server authorizes, and reveals
+//! a data subject only after the access is in the audit log.
 
 pub mod front;
 pub mod metrics;

@@ -1,6 +1,7 @@
-//! How long pages take and how many fail, in OpenMetrics' text; and the probes.
+//! Serves the desk's health probes and its OpenMetrics metrics for request latency and errors.
 //!
-//! Owns their names. Never: a label from what a browser sent. docs/metrics.md lists them; a test compares.
+//! Label values never come from browser input. A test checks that docs/metrics.md lists every
+//! metric.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,6 @@ use tokio::sync::watch;
 
 use crate::state::Desk;
 
-/// From a page that is there at once to one that somebody has given up.
 const SECONDS: [f64; 9] = [0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0];
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -29,7 +29,6 @@ struct PageLabels {
     result: &'static str,
 }
 
-/// A desk's metrics.
 #[derive(Debug)]
 pub struct Metrics {
     pages: Family<PageLabels, Histogram>,
@@ -63,7 +62,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// A browser was answered after so long.
+    /// Records the status and latency of a response.
     pub fn answered(&self, status: StatusCode, took: Duration) {
         let result = match status.as_u16() {
             500.. => "failed",
@@ -72,34 +71,33 @@ impl Metrics {
         };
         let pages = self.pages.get_or_create(&PageLabels { result });
         pages.observe(took.as_secs_f64());
-        // Nothing else is answered so.
+        // Only the lookup limit responds with 429.
         if status == StatusCode::TOO_MANY_REQUESTS {
             self.stopped.inc();
         }
     }
 
-    /// All of them.
+    /// Encodes all metrics in the OpenMetrics text format.
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = String::new();
-        // Can't fail: a text takes everything.
+        // Writing to a `String` cannot fail.
         let _ = encode(&mut text, &self.registry);
         text
     }
 }
 
-/// What the probes look at.
+/// The state of the probe and metrics handlers.
 #[derive(Clone)]
 pub struct View {
-    /// The desk.
     pub desk: Arc<Desk>,
-    /// Its metrics.
     pub metrics: Arc<Metrics>,
-    /// Whether it serves.
+    /// The server's shutdown phase.
     pub phase: watch::Receiver<Phase>,
 }
 
-/// Probes and metrics: plain HTTP, nothing secret.
+/// Returns the routes for probes and metrics. They are served over plain HTTP and expose no
+/// sensitive data.
 pub fn router(view: View) -> Router {
     Router::new()
         .route("/livez", get(async || "alive\n"))

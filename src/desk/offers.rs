@@ -1,7 +1,7 @@
-//! What somebody can do with a request now.
+//! Determines which actions a user can take on a request, and their button labels.
 //!
-//! Owns what is offered, to whom, and the words on the buttons. Never: does it. A colleague or a worker may be faster, so the ledger
-//! decides.
+//! This module applies no action. Another user or a worker may change the request first, so the
+//! ledger makes the final decision.
 
 use domicile_ledger::desk::{Case, Work};
 use domicile_ledger::extension::extendable_to;
@@ -13,42 +13,38 @@ use crate::dates::Claim;
 use crate::letters::told_of_extension;
 use crate::visitor::Permissions;
 
-/// A way to end what waits for a person.
+/// A button that closes a request that is waiting for a user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct End {
-    /// What it is called in the address of its form.
+    /// The last path segment of the form's URL.
     pub deed: &'static str,
-    /// What came of it, as the record has it. Empty: that goes without saying.
+    /// The outcome to record in the audit log. Empty if the request's state implies it.
     pub outcome: &'static str,
-    /// On the button.
+    /// The button label.
     pub label: &'static str,
 }
 
-/// What is offered.
+/// The actions that the request page offers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Offers {
-    /// Have it carried out.
     pub approve: bool,
-    /// Download the copy of their data.
     pub copy: bool,
-    /// End it.
     pub ends: Vec<End>,
     /// Submit a replacement request with the identifier that a target needs.
     pub resubmit: bool,
-    /// Say that the person was filed again.
+    /// Mark the request as replaced by another one.
     pub supersede: bool,
-    /// Try again what failed; what the button says.
+    /// Retry failed steps. Holds the button label.
     pub retry: Option<&'static str>,
-    /// Extend the deadline, to this day.
+    /// Extend the deadline. Holds the new deadline, formatted.
     pub extend: Option<String>,
-    /// The person takes it back.
+    /// Record that the requester withdrew the request.
     pub withdraw: bool,
-    /// Refuse it.
     pub refuse: bool,
 }
 
 impl Offers {
-    /// To somebody who may do this.
+    /// Returns the actions that are available to a user with these permissions.
     #[must_use]
     pub fn of(case: &Case, work: Option<Work>, may: Permissions, now: Timestamp) -> Self {
         let view = &case.view;
@@ -69,7 +65,6 @@ impl Offers {
         }
     }
 
-    /// Whether there is nothing.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -108,7 +103,7 @@ fn retry(view: &RequestView, work: Option<Work>) -> Option<&'static str> {
     }
 }
 
-/// The last day after an extension, if there may be one.
+/// Returns the formatted deadline after an extension, or `None` if the deadline cannot be extended.
 fn extension(case: &Case, now: Timestamp) -> Option<String> {
     let (view, told) = (&case.view, told_of_extension(&case.deeds, now));
     if view.extended_to.is_some() {
@@ -124,7 +119,7 @@ fn extension(case: &Case, now: Timestamp) -> Option<String> {
     Some(claim.due(to, now).day)
 }
 
-/// Whether nothing of theirs has been erased, as far as a page can know.
+/// Returns whether no data has been erased yet, as far as `view` shows.
 fn is_untouched(view: &RequestView) -> bool {
     let untouched = |step: &StepView| match step.state {
         StepState::Leased => false,
@@ -142,7 +137,8 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    /// The law asks that the person is told in time, and the record says when they were.
+    /// The law requires only that the notice is sent in time, and the audit log shows when it was
+    /// sent.
     #[test]
     fn who_was_told_in_time_can_be_extended_afterwards() {
         let offered = |deeds: Value| {

@@ -1,6 +1,7 @@
-//! The register of requests, as auditors are given it.
+//! Builds the rows of the request register for auditors.
 //!
-//! Owns its columns: those that 11 CCR 7101 asks for, and what the ICO advises. Never: has anything of those who asked.
+//! The columns are those that 11 CCR 7101 requires and the ICO recommends. They contain no personal
+//! data of data subjects.
 
 use domicile_ledger::figures::{Answered, Registered};
 use jiff::Timestamp;
@@ -9,7 +10,7 @@ use crate::dates::Claim;
 use crate::legacy_text::Labels;
 use crate::words;
 
-/// What the columns are called.
+/// The column headings.
 pub const COLUMNS: [&str; 17] = [
     "reference",
     "received",
@@ -30,7 +31,6 @@ pub const COLUMNS: [&str; 17] = [
     "due (UTC)",
 ];
 
-/// The facts that determine a request's dates.
 #[must_use]
 pub fn claim(request: &Registered) -> Claim<'_> {
     Claim {
@@ -41,7 +41,6 @@ pub fn claim(request: &Registered) -> Claim<'_> {
     }
 }
 
-/// A request's row.
 #[must_use]
 pub fn row(request: &Registered, labels: Labels) -> [String; COLUMNS.len()] {
     let laws = request.regimes.iter().map(|id| words::law(id));
@@ -70,7 +69,7 @@ pub fn row(request: &Registered, labels: Labels) -> [String; COLUMNS.len()] {
     ]
 }
 
-/// Why it was refused.
+/// Returns an empty string unless the request was denied.
 fn why(request: &Registered, labels: Labels) -> &str {
     match request.answer {
         Answered::Refused => labels.reason(request.reason.as_deref().unwrap_or_default()),
@@ -78,7 +77,7 @@ fn why(request: &Registered, labels: Labels) -> &str {
     }
 }
 
-/// As every spreadsheet reads it.
+/// Uses a format that all spreadsheet applications recognize.
 fn time(at: Timestamp) -> String {
     at.strftime("%Y-%m-%d %H:%M").to_string()
 }

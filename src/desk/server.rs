@@ -1,6 +1,7 @@
-//! `domicile desk`: serves the pages until it is told to stop, and then until the last one is answered.
+//! Runs `domicile desk`: starts the HTTPS and probe servers, and drains in-flight requests at
+//! shutdown.
 //!
-//! Owns the order in which it begins and ends. Never: lets a browser in whom nobody has looked at.
+//! Pages are served only behind the authentication and security middleware.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,23 +27,20 @@ use crate::settings::Args;
 use crate::sign_in::{SignIn, SignInConfig};
 use crate::state::Desk;
 
-/// Connections of browsers: a page in sight asks every few seconds, and each browser has a few.
+/// Each visible page polls every few seconds, and each browser opens several connections.
 const PAGES: Bounds = Bounds {
     connections: 1_024,
     age: Duration::from_secs(300),
 };
-/// Connections of probes.
 const PROBES: Bounds = Bounds {
     connections: 32,
     age: Duration::from_secs(60),
 };
-/// For how long pages that are being answered are waited for, at the end.
+/// How long shutdown waits for in-flight requests.
 const FINISH: Duration = Duration::from_secs(10);
 
-/// Runs until `stop`, and then until the last page is answered.
-///
-/// # Errors
-/// If something that it needs isn't there.
+/// Runs until `stop` is canceled and in-flight requests have finished. Fails if the configuration,
+/// the certificates or a listen address is unavailable.
 pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     let mut config = Config::infer()
         .await
@@ -52,10 +50,8 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     Box::pin(run_with(args, client, stop, |_| {})).await
 }
 
-/// As [`run`], with this way to the API server. `listening` hears where.
-///
-/// # Errors
-/// If something that it needs isn't there.
+/// Like [`run`], but with the given Kubernetes client. Calls `on_listening` with the bound
+/// addresses.
 pub async fn run_with(
     args: Args,
     client: Client,
@@ -100,7 +96,7 @@ pub async fn run_with(
         http: http.local_addr()?,
     });
     let (phase_tx, phase) = watch::channel(Phase::Serving);
-    // Ends with the process: it outlives the other, so that probes see the end.
+    // The probe server runs until the process exits, so that probes can observe the shutdown.
     let (_probing, forever) = watch::channel(Phase::Serving);
     let probes = Server {
         listener: http,
@@ -134,7 +130,7 @@ pub async fn run_with(
     }
     info!("shutting down: readiness probe now fails");
     phase_tx.send_replace(Phase::Leaving);
-    // Until everybody who routes to here has heard of it, what comes is answered.
+    // Keep serving until load balancers have removed this pod.
     sleep(Duration::from_secs(args.leave_seconds)).await;
     phase_tx.send_replace(Phase::Closing);
     if timeout(FINISH, &mut serving).await.is_err() {

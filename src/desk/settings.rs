@@ -1,7 +1,7 @@
-//! What a desk is told when it begins.
+//! The desk's flags, and the configuration files that the operator generates.
 //!
-//! Owns the flags, and the reading of what the operator wrote of the workflow and its desk. If that changes, the operator replaces the
-//! pod. Secrets are read by those who use them, when they do, since they are renewed meanwhile.
+//! The files are read once, because the operator replaces the pod when they change. Secrets can be
+//! rotated at run time, so their consumers read them on use.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -62,20 +62,17 @@ pub struct Args {
     pub leave_seconds: u64,
 }
 
-/// A workflow's desk.
+/// The contents of the configuration files.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The workflow: its name, where its ledger is, its targets.
+    /// The workflow's name, ledger and targets.
     pub workflow: Workflow,
-    /// What it says of its desk.
+    /// `spec.desk` of the RightsWorkflow.
     pub desk: DeskSpec,
 }
 
 impl Args {
-    /// Reads what the operator wrote.
-    ///
-    /// # Errors
-    /// If a file isn't there, or isn't what it should be.
+    /// Reads the configuration files. Fails if one is missing or invalid.
     pub fn read(&self) -> anyhow::Result<Settings> {
         let path = self.desk.join(files::SPEC);
         let text = std::fs::read_to_string(&path);
@@ -91,7 +88,8 @@ impl Args {
         })
     }
 
-    /// The certificates that the desk shows: one to browsers that ask for its own address, one to all others.
+    /// Returns the serving certificates: an optional one for the host in `spec.desk.url`, and one
+    /// for all other names.
     #[must_use]
     pub fn certificates(&self, settings: &Settings) -> TlsFiles {
         let own = settings.desk.certificate_from.as_ref();
@@ -105,14 +103,15 @@ impl Args {
 }
 
 impl Settings {
-    /// The host of the desk's own address.
+    /// Returns the host name in `spec.desk.url`.
     #[must_use]
     pub fn host(&self) -> Option<&str> {
         let origin = self.desk.origin()?.strip_prefix("https://")?;
         Some(without_port(origin))
     }
 
-    /// Whether the desk is at this host, as a browser or an Ingress writes it in `Host`: its own address, or its Service.
+    /// Returns whether a `Host` header value names the desk: the host in `spec.desk.url`, or a DNS
+    /// name of its Service.
     #[must_use]
     pub fn is_at(&self, host: &str) -> bool {
         let host = without_port(host).to_ascii_lowercase();

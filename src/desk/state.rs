@@ -1,7 +1,7 @@
-//! What all pages of a desk share.
+//! The state that all request handlers share.
 //!
-//! Owns the last list of what there is to do, which is shown while no instance of the ledger answers. Never: keeps anything else, or
-//! anything of a person.
+//! The only cached ledger data is the latest task list, which is shown while no ledger instance
+//! responds. It contains no personal data.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,52 +24,51 @@ use tracing::{info, warn};
 use crate::visitor::Reception;
 use crate::words::IdentifierLabels;
 
-/// Connections to each instance: a page takes one for some milliseconds.
+/// A page holds a connection for only a few milliseconds.
 const CONNECTIONS: usize = 4;
-/// How often the list is read, so that it is there when it is needed.
+/// How often the task list is read, so that it is cached before an outage.
 const REFRESH: Duration = Duration::from_secs(5);
-/// How long it is shown.
+/// A cached task list that is older than this is not shown.
 const KEPT: Duration = Duration::from_secs(600);
-/// Tables at a time: one of a hundred thousand rows takes half of the memory that a desk has by default.
+/// A spreadsheet of 100,000 rows takes half of the desk's default memory.
 const TABLES: usize = 1;
-/// How much of it is kept.
 const ENTRIES: u16 = 200;
 
-/// A workflow's desk.
+/// The shared state of one workflow's desk.
 pub struct Desk {
     pub(crate) namespace: String,
     pub(crate) workflow: String,
-    /// By what people are known.
+    /// The names of the workflow's identifiers.
     pub(crate) identifiers: Vec<String>,
     pub(crate) identifier_labels: IdentifierLabels,
-    /// By what is filed: laws, identifiers, targets.
+    /// The laws, identifiers and targets against which new requests are validated.
     pub(crate) rules: Workflow,
-    /// Nothing new is filed, since the workflow is being deleted.
+    /// Set while the workflow is being deleted.
     pub(crate) closing: bool,
-    /// To read from whichever instance answers.
+    /// Reads from any ledger instance that responds.
     pub(crate) ledger: Instances,
-    /// To act, on the primary.
+    /// Connects to the ledger's primary.
     pub(crate) writing: Ledger,
     pub(crate) waker: Waker,
-    /// Directory of the workflow's keys. Read when somebody is to be seen, which is seldom.
+    /// The directory of the workflow's encryption keys. They are rarely needed, so they are read on
+    /// each use.
     pub(crate) keys: PathBuf,
-    /// Directory of letters that the team has written.
+    /// The directory of the custom letter templates.
     pub(crate) letters: PathBuf,
-    /// Places for copies on their way: each takes a thread, and some MiB.
+    /// Limits concurrent export downloads, each of which takes a thread and a few MiB.
     pub(crate) copies: Arc<Semaphore>,
-    /// The place for a table that is read or filed.
+    /// Limits the spreadsheets that are being parsed or submitted.
     pub(crate) tables: Arc<Semaphore>,
-    /// The place of who has a year counted: of a large ledger that takes seconds, and nobody who acts may wait for it.
+    /// Serializes slow queries such as the yearly metrics. They take seconds on a large ledger and
+    /// must not delay user actions.
     pub(crate) counting: Semaphore,
     pub(crate) reception: Arc<dyn Reception>,
     last: Mutex<Option<Answer<ToDo>>>,
 }
 
 impl Desk {
-    /// One that has read nothing yet. `tls` has the certificate by which the ledger knows it, `keys` the workflow's keys.
-    ///
-    /// # Errors
-    /// If the ledger has no hosts.
+    /// Creates the state without connecting. `tls` is the directory of the ledger client
+    /// certificate. Fails if the ledger has no hosts.
     pub fn new(
         workflow: &Workflow,
         tls: &Path,
@@ -99,13 +98,13 @@ impl Desk {
         })
     }
 
-    /// The same, while the workflow is being deleted or not: then it files nothing.
+    /// Sets whether new requests are rejected because the workflow is being deleted.
     #[must_use]
     pub fn closing(self, closing: bool) -> Self {
         Self { closing, ..self }
     }
 
-    /// The same, where whoever files one of these kinds can't approve it.
+    /// Sets the request types that their submitter may not approve.
     #[must_use]
     pub fn second_person(mut self, kinds: &[RequestKind]) -> Self {
         // The desk's own spec stays current while an invalid workflow keeps its previous `workflow.json`.
@@ -113,12 +112,13 @@ impl Desk {
         self
     }
 
-    /// Whether somebody else must approve such a request than who files it here. `laws`: none for all of the workflow's.
+    /// Returns whether a user other than the submitter must approve such a request. An empty `laws`
+    /// stands for all of the workflow's laws.
     pub(crate) fn takes_another(&self, kind: Kind, laws: &[Regime]) -> bool {
         self.rules.requires_second_person(kind, laws)
     }
 
-    /// With letters that the team has written, in this directory if it is there.
+    /// Sets the directory of the custom letter templates, which need not exist.
     #[must_use]
     pub fn with_letters(self, letters: &Path) -> Self {
         let letters = letters.to_owned();
@@ -132,7 +132,7 @@ impl Desk {
         self
     }
 
-    /// Keeps an eye on the ledger. For ever.
+    /// Tracks the primary's LSN and refreshes the task cache. Never returns.
     pub async fn follow(&self) {
         tokio::join!(self.ledger.follow(), self.keep_reading());
     }
@@ -150,7 +150,7 @@ impl Desk {
             }
             if let Ok(read) = read {
                 let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-                // A standby that has just come back may know less than is known here.
+                // A standby that has just reconnected may return older data than the cache has.
                 if last.as_ref().is_none_or(|last| last.as_of <= read.as_of) {
                     *last = Some(read);
                 }
@@ -159,7 +159,8 @@ impl Desk {
         }
     }
 
-    /// Whether the ledger was ever reached: who isn't ready yet must not take the place of one that remembers.
+    /// Returns whether the task list has been read once. Until then, this replica must not replace
+    /// one that has a cached list.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.last
@@ -168,7 +169,7 @@ impl Desk {
             .is_some()
     }
 
-    /// What there was to do when an instance answered last, if that isn't too long ago.
+    /// Returns the cached task list, unless it is older than [`MAX_CACHE_AGE`].
     pub(crate) fn remembered(&self) -> Option<Answer<ToDo>> {
         let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         last.clone()

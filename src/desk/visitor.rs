@@ -1,6 +1,4 @@
-//! Who is at the desk.
-//!
-//! Owns the types between sign-in and pages. Never: decides who somebody is, or what they may do.
+//! The interface between sign-in and the pages: the authenticated user and their permissions.
 
 use std::fmt;
 
@@ -8,18 +6,17 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use futures::future::BoxFuture;
 
-/// Somebody who is signed in.
+/// An authenticated user.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Visitor {
-    /// Their name at the API server.
+    /// The user name in Kubernetes RBAC.
     pub user: String,
-    /// Their groups there.
+    /// The group names in Kubernetes RBAC.
     pub groups: Vec<String>,
-    /// What they may do.
     pub may: Permissions,
 }
 
-/// Names of people are e-mail addresses, and go into no log.
+/// Omits the name and groups: user names are email addresses and must not be logged.
 impl fmt::Debug for Visitor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Visitor")
@@ -28,35 +25,36 @@ impl fmt::Debug for Visitor {
     }
 }
 
-/// What somebody may do with a workflow's requests: the verbs on `rightsworkflows/requests`.
+/// A user's RBAC verbs on `rightsworkflows/requests` for this workflow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Permissions {
-    /// See lists and numbers.
+    /// View lists and metrics.
     pub list: bool,
-    /// See one request.
+    /// View one request.
     pub get: bool,
-    /// File one.
+    /// Submit requests.
     pub create: bool,
-    /// Carry one out, extend, withdraw.
+    /// Fulfill, extend and withdraw requests.
     pub update: bool,
-    /// See who a person is.
+    /// View a data subject's identifiers.
     pub identify: bool,
-    /// Approve and refuse.
+    /// Approve and deny requests.
     pub approve: bool,
-    /// Hold requests.
+    /// Place requests on hold.
     pub hold: bool,
-    /// Have a copy of somebody's data.
+    /// Download exports.
     pub fetch: bool,
-    /// See what people did.
+    /// View the audit log and the request register.
     pub audit: bool,
 }
 
-/// Says who asks for a page.
+/// Identifies the user behind an HTTP request.
 pub trait Reception: Send + Sync + 'static {
-    /// The visitor; or else what they get in place of the page: the way to sign in, or why they may see nothing.
+    /// Returns the user, or the response to send instead: a redirect to sign in, or the reason why
+    /// access is denied.
     fn visitor<'a>(&'a self, request: &'a Parts) -> BoxFuture<'a, Result<Visitor, Response>>;
 
-    /// Whether people sign out here, by a form to `/sign-out`.
+    /// Returns whether users can sign out with a POST to `/sign-out`.
     fn signs_out(&self) -> bool {
         false
     }

@@ -1,6 +1,8 @@
-//! What the desk says, in English: of work, of requests, of what is in their way. Headings stand in the templates.
+//! English labels and messages for requests, tasks and blockers. Static headings are in the
+//! templates.
 //!
-//! Owns the sentences, and who can mend what. Never: a word of a program where there is one for people; a person's name or data.
+//! The texts use a privacy professional's terms instead of internal codes where possible, and never
+//! contain personal data.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +15,6 @@ use domicile_rules::deadlines::rules;
 use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
 
-/// What is asked for.
 #[must_use]
 pub fn kind(kind: Kind) -> &'static str {
     match kind {
@@ -24,7 +25,6 @@ pub fn kind(kind: Kind) -> &'static str {
     }
 }
 
-/// What a request's own page is called.
 #[must_use]
 pub fn heading(kind: Kind) -> &'static str {
     match kind {
@@ -35,7 +35,6 @@ pub fn heading(kind: Kind) -> &'static str {
     }
 }
 
-/// How a request came.
 #[must_use]
 pub fn channel(channel: Channel) -> &'static str {
     match channel {
@@ -46,7 +45,6 @@ pub fn channel(channel: Channel) -> &'static str {
     }
 }
 
-/// Where a request stands.
 #[must_use]
 pub fn state(state: State) -> &'static str {
     match state {
@@ -153,7 +151,7 @@ pub fn extension_reason(code: &str) -> String {
     }
 }
 
-/// What it means that a request has ended so.
+/// Explains the outcome of a closed request.
 #[must_use]
 pub fn ending(state: State, outcome: Option<&str>) -> &'static str {
     match (state, outcome) {
@@ -171,7 +169,7 @@ pub fn ending(state: State, outcome: Option<&str>) -> &'static str {
     }
 }
 
-/// What came of a request, as yearly reports say it.
+/// Returns the term that the yearly reports use for a disposition.
 #[must_use]
 pub fn answered(answer: Answered) -> &'static str {
     match answer {
@@ -186,7 +184,7 @@ pub fn answered(answer: Answered) -> &'static str {
     }
 }
 
-/// A law, by the place where it holds.
+/// Returns the title of a law, or its ID if this release does not know it.
 #[must_use]
 pub fn law(id: &str) -> String {
     match Regime::deserialize(StrDeserializer::<Error>::new(id)) {
@@ -195,7 +193,6 @@ pub fn law(id: &str) -> String {
     }
 }
 
-/// What there is to do, in a word or two.
 #[must_use]
 pub fn work(work: Work) -> &'static str {
     match work {
@@ -209,7 +206,7 @@ pub fn work(work: Work) -> &'static str {
     }
 }
 
-/// Why that is, and how it is done.
+/// Explains why a task exists and how to complete it.
 #[must_use]
 pub fn remedy(work: Work, kind: Kind, targets: &[String]) -> String {
     match work {
@@ -252,10 +249,10 @@ pub fn remedy(work: Work, kind: Kind, targets: &[String]) -> String {
     }
 }
 
-/// What is said to who has filed a request that somebody else must approve.
+/// Shown to the submitter of a request that needs two-person approval.
 pub const ANOTHER: &str = "You submitted this request, so another user must approve it. The response deadline keeps running.";
 
-/// The same for a line of a list.
+/// Returns a one-line description of the task, for the task list.
 #[must_use]
 pub fn brief(entry: &Entry) -> String {
     match entry.work {
@@ -278,16 +275,15 @@ pub fn brief(entry: &Entry) -> String {
     }
 }
 
-/// What is in the way of many requests, and who can mend it.
+/// The description of a problem that blocks requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Obstacle {
-    /// What is wrong.
     pub what: String,
-    /// Who must act.
+    /// Whom to contact, or what to do.
     pub who: &'static str,
 }
 
-/// Of a word by which a target or its steps fail.
+/// Describes the failure code of a target or its steps.
 #[must_use]
 pub fn obstacle(target: Option<&str>, reason: &str) -> Obstacle {
     let is_at_target = target.is_some();
@@ -339,7 +335,7 @@ pub fn obstacle(target: Option<&str>, reason: &str) -> Obstacle {
 const TARGET: &str = "Contact the administrator of that system.";
 const WORKFLOW: &str = "Contact the workflow administrator.";
 
-/// What an administrator is to be told of a trouble. Nothing of a person is in it.
+/// Returns the message that a user can forward to an administrator. It contains no personal data.
 #[must_use]
 pub fn message(trouble: &TargetTrouble, workflow: &str, due: Option<&str>) -> String {
     let what = obstacle(trouble.target.as_deref(), &trouble.reason).what;
@@ -354,7 +350,7 @@ pub fn message(trouble: &TargetTrouble, workflow: &str, due: Option<&str>) -> St
     )
 }
 
-/// So many requests.
+/// Formats a count such as `1 request` or `1,000+ requests`.
 #[must_use]
 pub fn requests(n: u32) -> String {
     match n {
@@ -363,7 +359,7 @@ pub fn requests(n: u32) -> String {
     }
 }
 
-/// A number that was counted up to [`ENOUGH`].
+/// Formats a count that the ledger caps at [`ENOUGH`].
 #[must_use]
 pub fn count(n: u32) -> String {
     capped_count(n, ENOUGH)
@@ -379,7 +375,7 @@ pub fn capped_count(n: u32, limit: u32) -> String {
     }
 }
 
-/// Where a step stands that hasn't ended.
+/// Returns the status label of a step that has no outcome yet.
 #[must_use]
 pub fn standing(state: StepState, settling: bool, failures: u32) -> &'static str {
     match state {
@@ -394,7 +390,7 @@ pub fn standing(state: StepState, settling: bool, failures: u32) -> &'static str
     }
 }
 
-/// Names, as a sentence has them.
+/// Joins names as in `a, b and c`.
 fn list(names: &[String]) -> String {
     match names {
         [] => "a system".to_owned(),

@@ -1,6 +1,7 @@
-//! Letters that a team has written itself, in the languages of its people: files of a ConfigMap, named after the letter and its language.
+//! Loads a team's custom letter templates from a mounted ConfigMap and fills in their placeholders.
 //!
-//! Owns what they may be called, and the places for facts in them. A mistake is said, and the desk's own letter takes the place of that one.
+//! Each file is named after its letter and language. An invalid template is reported, and the
+//! default letter is used in its place.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -10,12 +11,12 @@ use domicile_shared::files::read_bounded;
 use jiff::civil::Date;
 use jiff::fmt::strtime;
 
-/// That of the desk's own letters, and of files that don't name one.
+/// The language of the default letters, and of templates whose file name has no language tag.
 pub const ENGLISH: &str = "en";
 /// The ConfigMap key whose text replaces [`DEFAULT_SIGNATURE`] below the default letters.
 const SIGNATURE_KEY: &str = "signature";
 const DEFAULT_SIGNATURE: &str = "The Privacy Team";
-/// A ConfigMap has no more.
+/// The size limit of a ConfigMap.
 const LONGEST: u64 = 1 << 20;
 
 /// Month names for `%B`, by language.
@@ -46,30 +47,30 @@ const MONTH_NAMES: [(&str, &str); 6] = [
     ),
 ];
 
-/// Something that a letter says of its request.
+/// The value of a template placeholder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fact {
-    /// As it is.
+    /// Inserted verbatim.
     Text(String),
-    /// To be written as a letter's language has it.
+    /// Formatted for the letter's language.
     Day(Date),
 }
 
-/// All that a letter can say, by the name of its place. None: there is nothing to say there.
+/// Placeholder values, by name. `None` means that the placeholder has no value for this request.
 pub type Facts = BTreeMap<&'static str, Option<Fact>>;
 
-/// The letters of a team.
+/// A team's custom letter templates.
 #[derive(Clone, Debug, Default)]
 pub struct Own {
-    /// By language and name.
+    /// Template texts, by language and name.
     texts: BTreeMap<(String, String), String>,
     signature: Option<String>,
-    /// What is wrong with them, for whoever wrote them.
+    /// Validation errors, to show to the templates' author.
     pub mistakes: Vec<String>,
 }
 
 impl Own {
-    /// Those in a folder. None, and no mistake: there is no folder.
+    /// Loads the templates in `dir`. A missing directory is not an error.
     #[must_use]
     pub fn read(folder: &Path) -> Self {
         let mut own = Self::default();
@@ -77,7 +78,7 @@ impl Own {
             return own;
         };
         let names = files.filter_map(|file| file.ok()?.file_name().into_string().ok());
-        // The kubelet's own begin with a dot.
+        // The kubelet's own entries start with a dot.
         let names: BTreeSet<String> = names.filter(|name| !name.starts_with('.')).collect();
         if names.is_empty() {
             let nothing = "The ConfigMap in spec.desk.lettersFrom does not exist or is empty.";
@@ -124,14 +125,14 @@ impl Own {
         self.signature.as_deref().unwrap_or(DEFAULT_SIGNATURE)
     }
 
-    /// In which languages there are any, and in English.
+    /// Returns the languages that have templates. English is always included.
     #[must_use]
     pub fn languages(&self) -> BTreeSet<&str> {
         let own = self.texts.keys().map(|(language, _)| language.as_str());
         own.chain([ENGLISH]).collect()
     }
 
-    /// The first of these letters that there is in a language.
+    /// Renders the first template in `names` that exists in `language`.
     #[must_use]
     pub fn text(&self, language: &str, names: &[String], facts: &Facts) -> Option<String> {
         let mut all = names.iter().filter_map(|name| {
@@ -142,7 +143,8 @@ impl Own {
     }
 }
 
-/// What each letter may be about. An answer is never the same for all.
+/// Returns the suffixes that a letter's template name may have. The final response has no generic
+/// template.
 fn variants(letter: Letter) -> &'static [&'static str] {
     match letter {
         Letter::Receipt | Letter::Extension => {
@@ -173,7 +175,6 @@ const LETTERS: [(&str, Letter); 4] = [
     ("answer", Letter::Answer),
 ];
 
-/// All that a letter may be called.
 fn names() -> Vec<String> {
     let all = LETTERS.iter().flat_map(|(word, letter)| {
         let variants = variants(*letter).iter();
@@ -190,7 +191,7 @@ fn letter(name: &str) -> Option<Letter> {
     found.map(|(_, letter)| *letter)
 }
 
-/// As browsers know it: `de`, `pt-BR`, `zh-Hant`.
+/// Accepts language tags such as `de`, `pt-BR` and `zh-Hant`.
 fn is_language(tag: &str) -> bool {
     let (language, place) = tag
         .split_once('-')
@@ -201,7 +202,7 @@ fn is_language(tag: &str) -> bool {
     place && matches!(language.len(), 2 | 3) && language.bytes().all(|b| b.is_ascii_lowercase())
 }
 
-/// What a letter can say, each with something.
+/// Returns every placeholder of `letter` with an example value, to validate templates.
 pub(super) fn examples(letter: Letter) -> Facts {
     let (text, day) = (
         Fact::Text("x".to_owned()),
@@ -218,7 +219,8 @@ pub(super) fn examples(letter: Letter) -> Facts {
         .collect()
 }
 
-/// A text with facts in their places. A line with a place for which there is nothing is left out, and empty ones don't add up.
+/// Fills in the placeholders of a template. Drops lines with a placeholder that has no value, and
+/// collapses consecutive blank lines.
 fn fill(text: &str, language: &str, facts: &Facts) -> Result<String, String> {
     let mut lines: Vec<String> = Vec::new();
     for (number, line) in text.trim().lines().enumerate() {
@@ -418,7 +420,7 @@ mod tests {
                 said.starts_with(&format!("{name}: ")) && said.contains(why),
                 "{said}"
             );
-            assert!(own.languages().contains("fr"), "the others are there");
+            assert!(own.languages().contains("fr"), "valid templates are still loaded");
         }
         assert!(own(&[]).mistakes[0].contains("does not exist"));
         let folder = tempfile::tempdir().unwrap();

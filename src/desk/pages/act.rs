@@ -1,7 +1,8 @@
-//! Doing something with a request, by a form of its page.
+//! Handles the forms that apply an action to one request.
 //!
-//! Owns what a form may say, and what somebody sees afterwards: the next request, or why nothing was done. A form carries how the page
-//! showed the request. Never: does anything on a request that has changed since.
+//! Each form carries the version of the request that the page showed, and the action is rejected if
+//! the request has changed since. Afterwards the user sees the next task, or the reason why nothing
+//! changed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,15 +31,14 @@ use crate::state::Desk;
 use crate::visitor::{Permissions, Visitor};
 use crate::words;
 
-/// How long an act waits for the ledger: as at the gateway.
+/// How long an action waits for the ledger. The gateway uses the same timeout.
 pub(super) const LEDGER: Duration = Duration::from_secs(10);
 
-/// What a form says.
 #[derive(Debug, Deserialize)]
 pub(super) struct Sent {
-    /// How the page showed the request: see [`shown`].
+    /// The version of the request that the page showed. See [`encode_version`].
     seen: String,
-    /// Where the request was among those to do: see [`among`].
+    /// The request's position in the task list. See [`encode_task_position`].
     among: Option<String>,
     reason: Option<String>,
     section: Option<String>,
@@ -50,7 +50,7 @@ pub(super) struct Sent {
     confirmed: Option<String>,
 }
 
-/// How a page showed a request, for its forms.
+/// Encodes a request's version for a hidden form field.
 pub(super) fn shown(seen: Seen) -> String {
     format!("{}.{}", word(&seen.state), seen.entry)
 }
@@ -63,7 +63,7 @@ fn seen(text: &str) -> Option<Seen> {
     })
 }
 
-/// Where a request is among those to do, so that the next one can be opened.
+/// Encodes a request's position in the task list, so that the next task can open after the action.
 pub(super) fn among(work: Work, case: &Case) -> String {
     let here = Cursor {
         at: case.view.deadline(),
@@ -72,6 +72,7 @@ pub(super) fn among(work: Work, case: &Case) -> String {
     format!("{}.{}", word(&work), place(here))
 }
 
+/// Returns the name under which serde serializes a unit variant.
 pub(super) fn word<T: serde::Serialize>(value: &T) -> String {
     let value = serde_json::to_value(value).unwrap_or_default();
     value.as_str().unwrap_or_default().to_owned()
@@ -81,7 +82,8 @@ pub(super) fn of_word<T: DeserializeOwned>(word: &str) -> Option<T> {
     serde_json::from_value(word.into()).ok()
 }
 
-/// Who may do what a path names, by the verb for it.
+/// Returns the RBAC verb that an action requires, and whether the user has it. Returns `None` for
+/// an unknown action.
 fn verb(deed: &str, may: Permissions) -> Option<(&'static str, bool)> {
     match deed {
         "approve" | "refuse" => Some(("approve", may.approve)),
@@ -166,9 +168,9 @@ pub(super) async fn act(
     }
 }
 
-/// What a form says that needs nothing else to be known.
+/// Parses an action that depends only on the form, not on the stored request.
 fn said(deed: &str, sent: &Sent) -> Result<Act, &'static str> {
-    // An empty field is none.
+    // Treat an empty field as missing.
     let given = |field: &Option<String>| {
         let text = field.as_deref().map(str::trim);
         text.filter(|text| !text.is_empty()).map(str::to_owned)
@@ -209,7 +211,7 @@ fn said(deed: &str, sent: &Sent) -> Result<Act, &'static str> {
     })
 }
 
-/// An extension goes as far as the laws of the request permit.
+/// Builds an extension to the latest deadline that the request's laws permit.
 async fn extension(desk: &Desk, id: Uuid, sent: &Sent) -> Result<Act, Box<Response>> {
     let reason = sent.reason.as_deref();
     let reason = reason.filter(|r| ["complexity", "number-of-requests", "other"].contains(r));
@@ -219,10 +221,10 @@ async fn extension(desk: &Desk, id: Uuid, sent: &Sent) -> Result<Act, Box<Respon
         Ok(read) => read.what.ok_or_else(|| Box::new(request::unknown()))?,
         Err(e) => return Err(Box::new(away(&e))),
     };
-    // They may have been told before, which is on record.
+    // The audit log may show that the extension notice was sent earlier.
     let told = told_of_extension(&case.deeds, Timestamp::now());
     let to = match case.view.extended_to {
-        // The ledger tells what was sent twice from a second time.
+        // The ledger distinguishes a resubmitted form from a second extension.
         Some(to) => to,
         None => extendable_to(&case.view, told, told).map_err(|why| {
             let why = format!("The response deadline cannot be extended: {why}.");
@@ -235,7 +237,8 @@ async fn extension(desk: &Desk, id: Uuid, sent: &Sent) -> Result<Act, Box<Respon
     })
 }
 
-/// The next request with the same to do; or this one again, if it wasn't done with.
+/// Redirects to the next request with the same kind of task, or back to this request if there is
+/// none.
 async fn onwards(desk: &Desk, visitor: &Visitor, id: Uuid, among: Option<&str>) -> Response {
     let here = among.and_then(|among| {
         let (work, place) = among.split_once('.')?;
@@ -244,12 +247,12 @@ async fn onwards(desk: &Desk, visitor: &Visitor, id: Uuid, among: Option<&str>) 
     let Some((work, after)) = here.filter(|_| visitor.may.list) else {
         return see(&format!("/requests/{id}?done={id}"));
     };
-    // Later ones first; then those that were passed over.
+    // Try later tasks first, then wrap around to those that were skipped.
     for after in [Some(after), None] {
         let Ok(list) = desk.ledger.to_do(&[work], after, 2).await else {
             break;
         };
-        // A standby may not know yet that this one is done.
+        // A lagging standby may still list the completed task.
         if let Some(next) = list.what.entries.iter().find(|entry| entry.id != id) {
             return see(&format!("/requests/{}?done={id}", next.id));
         }
@@ -257,7 +260,8 @@ async fn onwards(desk: &Desk, visitor: &Visitor, id: Uuid, among: Option<&str>) 
     see(&format!("/requests/{id}?done={id}"))
 }
 
-/// Somebody has loaded the answer to a form again, by its address.
+/// Handles a GET of an action's URL, which happens when the user opens the URL of a form's result
+/// page.
 pub(super) async fn to_request(Path((id, _)): Path<(String, String)>) -> Response {
     match id.parse::<Uuid>() {
         Ok(id) => see(&format!("/requests/{id}")),
@@ -265,7 +269,7 @@ pub(super) async fn to_request(Path((id, _)): Path<(String, String)>) -> Respons
     }
 }
 
-/// The same after several.
+/// Handles a GET of the bulk action URL.
 pub(super) async fn to_list() -> Response {
     see("/")
 }
@@ -274,7 +278,7 @@ pub(super) fn see(place: &str) -> Response {
     (StatusCode::SEE_OTHER, [(header::LOCATION, place)]).into_response()
 }
 
-/// The request isn't as the page showed it.
+/// Reports that the request changed after the page was loaded.
 fn moved(id: Uuid, by: Option<&Deed>, visitor: &Visitor, now: Timestamp) -> Response {
     let what = match by {
         Some(deed) => {

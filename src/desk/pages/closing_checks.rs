@@ -24,8 +24,8 @@ async fn read_case(desk: &Desk, id: Uuid) -> Result<Option<Case>, Box<Response>>
     Ok(desk.ledger.request(id).await.map_err(|e| away(&e))?.what)
 }
 
-/// Returns a confirmation page as the error if the request's export is ready and was never downloaded. `seen` and `among` are the
-/// hidden fields of the submitted form.
+/// Returns a confirmation page as the error if the request's export is ready and was never
+/// downloaded. `version` and `task_position` are the hidden fields of the submitted form.
 pub(super) async fn check_downloaded(
     desk: &Desk,
     id: Uuid,

@@ -1,4 +1,4 @@
-//! A year's figures: on a page, and as a table for spreadsheets.
+//! Serves the yearly compliance metrics as a page and as a CSV file.
 
 use std::sync::Arc;
 
@@ -21,13 +21,13 @@ use crate::state::Desk;
 use crate::visitor::Visitor;
 use crate::words;
 
-/// What an address says.
 #[derive(Deserialize)]
 struct Asked {
     year: Option<i16>,
 }
 
-/// The year that an address asks for, or else the present one. None: there is no such year.
+/// Returns the year that the URL selects, by default the current one. Returns `None` if the year is
+/// invalid.
 pub(super) fn year(desk: &Desk, uri: &Uri) -> Option<(i16, Year)> {
     let Query(asked) = Query::<Asked>::try_from_uri(uri).ok()?;
     let this = || this_year(&desk.rules.regimes, Timestamp::now());
@@ -90,7 +90,7 @@ pub(super) async fn page(
     page.answer(&desk, &headers, &body)
 }
 
-/// The same lines, with the law before each.
+/// Serves the page's rows as CSV, with the law in the first column.
 pub(super) async fn table(
     State(desk): State<Arc<Desk>>,
     Extension(visitor): Guest,
@@ -132,13 +132,13 @@ async fn counted(
         return Err(Box::new(forbidden(desk, visitor, "list")));
     }
     let (of, year) = year(desk, uri).ok_or_else(|| misread("/figures"))?;
-    // Never closed.
+    // The semaphore is never closed, so this cannot fail.
     let _turn = desk.counting.acquire().await;
     let tallies = desk.writing.figures(&year).await.map_err(|e| away(&e))?;
     Ok((of, reports(&tallies, labels)))
 }
 
-/// A table for spreadsheets, as a file of this name.
+/// Returns `body` as an attachment named `{name}.csv`.
 pub(super) fn download(name: &str, table: impl Into<axum::body::Body>) -> Response {
     let about = [
         (header::CONTENT_TYPE, "text/csv; charset=utf-8".to_owned()),
@@ -150,7 +150,7 @@ pub(super) fn download(name: &str, table: impl Into<axum::body::Body>) -> Respon
     (about, table.into()).into_response()
 }
 
-/// Can't be: a table is written to memory.
+/// Handles an error that should be unreachable, because the CSV is written to memory.
 pub(super) fn unwritten(e: &impl std::fmt::Display) -> Response {
     warn!(error = %e, "failed to write a CSV file");
     StatusCode::INTERNAL_SERVER_ERROR.into_response()

@@ -1,8 +1,9 @@
-//! Filing a request for somebody who wrote, called or came to the counter.
+//! Serves the form for submitting a request on behalf of a data subject who wrote, called or came
+//! in person, and its confirmation page.
 //!
-//! Owns the form, which goes on with what was filled in until the request is filed, and the page with its reference. The form carries a
-//! key, so that it is one request however often it is sent. What may be filed, and by when it is due, gateways' rules say.
-//! Never: has anything of a person in an address.
+//! The form keeps its values until the request is accepted. It carries an idempotency key, so
+//! submitting it repeatedly creates one request. Validation and deadlines follow the gateway's
+//! rules. Personal data never appears in a URL.
 
 mod duplicates;
 mod form;
@@ -43,30 +44,30 @@ use crate::state::Desk;
 use crate::visitor::Visitor;
 use crate::words;
 
-/// How often a request that was just filed is asked for, until a standby has it, too.
+/// How many times a new request is read while waiting for it to reach a standby.
 const TRIES: usize = 10;
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// An identifier.
+/// The form field for one identifier.
 struct Field {
-    /// Of its field.
+    /// The HTML field name.
     name: String,
     label: String,
     value: String,
     wrong: Option<String>,
-    /// Where nobody is found without it.
+    /// The targets that cannot be searched without this identifier, comma-separated.
     needed_by: String,
 }
 
 #[derive(Template)]
 #[template(path = "file.html")]
 struct Body<'a> {
-    /// What came of it, if it was sent.
+    /// The reason why the previous submission failed.
     said: Option<String>,
     wrong: &'a [Wrong],
     key: &'a str,
     kinds: Vec<Choice>,
-    /// None where the workflow has one.
+    /// Empty if the workflow has only one law.
     laws: Vec<Choice>,
     received: &'a str,
     channels: Vec<Choice>,
@@ -78,7 +79,6 @@ struct Body<'a> {
 }
 
 impl Body<'_> {
-    /// What is wrong with a field.
     fn why(&self, field: &str) -> Option<&str> {
         let mut wrong = self.wrong.iter();
         wrong.find(|w| w.field == field).map(|w| w.why.as_str())
@@ -87,7 +87,7 @@ impl Body<'_> {
 
 #[derive(Default, Deserialize)]
 pub(super) struct Wanted {
-    /// A request that lacks something, and is filed once more.
+    /// The request to replace because it lacks an identifier.
     again: Option<Uuid>,
 }
 
@@ -115,7 +115,7 @@ pub(super) async fn page(
     show(&desk, &visitor, &headers, &form, None, &[])
 }
 
-/// What is shown to those who can't file anything.
+/// Returns an error page if the user may not submit requests or the workflow is being deleted.
 pub(super) fn closed(desk: &Desk, visitor: &Visitor) -> Option<Response> {
     if !visitor.may.create {
         return Some(forbidden(desk, visitor, "create"));
@@ -189,7 +189,6 @@ pub(super) async fn file(
     }
 }
 
-/// Why nothing was filed.
 enum Refused {
     Wrong(Vec<Wrong>),
     Instead(Box<Response>),
@@ -219,7 +218,8 @@ fn prepared(desk: &Desk, visitor: &Visitor, form: &Form) -> Result<Prepared, Ref
     })
 }
 
-/// Files requests together, for somebody who may. That they did is on record.
+/// Submits requests in one batch and records the user in the audit log. The caller must check the
+/// user's permission.
 pub(super) async fn file_all(
     desk: &Desk,
     visitor: &Visitor,
@@ -320,14 +320,14 @@ fn show(
     page.answer(desk, headers, &body)
 }
 
-/// A request that was filed: what to tell whoever asked, and by when it is due.
+/// The confirmation page, with the reference for the requester and the deadline.
 #[derive(Template)]
 #[template(path = "filed.html")]
 struct Receipt {
     id: Uuid,
     due: Due,
     acknowledge_by: Option<Moment>,
-    /// Somebody else must approve it.
+    /// Whether another user must approve the request.
     waits: bool,
     may_get: bool,
     duplicate: Option<Uuid>,
@@ -354,7 +354,7 @@ pub(super) async fn filed(
         Ok(None) => return unknown(),
         Err(e) => return away(&e),
     };
-    // Whoever files may not see what others have filed.
+    // Without the verb `get`, users can see only the requests that they submitted.
     if !visitor.may.get && !deeds::filed_by(&visitor.user, &case.deeds) {
         return forbidden(&desk, &visitor, "get");
     }
@@ -383,7 +383,8 @@ pub(super) async fn filed(
     page.answer(&desk, &headers, &body)
 }
 
-/// A request that the primary has, though perhaps not yet the instance that answers.
+/// Reads a request that was just committed on the primary, retrying while the standby that responds
+/// lacks it.
 async fn just_filed(desk: &Desk, id: Uuid) -> Result<Option<Case>, LedgerError> {
     for _ in 1..TRIES {
         if let Some(case) = desk.ledger.request(id).await?.what {

@@ -1,4 +1,4 @@
-//! What pages load: their style, the script that adds to them, and the icon.
+//! Serves the static assets: the stylesheet, the script and the icon.
 
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
@@ -32,7 +32,8 @@ pub(super) async fn icon(headers: HeaderMap) -> Response {
     )
 }
 
-/// A file of this release: kept by browsers, and asked for each time, since another release may answer next.
+/// Browsers may cache an asset but must revalidate it on every use, because another release may
+/// serve the next request.
 fn file(headers: &HeaderMap, kind: &'static str, text: &'static str) -> Response {
     let tag = tag(text);
     let about = [

@@ -1,7 +1,7 @@
-//! Looking for a person, by one thing that is known of them.
+//! Searches for a data subject's requests by one identifier.
 //!
-//! Owns the ways in which that may have been written. The form is posted, so that it stands in no address, and what was found is at an
-//! address of its own. Never: shows it again.
+//! The search covers the common variants of the value. The form uses POST so that the value never
+//! appears in a URL, and the results have a URL of their own. The value is never displayed again.
 
 use std::sync::Arc;
 
@@ -27,7 +27,6 @@ use crate::deeds;
 use crate::state::Desk;
 use crate::words;
 
-/// A request that was found.
 pub(super) struct Line {
     pub(super) id: Uuid,
     pub(super) short: String,
@@ -53,18 +52,17 @@ impl From<&Entry> for Line {
 struct Body<'a> {
     identifiers: &'a [String],
     identifier_labels: &'a words::IdentifierLabels,
-    /// None: nobody was looked for yet.
+    /// `None` before the first search.
     found: Option<Vec<Line>>,
 }
 
-/// What a form says.
 #[derive(Deserialize)]
 pub(super) struct Sent {
     identifier: String,
     value: String,
 }
 
-/// What came of a search, in the address: the number of the look, or why there was none.
+/// The result of a search: its ID in the ledger, or [`RATE_LIMITED`] or [`LEDGER_UNAVAILABLE`].
 #[derive(Deserialize)]
 pub(super) struct Wanted {
     look: Option<String>,
@@ -82,7 +80,7 @@ pub(super) async fn page(
     if !visitor.may.identify {
         return forbidden(&desk, &visitor, "identify");
     }
-    // Before anybody types a name in vain.
+    // Fail early, before the user enters an identifier.
     if let Err(instead) = keyring(&desk, "/") {
         return *instead;
     }
@@ -118,7 +116,7 @@ pub(super) async fn page(
     page.answer(&desk, &headers, &body)
 }
 
-/// Always leads to another address: browsers write down what was posted to the page that they show.
+/// Always redirects, because browsers store the form data of the page that they display.
 pub(super) async fn search(
     State(desk): State<Arc<Desk>>,
     Extension(visitor): Guest,
@@ -151,7 +149,8 @@ pub(super) async fn search(
     }
 }
 
-/// All ways in which it may stand in a request; and that by which requests are found however it is written there.
+/// Returns the variants in which a request may contain `value`, plus their normalized forms, which
+/// match any formatting.
 fn spellings(value: &str) -> Vec<String> {
     let trimmed = trim(value);
     let small = trimmed.to_lowercase();

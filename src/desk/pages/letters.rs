@@ -1,4 +1,5 @@
-//! Letters about a request: texts to copy, in the desk's words or a team's own, and a word for the record that they were sent.
+//! Shows a request's letters as text to copy, from default or custom templates, with a form to mark
+//! each as sent.
 
 use std::sync::Arc;
 
@@ -22,17 +23,16 @@ use crate::state::Desk;
 use crate::visitor::Visitor;
 use crate::words;
 
-/// A letter on the page.
 struct Line {
     title: &'static str,
     text: String,
     /// The text has a placeholder for a reason, which the user must replace.
     needs_reason: bool,
     language: String,
-    /// What to call it in the chosen language, in which nobody has written it yet.
+    /// The file name of the missing template, if there is none in the selected language.
     unwritten: Option<String>,
     word: String,
-    /// Who has sent it, and when.
+    /// Who marked the letter as sent, and when.
     sent: Option<(String, Moment)>,
 }
 
@@ -42,7 +42,7 @@ struct Body {
     id: Uuid,
     short: String,
     mistakes: Vec<String>,
-    /// If there is a choice.
+    /// Empty if there is only one language.
     languages: Vec<String>,
     language: String,
     letters: Vec<Line>,
@@ -53,7 +53,7 @@ struct Body {
     may_show_contact: bool,
     contact: Option<Identifiers>,
     identifier_labels: words::IdentifierLabels,
-    /// The request has its later date.
+    /// Whether the deadline has been extended.
     extended: bool,
 }
 
@@ -163,7 +163,8 @@ async fn render(
     page.answer(desk, headers, &body)
 }
 
-/// The language that was chosen; or else the first that the browser prefers, or that a team has written in.
+/// Returns the first available of: the requested language, the browser's preferred languages, a
+/// custom language, and English.
 fn language(own: &Own, wanted: Option<&str>, headers: &HeaderMap) -> String {
     let there = own.languages();
     let preferred = headers.get(header::ACCEPT_LANGUAGE);
@@ -172,7 +173,7 @@ fn language(own: &Own, wanted: Option<&str>, headers: &HeaderMap) -> String {
         .unwrap_or("");
     let preferred = preferred.split(',').flat_map(|part| {
         let tag = part.split(';').next().unwrap_or("").trim();
-        // Of German in Austria, German is the next best.
+        // Fall back from a regional tag such as `de-AT` to its base language.
         [tag, tag.split('-').next().unwrap_or("")]
     });
     let wanted = wanted.into_iter().chain(preferred);

@@ -1,6 +1,7 @@
-//! Open requests, the nearest legal date first; and those that have ended, the last one first.
+//! Serves the lists of open requests (earliest deadline first) and closed requests (most recently
+//! closed first).
 //!
-//! What is looked for stands in the address, so that Back and bookmarks keep it.
+//! Filters are query parameters, so that the Back button and bookmarks preserve them.
 
 use std::sync::Arc;
 
@@ -49,7 +50,7 @@ const REFUSED: &str = "refused";
 /// The deadline filter that excludes overdue requests.
 const UPCOMING: &str = "upcoming";
 
-/// By when something is due, in days from now.
+/// The query value, the label, and the upper bound of the deadline in days from now.
 const DUE: [(&str, &str, i64); 5] = [
     ("late", "Overdue", 0),
     (UPCOMING, "Due in the next 7 days", 7),
@@ -58,7 +59,7 @@ const DUE: [(&str, &str, i64); 5] = [
     ("month", "Overdue or due in 30 days", 30),
 ];
 
-/// What an address says. A form sends empty values for what wasn't chosen.
+/// The query string. The form sends an empty value for an unset filter.
 #[derive(Debug, Default, Deserialize)]
 struct Asked {
     #[serde(default)]
@@ -72,7 +73,7 @@ struct Asked {
 }
 
 impl Asked {
-    /// The same, after this entry.
+    /// Returns the URL of the page after `last`, with the same filters.
     fn then(&self, path: &str, last: Cursor) -> String {
         let mut address = format!("{path}?");
         for (name, value) in [
@@ -105,7 +106,7 @@ fn choices<T: Copy + serde::Serialize>(
     each.collect()
 }
 
-/// What was asked for by one word; `Err`: there is no such.
+/// Parses an enum value. An empty string means no filter.
 fn one_of<T: DeserializeOwned>(asked: &str) -> Result<Option<T>, Error> {
     if asked.is_empty() {
         return Ok(None);
@@ -113,7 +114,6 @@ fn one_of<T: DeserializeOwned>(asked: &str) -> Result<Option<T>, Error> {
     T::deserialize(StrDeserializer::new(asked)).map(Some)
 }
 
-/// A line of a list.
 pub(super) struct Line {
     pub(super) id: Uuid,
     pub(super) short: String,
@@ -124,7 +124,6 @@ pub(super) struct Line {
     pub(super) more: String,
 }
 
-/// When a request ended.
 pub(super) struct Ended {
     pub(super) at: Timestamp,
     pub(super) day: String,
@@ -150,7 +149,6 @@ impl Line {
     }
 }
 
-/// How far an open request is.
 fn progress(entry: &Entry) -> String {
     if entry.held {
         return "On hold: some data is not covered by the workflow's rules".to_owned();
@@ -251,7 +249,7 @@ fn filter(uri: &Uri, now: Timestamp) -> Option<(Asked, OpenFilter, Place)> {
     Some((asked, filter, after.or(start)))
 }
 
-/// What the address asks for, of these states; none: it isn't understood.
+/// Parses the query string. Returns `None` if it is invalid or names a state outside `states`.
 fn asked<const N: usize>(
     uri: &Uri,
     states: &[Stand; N],
@@ -335,7 +333,7 @@ fn lines(entries: &[Entry], now: Timestamp) -> Vec<Line> {
     shown.map(|entry| Line::of(entry, now)).collect()
 }
 
-/// Where the list goes on, if it does: one more was read than is shown.
+/// Returns the cursor of the next page, if any. The query reads one row more than a page shows.
 fn next(entries: &[Entry]) -> Option<Cursor> {
     let shown = usize::from(PAGE);
     let last = entries.get(shown - 1).filter(|_| entries.len() > shown);

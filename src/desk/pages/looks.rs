@@ -1,6 +1,7 @@
-//! Who has looked at as many people as the desk shows to one user within an hour, and is to wait; and how a lead permits them more.
+//! Lists the users who have reached the hourly limit of data subject lookups, and lets a team lead
+//! reset a limit.
 //!
-//! Never: lets anybody permit it to themselves.
+//! Users cannot reset their own limit.
 
 use std::sync::Arc;
 
@@ -19,12 +20,10 @@ use super::{Guest, Page, Truth, away, forbidden, misread};
 use crate::deeds;
 use crate::state::Desk;
 
-/// Somebody who is to wait.
 struct Line {
     name: String,
-    /// As the record has them.
+    /// The user's name in the audit log.
     user: String,
-    /// It is who reads it.
     own: bool,
 }
 
@@ -34,7 +33,6 @@ struct Body {
     lines: Vec<Line>,
 }
 
-/// What a form says.
 #[derive(Deserialize)]
 pub(super) struct Sent {
     user: String,
@@ -84,13 +82,13 @@ pub(super) async fn permit(
     let who = deeds::recorded(&visitor.user);
     let (ledger, user, who) = (&desk.writing, &*sent.user, &*who);
     match patiently(LEDGER, || ledger.permit(user, who)).await {
-        // If it changed nothing, they needn't wait any more: the page shows that.
+        // If nothing changed, the user is no longer limited, and the page shows that.
         Ok(_) => see("/looks"),
         Err(e) => away(&e),
     }
 }
 
-/// What somebody is shown who is to wait.
+/// Returns the page for a user who has reached the limit.
 pub(super) fn stopped() -> Response {
     Notice::new("Lookup limit reached")
         .says("You have looked up 500 data subjects in the past hour, which is the limit per user. Try again later, or send the \

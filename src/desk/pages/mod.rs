@@ -1,24 +1,24 @@
-//! The pages.
+//! The desk's routes, and the layout, caching and error responses that all pages share.
 //!
 //! - `overview`: counts, a weekly trend and the next deadlines
-//! - `reference`: search by full or short reference
-//! - `to_do`: what waits for a person
-//! - `lists`: open requests, and those that have ended; `refusals`: the filter for refused ones
-//! - `request`: one request; `steps`: the proof of each target there
-//! - `act`: what is done by the forms there
+//! - `tasks`: requests that are waiting for a user
+//! - `lists`: open and closed requests; `refusals`: the filter for denied ones
+//! - `reference`: search by reference; `subject_search`: search by identifier
+//! - `request`: one request; `steps`: its status and evidence per target
+//! - `actions`: actions on one request; `bulk_actions`: actions on many
 //! - `closing_checks`: checks before an action records a delivery or a replacement
-//! - `several`: the same with several requests
-//! - `letters`: what people are written
-//! - `file`: filing a request; `table`: filing a table of them
-//! - `person`: who asked, and the copy of their data; `find`: looking for somebody
-//! - `figures`: a year's numbers; `register`: each of its requests
-//! - `record`: what people did, for auditors
-//! - `looks`: who has looked at too many people
-//! - `files`: style and script
-//! - [`notice`]: a page that says something, such as why there is no other
+//! - `letters`: letters to the data subject
+//! - `submit`: the new-request form; `import`: spreadsheet import
+//! - `subject_data`: a data subject's identifiers and export
+//! - `compliance_metrics`, `register`: yearly reports
+//! - `audit_log`: the audit log
+//! - `lookup_limits`: users who have reached the lookup limit
+//! - `assets`: stylesheet, script and icon
+//! - [`notice`]: error and message pages
 //!
-//! Owns what surrounds a page, and how old it says it is. Pages are whole without a script; the script asks again by the same address, with
-//! what it has, and gets 304 while nothing has changed. Never: marks up what others wrote.
+//! Every page states the age of its data and works without JavaScript. The script polls the page's
+//! URL with its ETag, and gets 304 while nothing has changed. Untrusted text is never rendered as
+//! markup.
 
 pub mod notice;
 
@@ -67,13 +67,15 @@ use crate::state::Desk;
 use crate::visitor::Visitor;
 use notice::Notice;
 
-/// Requests of a page.
+/// The number of rows on a list page.
 const PAGE: u16 = 50;
-/// For the script: until when everything is in an answer, and how many milliseconds ago that was.
+/// Response headers for the script: the time up to which the data is complete, and its age in
+/// milliseconds.
 const TRUE_AT: HeaderName = HeaderName::from_static("desk-true-at");
 const AGE: HeaderName = HeaderName::from_static("desk-age");
 
-/// Text as a page shows it: never markup, and in the order in which it was written.
+/// Escapes HTML in templates, and replaces bidirectional control characters so that text cannot be
+/// visually reordered.
 #[derive(Clone, Copy, Debug)]
 pub struct Text;
 
@@ -84,20 +86,26 @@ impl Escaper for Text {
     }
 }
 
-/// Which of the tabs a page is under.
+/// The navigation tab of a page. The `Debug` name is part of the page's ETag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tab {
     Overview,
     ToDo,
     Open,
+    /// Closed requests.
     Ended,
+    /// Compliance metrics and the request register.
     Figures,
+    /// The audit log.
     Record,
+    /// Data subject search.
     Find,
+    /// New request and spreadsheet import.
     File,
 }
 
-/// All pages, for those whom the reception lets in.
+/// Returns the desk's routes. All but the static assets and the 404 page require an authenticated
+/// user.
 pub fn router(desk: Arc<Desk>) -> Router {
     Router::new()
         .route("/", get(to_do::page))
@@ -168,28 +176,29 @@ fn tag(text: &str) -> String {
     format!("\"{hex}\"")
 }
 
-/// Whether the browser has it already.
+/// Returns whether the request's `If-None-Match` header equals `etag`.
 fn has(headers: &HeaderMap, tag: &str) -> bool {
     headers
         .get(header::IF_NONE_MATCH)
         .is_some_and(|had| had == tag)
 }
 
-/// How old a page is.
+/// The age of the data on a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Truth {
-    /// Everything until then is in it. None: nobody knows.
+    /// The page includes all changes up to this time. `None` if the time is unknown.
     at: Option<Timestamp>,
-    /// How long ago that was, in milliseconds.
+    /// The time since `as_of`, in milliseconds.
     age: u64,
-    /// It doesn't pass for what is true now.
+    /// Whether the data is too old to count as current.
     old: bool,
-    /// No instance answers, and this is what was seen last.
+    /// Whether the data comes from the desk's cache because no ledger instance responds.
     remembered: bool,
 }
 
 impl Truth {
-    /// Of what the primary has just said, or nobody need say.
+    /// Returns the freshness of data that was just read from the primary, or of a page without
+    /// ledger data.
     fn now() -> Self {
         Self {
             at: Some(Timestamp::now()),
@@ -199,7 +208,6 @@ impl Truth {
         }
     }
 
-    /// Of an answer of the ledger.
     fn of<T>(answer: &Answer<T>, now: Timestamp) -> Self {
         let age = answer.age();
         let at = age.and_then(|age| now.checked_sub(SignedDuration::try_from(age).ok()?).ok());
@@ -215,7 +223,6 @@ impl Truth {
         self.at.map(moment).unwrap_or_default()
     }
 
-    /// How long ago that was, in words.
     fn ago(&self) -> String {
         match self.age / 1_000 {
             seconds @ 0..120 => format!("{seconds} seconds ago"),
@@ -228,7 +235,7 @@ impl Truth {
     }
 }
 
-/// Something to choose in a form.
+/// A radio button or select option.
 struct Choice {
     value: String,
     label: String,
@@ -245,13 +252,13 @@ impl Choice {
     }
 }
 
-/// A page of the desk, but for what surrounds all of them.
+/// The values that the shared layout needs to render a page.
 struct Page<'a> {
     title: &'a str,
     tab: Option<Tab>,
     visitor: &'a Visitor,
     truth: Truth,
-    /// It names a person: nothing about it is kept, not even a hash.
+    /// If set, nothing derived from the content may be stored, not even a hash in the ETag.
     secret: bool,
 }
 
@@ -270,7 +277,8 @@ struct Layout<'a> {
 }
 
 impl Page<'_> {
-    /// The answer: 304 if the browser has it already, and it is still true.
+    /// Renders `body` in the layout. Returns 304 if the browser's copy matches and the data is not
+    /// stale.
     fn answer(&self, desk: &Desk, headers: &HeaderMap, body: &impl Template) -> Response {
         let body = match body.render() {
             Ok(body) => body,
@@ -300,7 +308,8 @@ impl Page<'_> {
         answer
     }
 
-    /// What is before and after a mark in the body: for what is too large to be written into a page, or comes later.
+    /// Renders the page and splits it at `marker`, so that large or delayed content can be streamed
+    /// in between.
     fn parts(
         &self,
         desk: &Desk,
@@ -328,13 +337,13 @@ impl Page<'_> {
     }
 }
 
-/// Can't be: a template writes to memory.
+/// Handles an error that should be unreachable, because templates render to memory.
 fn failed(e: &askama::Error) -> Response {
     warn!(error = %e, "failed to render a page");
     StatusCode::INTERNAL_SERVER_ERROR.into_response()
 }
 
-/// No instance of the ledger has answered.
+/// Returns the 503 page for a failed ledger query.
 fn away(e: &LedgerError) -> Response {
     warn!(error = %e, "failed to query the ledger for a page");
     let mut answer = Notice::new("Ledger unavailable")
@@ -347,7 +356,7 @@ fn away(e: &LedgerError) -> Response {
     answer
 }
 
-/// Somebody is known, and may not see or do this.
+/// Returns the 403 page for an authenticated user who lacks the RBAC verb `verb`.
 fn forbidden(desk: &Desk, visitor: &Visitor, verb: &str) -> Response {
     let what = match verb {
         "list" | "get" => "view this page",
@@ -362,7 +371,7 @@ fn forbidden(desk: &Desk, visitor: &Visitor, verb: &str) -> Response {
         .answer(StatusCode::FORBIDDEN)
 }
 
-/// The address has something that isn't understood.
+/// Returns the 400 page for an invalid URL or form.
 fn misread(back: &str) -> Response {
     Notice::new("Invalid URL or form")
         .says("The URL or form contains a value that the desk does not recognize.")
@@ -370,7 +379,7 @@ fn misread(back: &str) -> Response {
         .answer(StatusCode::BAD_REQUEST)
 }
 
-/// A place in a list, as addresses have it: a time and an id, and nothing of a person.
+/// Encodes a pagination cursor for a URL. It holds a time and a request ID, and no personal data.
 fn place(cursor: Cursor) -> String {
     format!("{}.{}", cursor.at.as_microsecond(), cursor.id.simple())
 }
@@ -383,7 +392,7 @@ fn place_of(text: &str) -> Option<Cursor> {
     })
 }
 
-/// What a request is called in a list: the end of its id, which is random.
+/// Returns the last 12 hexadecimal digits of a request ID, which are random.
 pub(crate) fn short(id: uuid::Uuid) -> String {
     let id = id.simple().to_string();
     id.chars().skip(20).collect()

@@ -1,10 +1,10 @@
-//! A page that says something, such as why there is no other. Also for those who aren't signed in.
+//! A standalone page for errors and short messages. It needs no signed-in user.
 
 use askama::Template;
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse as _, Response};
 
-/// A page with a few sentences.
+/// A builder for a page with a heading, a few paragraphs and links.
 #[derive(Template, Debug, Default)]
 #[template(path = "notice.html")]
 pub struct Notice {
@@ -17,7 +17,6 @@ pub struct Notice {
 }
 
 impl Notice {
-    /// With this heading.
     #[must_use]
     pub fn new(title: impl Into<String>) -> Self {
         Self {
@@ -26,21 +25,20 @@ impl Notice {
         }
     }
 
-    /// Another paragraph.
+    /// Appends a paragraph.
     #[must_use]
     pub fn says(mut self, text: impl Into<String>) -> Self {
         self.says.push(text.into());
         self
     }
 
-    /// Something to copy, below what is said.
+    /// Sets preformatted text, such as a command, to show below the paragraphs.
     #[must_use]
     pub fn code(mut self, text: impl Into<String>) -> Self {
         self.code = Some(text.into());
         self
     }
 
-    /// A way on.
     #[must_use]
     pub fn link(mut self, to: impl Into<String>, text: impl Into<String>) -> Self {
         self.links.push((to.into(), text.into()));
@@ -61,7 +59,7 @@ impl Notice {
         self
     }
 
-    /// The answer.
+    /// Renders the page with the given status.
     #[must_use]
     pub fn answer(&self, status: StatusCode) -> Response {
         match self.render() {

@@ -1,7 +1,8 @@
-//! Who asked, and the copy of their data.
+//! Decrypts a request's identifiers and message, and serves its export.
 //!
-//! Owns the way to them: the look goes on record first. Never: writes an identifier anywhere but on the page that was asked for; takes a
-//! copy for handed over, since whoever fetches it here looks through it first.
+//! The ledger writes each access to the audit log before it returns data. Identifiers appear only
+//! on the requested page. A download does not mark the export as delivered, because the user
+//! reviews it first.
 
 use std::sync::Arc;
 
@@ -28,15 +29,13 @@ use crate::deeds;
 use crate::state::Desk;
 use crate::visitor::Visitor;
 
-/// Somebody who asked.
 pub(super) struct Person {
-    /// By what they are known.
     pub(super) identifiers: Identifiers,
-    /// What they wrote.
+    /// The message that came with the request.
     pub(super) message: Option<Message>,
 }
 
-/// The person of a request; or what is shown in place of them.
+/// Returns the decrypted data subject of a request, or an error page.
 pub(super) async fn look(
     desk: &Desk,
     visitor: &Visitor,
@@ -69,7 +68,7 @@ pub(super) async fn look(
     opened().map_err(|why| unreadable(id, &why))
 }
 
-/// The copy of a person's data, to be downloaded.
+/// Serves the export of an access request as a download.
 pub(super) async fn copy(
     State(desk): State<Arc<Desk>>,
     Extension(visitor): Guest,
@@ -98,7 +97,8 @@ async fn copied(desk: &Desk, visitor: &Visitor, id: Uuid) -> Result<Response, Bo
     let (ledger, who) = (&desk.writing, &*who);
     let archive = patiently(LEDGER, || ledger.copy(id, who)).await;
     let archive = archive.map_err(|e| away(&e))?;
-    // The omissions come from `case`, which a lagging standby may have returned from before the export finished.
+    // The omissions come from `details`, which a lagging standby may have returned from before the
+    // export finished.
     let archive = archive
         .filter(|_| case.view.fetch_by.is_some())
         .ok_or_else(|| {
@@ -130,7 +130,8 @@ async fn copied(desk: &Desk, visitor: &Visitor, id: Uuid) -> Result<Response, Bo
     Ok(response)
 }
 
-/// The workflow's keys; or why there are none, with the way back.
+/// Loads the workflow's encryption keys. On failure, returns an error page that links to
+/// `back_url`.
 pub(super) fn keyring(desk: &Desk, back: &str) -> Result<Keyring, Box<Response>> {
     Keyring::read(&desk.keys).map_err(|e| {
         warn!(error = format!("{e:#}"), "failed to read the encryption keys of the workflow");

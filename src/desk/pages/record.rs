@@ -31,7 +31,6 @@ const MAX_BATCHES_PER_PAGE: usize = 20;
 struct AuditLogPage {
     filter: AuditFilter,
     rows: Vec<AuditRow>,
-    /// The address of the next page.
     next: Option<String>,
 }
 
@@ -67,7 +66,8 @@ struct EntryText {
 }
 
 impl AuditFilter {
-    /// The row for a matching entry. An entry past its retention has no text and never matches.
+    /// Returns the row for `entry` if it matches. An entry past its retention has no text and never
+    /// matches.
     fn select(&self, entry: &Entry) -> Option<AuditRow> {
         let text = entry.text.as_ref().filter(|_| entry.at >= self.since)?;
         let row = AuditRow::new(entry, text);
@@ -169,7 +169,7 @@ pub(super) async fn page(
     page.answer(&desk, &headers, &AuditLogPage { filter, rows, next })
 }
 
-/// The file.
+/// Streams the audit log as a file for offline verification.
 pub(super) async fn download(State(desk): State<Arc<Desk>>, Extension(visitor): Guest) -> Response {
     if !visitor.may.audit {
         return forbidden(&desk, &visitor, "audit");

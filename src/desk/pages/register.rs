@@ -1,6 +1,8 @@
-//! The register of a year's requests, for auditors: as a table for spreadsheets, and some of them at random on a page.
+//! Serves the yearly request register for auditors, as a CSV file and as a page with a random
+//! sample.
 //!
-//! Owns how the table is sent: part by part, so that nobody has it whole. Never: lets one that broke off pass for one that is whole.
+//! The CSV file is streamed in batches and never held in memory. A failed read aborts the download,
+//! so a truncated file cannot be mistaken for a complete one.
 
 use std::io;
 use std::sync::Arc;
@@ -30,18 +32,17 @@ use crate::register::{claim, row};
 use crate::state::Desk;
 use crate::words;
 
-/// Requests that are looked at together.
+/// The number of requests that one query reads.
 const PART: u16 = 1_000;
-/// As many as an auditor looks into.
 const SAMPLE: u16 = 20;
 
 #[derive(Deserialize)]
 struct Asked {
-    /// Which sample: the same number has the same requests, so that Back and bookmarks keep them.
+    /// The random seed. The same seed selects the same requests, so the Back button and bookmarks
+    /// preserve the sample.
     sample: Option<u32>,
 }
 
-/// A request of the sample.
 struct Line {
     id: Uuid,
     short: String,
@@ -72,7 +73,7 @@ impl From<&Registered> for Line {
 struct Body {
     year: i16,
     most: u16,
-    /// Of the next sample.
+    /// The seed for the link to another sample.
     another: u32,
     sample: Option<Vec<Line>>,
 }
@@ -92,7 +93,7 @@ pub(super) async fn page(
     };
     let sample = match asked.sample {
         Some(seed) => {
-            // Never closed.
+            // The semaphore is never closed, so this cannot fail.
             let _turn = desk.counting.acquire().await;
             match desk.writing.sample(&year, seed, SAMPLE).await {
                 Ok(sample) => Some(sample.iter().map(Line::from).collect()),
@@ -137,7 +138,7 @@ pub(super) async fn table(
         Err(e) => return away(&e),
     };
     let name = format!("register-{}-{of}", desk.workflow);
-    // A long table may take longer than a connection lasts, as long as it moves.
+    // A large download may exceed the maximum connection age as long as it makes progress.
     let (delivery, _) = Delivery::new();
     let moving = delivery.clone();
     let parts = try_unfold((Some(first), true), move |(part, begins)| {
@@ -150,7 +151,7 @@ pub(super) async fn table(
     response
 }
 
-/// What a table goes on from: the part to be sent, and whether it is the first.
+/// The batch to send next, and whether it is the first.
 type Place = (Option<RegisterPart>, bool);
 
 async fn next(

@@ -1,5 +1,5 @@
-//! One request: by when it is due and why it hasn't ended, what there is to do and what can be done, the proof of each target, and what
-//! people did.
+//! Serves the page of one request: its deadline, pending task, available actions, evidence per
+//! target and audit history.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ use crate::state::Desk;
 use crate::visitor::Visitor;
 use crate::words;
 
-/// A moment, in words for whoever has no script.
+/// A timestamp with its UTC text, which is shown when JavaScript is disabled.
 pub(super) struct Moment {
     pub(super) at: Timestamp,
     pub(super) words: String,
@@ -44,7 +44,6 @@ impl From<Timestamp> for Moment {
     }
 }
 
-/// What there is to do.
 struct Task {
     work: &'static str,
     remedy: String,
@@ -57,7 +56,6 @@ struct ResponseStatus {
     contact_expires: Option<Moment>,
 }
 
-/// What somebody did.
 struct Done {
     who: String,
     what: String,
@@ -65,17 +63,16 @@ struct Done {
     at: Moment,
 }
 
-/// Who asked, as far as the page says so.
+/// Whether and how the page shows the data subject.
 enum Who {
-    /// There is nobody to be shown, or not to this visitor.
+    /// The identifiers are no longer stored, or the user lacks the verb `identify`.
     Nobody,
-    /// They can be shown.
+    /// The user can reveal the identifiers.
     Hidden,
-    /// This person.
     Shown(Person),
 }
 
-/// What was done just before, on the way here.
+/// The action that the user completed just before the redirect to this page.
 struct Before {
     id: Uuid,
     short: String,
@@ -124,7 +121,7 @@ struct InvalidSection {
 
 #[derive(Deserialize)]
 pub(super) struct Way {
-    /// What was done on the way here.
+    /// The request on which the user has just completed an action.
     done: Option<Uuid>,
 }
 
@@ -139,7 +136,8 @@ pub(super) async fn page(
     answer(&desk, &visitor, &id, done, None, &headers).await
 }
 
-/// The same with who asked. By a form, so that nobody comes here by a link, and browsers don't ask again by themselves.
+/// Serves the page with the data subject revealed. This is a POST, so that neither a link nor an
+/// automatic reload can trigger the access.
 pub(super) async fn page_with_person(
     State(desk): State<Arc<Desk>>,
     Extension(visitor): Guest,
@@ -192,7 +190,7 @@ pub(super) async fn page_with_invalid_section(
         .into_response()
 }
 
-/// A request as it is now, and how old that is; or what is shown in its place.
+/// Checks the verb `get`, and returns the request with the age of its data, or an error page.
 pub(super) async fn read(
     desk: &Desk,
     visitor: &Visitor,
@@ -244,7 +242,7 @@ async fn answer(
     page.answer(desk, headers, &body)
 }
 
-/// What the visitor did last with a request, as the record has it.
+/// Returns the latest audit event of a request if `user` caused it.
 async fn before_this(desk: &Desk, id: Uuid, visitor: &Visitor) -> Option<Before> {
     let case = desk.ledger.request(id).await.ok()?.what?;
     let own = |deed: &&Deed| deed.by.as_ref() == Some(&deeds::recorded(&visitor.user));
@@ -266,7 +264,7 @@ pub(super) fn unknown() -> Response {
         .answer(StatusCode::NOT_FOUND)
 }
 
-/// What a person has to do for a request, as the list of what there is to do has it.
+/// Returns the task that the request is waiting for. Must agree with the ledger's task list.
 fn work(view: &RequestView) -> Option<Work> {
     match view.state {
         Stand::AwaitingApproval => Some(Work::Approve),
@@ -279,7 +277,7 @@ fn work(view: &RequestView) -> Option<Work> {
     }
 }
 
-/// Targets that need another identifier.
+/// Returns the targets that need another identifier.
 fn unidentified(view: &RequestView) -> Vec<String> {
     let steps = view.steps.iter().filter(|step| {
         step.state != StepState::Done
@@ -389,7 +387,7 @@ fn body(
     }
 }
 
-/// Why a request that is done everywhere doesn't end.
+/// Explains why a request is still on hold although all of its targets are processed.
 fn waits(view: &RequestView) -> Option<String> {
     if !view.held {
         return None;

@@ -1,7 +1,7 @@
-//! Doing the same with several requests: those that are ticked in the list, or all of one sort.
+//! Applies one action to the selected requests, or to all requests with one kind of task.
 //!
-//! Owns how many are done at once, and the count at the end. It stops when the browser goes away. Never: touches more than the page said
-//! there are, or one that isn't any more as it was there.
+//! Requests are processed in batches, and processing stops if the browser disconnects. An action
+//! never affects more requests than the page showed, nor a request whose state has changed since.
 
 use std::sync::Arc;
 
@@ -25,26 +25,26 @@ use crate::state::Desk;
 use crate::visitor::{Permissions, Visitor};
 use crate::words;
 
-/// How many are done in one transaction.
+/// The number of requests per transaction.
 const AT_ONCE: usize = 500;
-/// Of more than so many somebody has to say the number.
+/// Above this number of requests, the user must type the number to confirm.
 pub(super) const MANY: u32 = 100;
 
-/// What can be done with several requests of one sort.
+/// An action that can be applied to many requests with the same kind of task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Offer {
-    /// In the form.
+    /// The form value.
     pub(super) deed: &'static str,
-    /// On the button.
+    /// The button label.
     pub(super) label: &'static str,
-    /// What the count is of.
+    /// Follows the count on the result page, as in "3 requests approved".
     done: &'static str,
-    /// In which state they are.
+    /// Requests in any other state are skipped.
     state: Stand,
 }
 
 impl Offer {
-    /// What is offered for a sort, to whom.
+    /// Returns the bulk actions for `task` that the permissions allow.
     pub(super) fn of(work: Work, may: Permissions) -> Vec<Self> {
         match work {
             Work::Approve if may.approve => vec![Self {
@@ -80,17 +80,17 @@ impl Offer {
     }
 }
 
-/// What a form says.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Sent {
     what: Option<Work>,
     deed: String,
     ticked: Vec<Uuid>,
-    /// So many of the sort, those that are due first: as many as the page said there are.
+    /// For "apply to all": the number of requests that the page showed. Those with the earliest
+    /// deadlines are processed.
     all: Option<u16>,
-    /// The same, as somebody has typed it.
+    /// The number that the user typed to confirm.
     number: String,
-    /// When the page said so.
+    /// When the page counted the requests.
     until: Option<Timestamp>,
 }
 
@@ -111,7 +111,8 @@ impl Sent {
         Some(sent)
     }
 
-    /// Whether a request was there when the page was. Its id says when it was filed.
+    /// Returns whether the request was submitted by `as_of`, according to the timestamp in its
+    /// UUIDv7.
     fn has_seen(&self, id: Uuid) -> bool {
         let filed = id.get_timestamp().map(|at| at.to_unix().0);
         let until = self.until.map(|until| until.as_second());
@@ -120,7 +121,7 @@ impl Sent {
             .is_none_or(|(filed, until)| i64::try_from(filed).is_ok_and(|filed| filed <= until))
     }
 
-    /// Whether somebody said the number who had to.
+    /// Returns whether the user typed the correct number, or did not need to.
     fn is_meant(&self) -> bool {
         let many = self.all.filter(|all| u32::from(*all) > MANY);
         many.is_none_or(|all| self.number == all.to_string())
@@ -250,7 +251,7 @@ mod tests {
         let sent = Sent::read(b"all=2&until=2026-12-24T10:00:00.5Z").unwrap();
         let until = 1_798_106_400;
         assert!(sent.has_seen(at(until)) && !sent.has_seen(at(until + 1)));
-        // A page of an earlier version.
+        // Pages of earlier releases send no `until` field.
         assert!(Sent::read(b"all=2").unwrap().has_seen(at(until + 1)));
     }
 

@@ -1,4 +1,4 @@
-//! What is done at each target, for the page of a request.
+//! Builds the per-target status rows of the request page.
 
 use domicile_ledger::desk::STUBBORN;
 use domicile_ledger::model::{Acceptance, Evidence, Omission, Outcome};
@@ -9,7 +9,7 @@ use super::request::Moment;
 use crate::evidence::Seen;
 use crate::words;
 
-/// What is done at one target.
+/// The status of a request at one target.
 pub(super) struct Step {
     pub(super) target: String,
     pub(super) status: words::Badge,
@@ -87,7 +87,7 @@ impl Step {
     }
 }
 
-/// What the rules leave out, and why that may be.
+/// Describes data that the rules do not cover, with the reason why the omission was accepted.
 fn left_out(omission: &Omission) -> String {
     let why = match &omission.accepted {
         None => "not yet accepted by an administrator".to_owned(),

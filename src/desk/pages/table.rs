@@ -1,8 +1,11 @@
-//! Filing a table of requests, as people have it.
+//! Imports requests from an uploaded spreadsheet.
 //!
-//! Owns the way from a file to its results: it is shown as it is understood, somebody settles what is in doubt, and it is filed as the page
-//! shows it. No replica keeps anything meanwhile: pages carry the table. What a table says is understood by `domicile-table`.
-//! Never: files anything while something is in doubt; has anything of a person in an address, a title or a log.
+//! The page previews how `domicile-table` parsed the file. The user resolves any ambiguities, and
+//! the requests are then submitted exactly as previewed. Nothing is submitted while an ambiguity
+//! remains.
+//!
+//! Replicas keep no state between these steps: the file travels encrypted in a hidden form field.
+//! Personal data never appears in a URL, a page title or a log.
 
 mod carried;
 mod choices;
@@ -42,37 +45,36 @@ use super::{Choice, Guest, Page, Tab, Truth, failed};
 use crate::state::Desk;
 use crate::visitor::Visitor;
 
-/// Where the page is.
 const ADDRESS: &str = "/file/table";
-/// How long somebody waits while others' tables are read: each takes memory.
+/// How long an upload waits for other imports to finish. Imports are serialized to limit memory
+/// use.
 const TURN: Duration = Duration::from_secs(30);
 
 #[derive(Template)]
 #[template(path = "table.html")]
 struct Body {
-    /// What is wrong with the file, or with what was chosen.
+    /// An error in the file or in the user's choices.
     said: Option<String>,
-    /// The largest file.
     most: usize,
     preview: Option<Preview>,
 }
 
-/// What comes after a file was sent.
 struct Preview {
-    /// None: what is in doubt must be settled before the table can be read.
+    /// `None` if an ambiguity must be resolved before the file can be parsed.
     shown: Option<Shown>,
     questions: Vec<Question>,
     kept: Vec<Kept>,
     channels: Vec<Choice>,
     laws: Vec<Choice>,
-    /// What somebody agrees to who files it.
+    /// The digest of the previewed choices. A submission is accepted only if its choices have the
+    /// same digest.
     agreed: String,
-    /// In the place of which the table is carried.
+    /// A unique string that is replaced with the encrypted file when the page is streamed.
     carried: String,
 }
 
 impl Preview {
-    /// How many requests can be filed now.
+    /// Returns how many requests can be submitted, which is zero while questions remain.
     fn ready(&self) -> usize {
         let shown = self.shown.as_ref().filter(|_| self.questions.is_empty());
         shown.map_or(0, |shown| shown.to_file)
@@ -90,7 +92,7 @@ pub(super) async fn page(
     outer(&visitor).answer(&desk, &headers, &nothing(None))
 }
 
-/// The page without a table.
+/// Returns the page with only the upload form.
 fn nothing(said: Option<String>) -> Body {
     Body {
         said,
@@ -109,7 +111,7 @@ fn outer(visitor: &Visitor) -> Page<'_> {
     }
 }
 
-/// A table that somebody has sent, with what they chose.
+/// An uploaded spreadsheet with the user's choices.
 struct Table {
     bytes: Piece,
     choices: Choices,
@@ -131,7 +133,7 @@ pub(super) async fn look_or_file(
     }
 }
 
-/// Either way it is an answer: that which was asked for, or what is in the way of it.
+/// Both variants hold a response, so that `?` can return an error page.
 async fn answer(
     desk: &Arc<Desk>,
     visitor: Visitor,
@@ -209,7 +211,7 @@ fn html(body: Bytes) -> Response {
     ([(header::CONTENT_TYPE, "text/html; charset=utf-8")], body).into_response()
 }
 
-/// A place for a table in this process's memory.
+/// Waits for permission to hold a spreadsheet in this process's memory.
 async fn turn(desk: &Desk) -> Result<OwnedSemaphorePermit, Box<Response>> {
     let place = timeout(TURN, desk.tables.clone().acquire_owned()).await;
     place.ok().and_then(Result::ok).ok_or_else(|| {
@@ -220,7 +222,7 @@ async fn turn(desk: &Desk) -> Result<OwnedSemaphorePermit, Box<Response>> {
     })
 }
 
-/// By what tables of a workflow are understood.
+/// Returns the properties of the workflow that the spreadsheet parser needs.
 fn facts(rules: &Workflow, now: Timestamp) -> Facts {
     let targets = rules.targets.iter();
     Facts {
@@ -260,12 +262,12 @@ fn preview(
     }
 }
 
-/// Somebody has loaded results again, by their address.
+/// Handles a GET of the results URL, which accepts only forms.
 pub(super) async fn to_page() -> Response {
     (StatusCode::SEE_OTHER, [(header::LOCATION, ADDRESS)]).into_response()
 }
 
-/// The table with the results, which a page has carried.
+/// Decrypts the results CSV from the submitted form and serves it as a download.
 pub(super) async fn results(
     State(desk): State<Arc<Desk>>,
     Extension(visitor): Guest,

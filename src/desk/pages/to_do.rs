@@ -1,4 +1,5 @@
-//! What waits for a person, the nearest legal date first; and what an administrator must mend, in one line each.
+//! Serves the task list: requests that are waiting for a user, earliest deadline first, and
+//! blockers that an administrator must resolve.
 
 use std::sync::Arc;
 
@@ -25,7 +26,6 @@ struct Wanted {
     after: Option<String>,
 }
 
-/// A line of the list.
 struct Line {
     id: uuid::Uuid,
     /// Distinguishes the rows of a request that has an acknowledgment and other work pending.
@@ -57,7 +57,6 @@ impl Line {
     }
 }
 
-/// What its legal date depends on.
 pub(super) fn claim(entry: &Entry) -> Claim<'_> {
     Claim {
         kind: entry.kind,
@@ -67,7 +66,7 @@ pub(super) fn claim(entry: &Entry) -> Claim<'_> {
     }
 }
 
-/// Something that an administrator must mend.
+/// A problem that blocks requests until an administrator resolves it.
 struct Obstacle {
     what: String,
     who: &'static str,
@@ -78,7 +77,7 @@ struct Obstacle {
 
 impl Obstacle {
     fn of(trouble: &TargetTrouble, desk: &Desk, now: Timestamp) -> Self {
-        // Of many requests under several laws: in no law's own words.
+        // The blocked requests may fall under different laws, so the deadline is shown in UTC.
         let due = trouble.nearest.map(|nearest| {
             let nobodys = Claim {
                 kind: domicile_ledger::model::Kind::Deletion,
@@ -101,7 +100,7 @@ impl Obstacle {
     }
 }
 
-/// A way to see one sort of work alone.
+/// A link that filters the list by kind of task.
 struct Sort {
     address: String,
     label: &'static str,
@@ -109,15 +108,15 @@ struct Sort {
     chosen: bool,
 }
 
-/// What can be done with several of the list.
+/// The bulk action forms below the list.
 struct Together {
     what: String,
     offers: Vec<Offer>,
-    /// How many there are, as far as they were counted.
+    /// The number of matching requests, capped at the ledger's counting limit.
     all: u32,
-    /// Whether somebody has to type that.
+    /// Whether the user must type `total` to confirm.
     many: bool,
-    /// When that was so: who came in since, nobody has seen.
+    /// When the requests were counted. Later ones are excluded, because the user has not seen them.
     until: Timestamp,
 }
 
@@ -215,7 +214,7 @@ pub(super) async fn page(
     page.answer(&desk, &headers, &body)
 }
 
-/// Of what was seen last, work of these sorts.
+/// Filters the cached list by kind of task.
 fn of_these(mut last: Answer<ToDo>, sorts: &[Work]) -> Answer<ToDo> {
     let entries = &mut last.what.entries;
     entries.retain(|entry| entry.work.is_some_and(|work| sorts.contains(&work)));

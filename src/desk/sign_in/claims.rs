@@ -1,4 +1,4 @@
-//! Maps verified OpenID Connect claims to a user name and groups. Pure.
+//! Maps verified OpenID Connect claims to a user name and groups. Performs no I/O.
 
 use domicile_api::rights_desk::{DeskSignIn, EmailVerification};
 use serde::{Deserialize, Serialize};
@@ -70,10 +70,8 @@ pub(super) fn merge(claims: &mut Claims, mut user_info: Claims) {
     }
 }
 
-/// Returns the user whom the claims describe.
-///
-/// # Errors
-/// If the user claim is missing, or is an email address that the provider has not verified.
+/// Returns the user whom the claims describe. Fails if the user claim is missing, or is an email
+/// address that the provider has not verified.
 pub(super) fn identity(claims: &Claims, settings: &DeskSignIn) -> Result<Identity, String> {
     let name = |claim: &str| {
         let valid = |name: &&str| {

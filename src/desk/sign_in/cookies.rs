@@ -1,7 +1,7 @@
-//! Cookies that only desks of one workflow can read or make.
+//! Encrypted, expiring cookies that only the desk replicas of one workflow can read or issue.
 //!
-//! Owns their form and their end. What they say is sealed with the operator's keys, so that no session is stored anywhere and every
-//! replica knows each. Never: lets a script or another host see one.
+//! The operator provides the keys, so every replica accepts every session without server-side
+//! storage. Cookies are never visible to scripts or to other hosts.
 
 use axum::http::{HeaderMap, HeaderValue, header};
 use base64::Engine as _;
@@ -11,26 +11,26 @@ use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// A kind of cookie.
+/// The name and lifetime of a cookie.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cookie {
-    /// Its name. With `__Host-` at its front browsers take it from this very host alone, over TLS.
+    /// With the `__Host-` prefix, browsers accept the cookie only from this exact host and over
+    /// TLS.
     pub(super) name: &'static str,
-    /// For how many seconds it holds.
     pub(super) seconds: i64,
 }
 
-/// What is in one.
+/// The plaintext of a cookie. `expires_at` is in Unix seconds.
 #[derive(Deserialize, Serialize)]
 struct Content<T> {
     until: i64,
     says: T,
 }
 
-/// Reads and makes them.
+/// Encrypts and decrypts cookies.
 pub(super) struct Cookies {
     keyring: Keyring,
-    /// Those that were made for another provider are worth nothing.
+    /// Binds cookies to the identity provider's configuration, so that a change invalidates them.
     provider: String,
 }
 
@@ -39,7 +39,7 @@ impl Cookies {
         Self { keyring, provider }
     }
 
-    /// What a request's cookie says, if it is one of ours and holds.
+    /// Returns the cookie's value if it is present, authentic and not expired.
     pub(super) fn read<T: DeserializeOwned>(
         &self,
         headers: &HeaderMap,
@@ -57,10 +57,7 @@ impl Cookies {
         (Timestamp::now().as_second() < content.until).then_some(content.says)
     }
 
-    /// The header that gives a browser one.
-    ///
-    /// # Errors
-    /// If there is no key.
+    /// Returns a `Set-Cookie` header value. Fails if there is no encryption key for today.
     pub(super) fn make<T: Serialize>(
         &self,
         cookie: Cookie,
@@ -80,13 +77,14 @@ impl Cookies {
     }
 }
 
-/// `Lax`: the provider sends people back by a link, and then the cookies must be there.
+/// `SameSite=Lax`, because the cookies must accompany the cross-site navigation back from the
+/// provider.
 const ATTRIBUTES: &str = "Path=/; Secure; HttpOnly; SameSite=Lax";
 
-/// The header that takes a cookie back.
+/// Returns a `Set-Cookie` header value that deletes the cookie.
 pub(super) fn ended(cookie: Cookie) -> HeaderValue {
     let header = format!("{}=; Max-Age=0; {ATTRIBUTES}", cookie.name);
-    // Of names and attributes that are all letters.
+    // Cannot fail: the name and attributes are printable ASCII.
     header
         .try_into()
         .unwrap_or_else(|_| HeaderValue::from_static(""))

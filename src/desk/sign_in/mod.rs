@@ -1,13 +1,14 @@
 //! Authenticates users, with OpenID Connect or with a Kubernetes token.
 //!
-//! - `provider`: the OpenID Connect client; `transport`: its HTTP client; `claims`: maps claims to a user
+//! - `provider`: the OpenID Connect client; `transport`: its HTTP client; `claims`: maps claims to
+//!   a user
 //! - `session`: a session's content and deadlines; `refresh`: renews sessions with refresh tokens
 //! - `cookies`: encrypted cookies, the only place where sessions are stored
-//! - `rights`: a user's RBAC permissions
+//! - `permissions`: a user's RBAC permissions
 //! - `notices`: the pages for users who are not admitted
 //!
-//! Headers that name a user are ignored. Browsers are sent only to the provider and to the desk's own pages. Names, codes and tokens are
-//! never logged.
+//! Headers that name a user are ignored. Browsers are sent only to the provider and to the desk's
+//! own pages. Names, codes and tokens are never logged.
 
 mod claims;
 mod cookies;
@@ -76,17 +77,14 @@ const INTERACTION_ERRORS: [&str; 4] = [
     "account_selection_required",
 ];
 
-/// What sign-in needs.
 pub struct SignInConfig {
-    /// The way to the API server.
     pub client: kube::Client,
-    /// The workflow, and the audiences of tokens.
+    /// The workflow, and the accepted token audiences.
     pub subject: Subject,
-    /// What the workflow says of its desk.
+    /// `spec.desk` of the RightsWorkflow.
     pub desk: DeskSpec,
-    /// Directory of the desk's secrets.
     pub secrets: PathBuf,
-    /// Directory of the keys that seal cookies.
+    /// The directory of the keys that encrypt cookies.
     pub cookie_keys: PathBuf,
 }
 
@@ -123,10 +121,8 @@ enum Postponement {
 }
 
 impl SignIn {
-    /// Connects to nothing yet.
-    ///
-    /// # Errors
-    /// If people are to sign in, and the keys for their sessions can't be read.
+    /// Creates the authenticator without connecting to anything. Fails if OpenID Connect is
+    /// configured and the cookie keys cannot be read.
     pub fn new(config: SignInConfig) -> anyhow::Result<Self> {
         let origin = config.desk.origin().map(str::to_owned);
         let oidc = match (config.desk.sign_in, origin) {
@@ -216,7 +212,7 @@ impl SignIn {
             .merge(routes)
     }
 
-    /// Sends the browser to the provider, to return to the path `to` afterwards.
+    /// Sends the browser to the provider, to return to the path `return_to` afterwards.
     async fn authorize(
         &self,
         oidc: &Oidc,
@@ -442,11 +438,12 @@ fn is_navigation(request: &Parts) -> bool {
     }
 }
 
-/// A path of the desk itself, or else its first page.
+/// Returns `return_to` if it is a local path outside the sign-in routes, and `/` otherwise. This
+/// prevents open redirects.
 fn own_path(to: Option<&str>) -> &str {
     let own = |to: &&str| {
         to.starts_with('/')
-            // Browsers take both for the beginning of a host.
+            // Browsers treat both `//` and `/\` as the start of a host name.
             && !to.starts_with("//")
             && !to.contains('\\')
             && to.len() <= PATH
@@ -456,7 +453,6 @@ fn own_path(to: Option<&str>) -> &str {
     to.filter(own).unwrap_or("/")
 }
 
-/// Sends a browser on.
 fn see(place: &str) -> Response {
     (StatusCode::SEE_OTHER, [(header::LOCATION, place)]).into_response()
 }

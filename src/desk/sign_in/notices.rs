@@ -1,6 +1,6 @@
-//! What people get who can't come in: what is wrong, and what to do.
+//! The pages for users who are not admitted. Each explains the problem and its remedy.
 //!
-//! Owns the words. Never: offers a page to somebody who may see none.
+//! They show no ledger data and no navigation.
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
@@ -13,16 +13,15 @@ use super::provider::SignInError;
 use crate::pages::notice::Notice;
 use crate::visitor::Visitor;
 
-/// What a ServiceAccount's user is called.
 const ACCOUNT: &str = "system:serviceaccount:";
 
-/// Knows where it is.
+/// Builds the pages for one workflow.
 pub(super) struct Notices {
     namespace: String,
     workflow: String,
 }
 
-/// Where to go on, and what that does.
+/// The URL and label of the link.
 const AGAIN: (&str, &str) = ("/sign-in", "Sign in again");
 
 impl Notices {
@@ -33,7 +32,6 @@ impl Notices {
         }
     }
 
-    /// Nobody can sign in at this desk.
     pub(super) fn no_door(&self) -> Response {
         let (namespace, workflow) = (&self.namespace, &self.workflow);
         Notice::new("Single sign-on is not configured")
@@ -127,7 +125,7 @@ impl Notices {
         response
     }
 
-    /// To somebody who comes back with what belongs to no sign-in of theirs.
+    /// For a callback that matches no pending sign-in of this browser.
     pub(super) fn begun_elsewhere(&self) -> Response {
         Notice::new("Sign-in expired")
             .says("The sign-in took more than 10 minutes or was started in another browser. If this keeps happening, check that \
@@ -157,7 +155,7 @@ impl Notices {
             .answer(StatusCode::INTERNAL_SERVER_ERROR)
     }
 
-    /// `elsewhere`: where people sign out at the provider.
+    /// `logout_url` ends the session at the identity provider.
     pub(super) fn signed_out(&self, elsewhere: Option<&str>) -> Response {
         let notice = Notice::new("You are signed out")
             .says("You are still signed in at your identity provider, so anyone who uses this browser can sign in again without \
@@ -170,7 +168,6 @@ impl Notices {
     }
 }
 
-/// A word for a shell.
 fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }

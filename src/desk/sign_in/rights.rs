@@ -1,7 +1,7 @@
-//! What somebody may do at the desk, by the API server's word.
+//! Checks a user's RBAC permissions with the Kubernetes API server, and caches the results.
 //!
-//! Owns which verbs are asked for, and for how long an answer is used. Never: knows somebody by a header that a proxy could set;
-//! writes a token or a name to a log.
+//! Users are never identified by a header that a proxy could set. Tokens and names are never
+//! logged.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,28 +16,28 @@ use tracing::warn;
 
 use crate::visitor::{Permissions, Visitor};
 
-/// A right that was taken back ends within a minute. Clerks work on while the API server is away.
+/// A revoked permission expires within a minute. During an API server outage, users keep their
+/// permissions for up to an hour.
 const TERMS: Terms = Terms {
     yes: Duration::from_secs(60),
     ahead: Duration::from_secs(30),
     no: Duration::from_secs(3),
     without_server: Duration::from_secs(3600),
 };
-/// All that is asked of the API server about somebody.
+/// The timeout for all API server calls about one user.
 const CALL: Duration = Duration::from_secs(3);
-/// People who are asked about at a time; and bearers of tokens, who may be strangers.
+/// Applies separately to OIDC users and to bearer tokens, which any client can send.
 const AT_A_TIME: usize = 8;
 
-/// Who is asked about.
+/// The identity whose permissions are checked.
 #[derive(Clone)]
 pub(super) enum Who {
-    /// The bearer of a token.
+    /// A Kubernetes bearer token that has not been verified yet.
     Bearer(String),
-    /// Whom the identity provider vouches for, by their names at the API server.
+    /// A user whom the identity provider authenticated, with their RBAC user and group names.
     Person { user: String, groups: Vec<String> },
 }
 
-/// Asks, and remembers.
 pub(super) struct Rights {
     questions: Questions,
     memory: Memory<Visitor>,
@@ -55,7 +55,8 @@ impl Rights {
         }
     }
 
-    /// What they may do. `None`: the API server can't be asked, and nothing is known.
+    /// Returns the principal's access, or `None` if the API server is unavailable and no cached
+    /// result applies.
     pub(super) async fn of(&self, who: Who) -> Option<Access<Visitor>> {
         let (slot, room) = match &who {
             Who::Bearer(token) => (self.memory.slot(&["bearer", token]), &self.bearers),
@@ -96,7 +97,8 @@ async fn ask(questions: &Questions, who: Who) -> Result<Access<Visitor>, &'stati
         Who::Person { user, groups } => {
             let info = UserInfo {
                 username: Some(user.clone()),
-                // And no more: system:authenticated is for those whom the API server itself knows.
+                // Do not add `system:authenticated`, which is for users whom the API server itself
+                // authenticated.
                 groups: Some(groups),
                 ..UserInfo::default()
             };

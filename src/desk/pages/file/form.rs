@@ -1,6 +1,8 @@
-//! What somebody fills in to file one request, and the request that comes of it.
+//! Parses and validates the new-request form, and converts it to a gateway request. Performs no
+//! I/O.
 //!
-//! Owns which field a fault belongs to, so that it is said there. Pure. Never: shows what was filled in anywhere but in the form.
+//! Each error names its field, so that the page can show it there. Submitted values are shown only
+//! in the form itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,26 +25,24 @@ use serde_json::Value;
 
 use crate::pages::act::{of_word, word};
 
-/// What stands before an identifier's name in the name of its field.
 pub(super) const WHO: &str = "who.";
 
-/// A form as it was filled in.
+/// The raw values of the form.
 #[derive(Default)]
 pub(super) struct Form {
-    /// The same however often the form is sent.
+    /// Stays the same when the form is submitted again.
     pub(super) key: String,
     pub(super) kind: String,
     pub(super) law: String,
     pub(super) received: String,
     pub(super) channel: String,
     pub(super) message: String,
-    /// By identifiers; several values of one are on lines of their own.
+    /// Values by identifier name. Multiple values are separated by line breaks.
     pub(super) who: BTreeMap<String, String>,
     /// The user has confirmed that a required identifier is not known yet.
     pub(super) incomplete: bool,
 }
 
-/// What is wrong, and in which field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Wrong {
     pub(super) field: String,
@@ -57,7 +57,7 @@ impl Wrong {
         }
     }
 
-    /// Of what a gateway would say.
+    /// Maps a gateway validation error to its form field.
     pub(super) fn of(fault: &Fault) -> Self {
         let mut parts = fault.pointer.split('/').skip(1);
         let field = match (parts.next(), parts.next()) {
@@ -77,7 +77,7 @@ impl Wrong {
 }
 
 impl Form {
-    /// One that nobody has filled in yet.
+    /// Returns an empty form.
     pub(super) fn new(key: String) -> Self {
         Self {
             key,
@@ -86,7 +86,8 @@ impl Form {
         }
     }
 
-    /// The same as another request asks for, from the day on which that came in: deadlines run from then. Nothing of the person.
+    /// Copies the type, channel, law and date of receipt from `original`, because deadlines run
+    /// from the original date. Copies no personal data.
     pub(super) fn ask_again(&mut self, first: &RequestView) {
         self.kind = word(&first.kind);
         self.channel = word(&first.channel);
@@ -96,7 +97,7 @@ impl Form {
         }
     }
 
-    /// As a browser sends it.
+    /// Parses a URL-encoded form body.
     pub(super) fn read(sent: &[u8]) -> Self {
         let mut form = Self::default();
         for (name, value) in form_urlencoded::parse(sent) {
@@ -119,7 +120,8 @@ impl Form {
         form
     }
 
-    /// The request as gateways take it. `takes_another`: whether somebody else must approve it.
+    /// Validates the form and returns the request as JSON in the gateway's format. `needs_approval`
+    /// decides whether another user must approve it.
     pub(super) fn request(
         &self,
         workflow: &Workflow,
@@ -172,7 +174,7 @@ impl Form {
         let day: Date = day
             .parse()
             .map_err(|_| "enter a valid date, such as 2026-12-31")?;
-        // Somewhere it is tomorrow already.
+        // Allow for time zones in which it is already tomorrow.
         let latest = now.to_zoned(TimeZone::UTC).date().saturating_add(1.day());
         if day > latest {
             return Err("the date received cannot be in the future");

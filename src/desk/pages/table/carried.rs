@@ -1,7 +1,8 @@
-//! What a page carries to the next one: a table, or its results.
+//! Compresses and encrypts a spreadsheet or its results for a hidden form field.
 //!
-//! Owns its form. It is sealed with the workflow's keys, for one user, and lies in their page alone: whichever replica answers next can
-//! open it, none has to keep it, and a browser that keeps pages has nothing to read. Never: writes it anywhere else.
+//! The payload is encrypted with the workflow's keys, bound to one user, and stored only in that
+//! user's page. Any replica can therefore decrypt it, none has to keep it, and a browser's page
+//! cache holds no plaintext.
 
 use std::io::Read as _;
 
@@ -10,17 +11,16 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use domicile_ledger::sealing::Keyring;
 
-/// The most that is unpacked: a table, and what was added to it.
+/// Large enough for a spreadsheet plus the result columns.
 const MOST: u64 = 512 << 20;
-/// How much is done to make it small: little, since people wait for it.
+/// A fast zstd level, because the user is waiting.
 const EFFORT: i32 = 1;
 
-/// What it is.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Thing {
-    /// A file, as it was sent.
+    /// The file as it was uploaded.
     Table,
-    /// The table with what became of each row.
+    /// The spreadsheet with the result of each row.
     Results,
 }
 
@@ -34,10 +34,7 @@ impl Thing {
     }
 }
 
-/// As a page has it.
-///
-/// # Errors
-/// If there is no key for today.
+/// Returns the payload in Base64. Fails if there is no encryption key for today.
 pub(super) fn seal(
     keyring: &Keyring,
     thing: Thing,
@@ -49,10 +46,8 @@ pub(super) fn seal(
     Ok(STANDARD.encode(sealed))
 }
 
-/// What it was.
-///
-/// # Errors
-/// If it isn't from a page of this user, or is days old.
+/// Reverses [`encrypt`]. Fails if the payload was made for another user or kind, or if its daily
+/// key has expired.
 pub(super) fn open(
     keyring: &Keyring,
     thing: Thing,

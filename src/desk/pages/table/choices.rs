@@ -1,7 +1,7 @@
-//! What somebody has chosen on the page of a table, as settings by which it is understood.
+//! Converts the fields of the import form to parser settings. Performs no I/O.
 //!
-//! Owns the names of the fields: `keep.SETTING` was settled on a page before, `column.N` is what a column says, and `say.SETTING.N`
-//! settles a doubt. Pure.
+//! `keep.SETTING` repeats an answer from an earlier page, `column.N` maps a column, and
+//! `say.SETTING.N` answers a question.
 
 use domicile_table::selection::describe_rows;
 use domicile_table::settings::Settings;
@@ -11,12 +11,12 @@ use sha2::{Digest as _, Sha256};
 use super::shown::display_day;
 use crate::words::IdentifierLabels;
 
-/// Choices, by setting and value.
+/// The user's choices, as pairs of setting and value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Choices(Vec<(String, String)>);
 
 impl Choices {
-    /// Of the fields of a form. What settles a doubt comes after what was chosen before.
+    /// Collects the choices from the form. New answers override earlier choices.
     pub(super) fn of(fields: &[(String, String)]) -> Self {
         let mut choices = Self::default();
         for (begin, setting) in [
@@ -36,7 +36,8 @@ impl Choices {
         choices
     }
 
-    /// Another one, in the place of one that says something else of the same.
+    /// Adds a choice, replacing any earlier one for the same setting and key. The key is the part
+    /// of the value before the last `=`.
     fn add(&mut self, setting: &str, value: &str) {
         let about = |setting: &str, value: &str| {
             let of = value.rsplit_once('=').map_or("", |(of, _)| of);
@@ -47,10 +48,7 @@ impl Choices {
         self.0.push((setting.to_owned(), value.to_owned()));
     }
 
-    /// By which a table is understood.
-    ///
-    /// # Errors
-    /// If a value is none of its setting's.
+    /// Returns the parser settings. Fails on an unknown setting or an invalid value.
     pub(super) fn settings(&self) -> Result<Settings, String> {
         let mut settings = Settings::default();
         for (setting, value) in &self.0 {
@@ -59,7 +57,7 @@ impl Choices {
         Ok(settings)
     }
 
-    /// What was chosen for a column.
+    /// Returns the meaning that the user selected for a column.
     pub(super) fn column(&self, at: usize) -> Option<&str> {
         let mut all = self.of_setting("column");
         let wanted = letters(at);
@@ -67,20 +65,21 @@ impl Choices {
         found.map(|(_, word)| word)
     }
 
-    /// The values of a setting.
     pub(super) fn of_setting(&self, setting: &str) -> impl Iterator<Item = &str> {
         let all = self.0.iter().filter(move |(s, _)| s == setting);
         all.map(|(_, value)| value.as_str())
     }
 
-    /// What isn't a column's, nor the law: to be kept on the next page.
+    /// Returns the choices other than the column mapping and the law, which the next page repeats
+    /// as `keep.` fields.
     pub(super) fn kept(&self) -> impl Iterator<Item = (&str, &str)> {
         let all = self.0.iter();
         let all = all.filter(|(setting, _)| setting != "column" && setting != "regime");
         all.map(|(setting, value)| (setting.as_str(), value.as_str()))
     }
 
-    /// The same for the same choices: whoever files what a page shows has changed nothing on it.
+    /// Returns an order-independent digest. It shows whether the user changed a choice between
+    /// preview and submission.
     pub(super) fn digest(&self, channel: &str) -> String {
         let mut all = self.0.clone();
         all.sort();
@@ -89,7 +88,7 @@ impl Choices {
     }
 }
 
-/// A choice in words. `table`: the one that it is about, if it can be read yet.
+/// Describes a choice for display. `sheet` is `None` if the file cannot be parsed yet.
 pub(super) fn words(
     setting: &str,
     value: &str,
@@ -123,7 +122,7 @@ pub(super) fn words(
     }
 }
 
-/// What a column says.
+/// Returns the label for the meaning of a column.
 pub(super) fn says(word: &str, labels: &IdentifierLabels) -> String {
     let label = match word {
         "" => "Ignore this column",
@@ -137,7 +136,6 @@ pub(super) fn says(word: &str, labels: &IdentifierLabels) -> String {
     label.to_owned()
 }
 
-/// What is asked for.
 pub(super) fn asked(kind: &str) -> &str {
     match kind {
         "access" => "Access",

@@ -1,8 +1,8 @@
-//! Filing the requests of a table, some at a time, while the browser waits.
+//! Submits the requests of a spreadsheet in batches while streaming progress to the browser.
 //!
-//! Owns that the answer begins at once and says how far it is, so that nobody between a browser and the desk takes it for broken; and that
-//! it ends when the browser goes away. A request is known again by what its row says: what broke off is sent again, and nobody is filed
-//! twice.
+//! The response starts immediately and reports each batch, so that proxies do not time out.
+//! Submission stops if the browser disconnects. Each request's idempotency key is derived from its
+//! row, so repeating an interrupted import creates no duplicates.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -38,28 +38,27 @@ use crate::state::Desk;
 use crate::visitor::Visitor;
 use crate::words::capitalize;
 
-/// How many rows the page lists; the table has all.
+/// The number of result rows on the page. The results file has all of them.
 const LINES: usize = 100;
-/// In whose place the page's own part comes.
+/// Marks where the streamed content goes in the layout.
 const MARK: &str = "<!--results-->";
 
-/// A table that is being filed.
+/// An import in progress.
 pub(super) struct Work {
     desk: Arc<Desk>,
     visitor: Visitor,
     keyring: Keyring,
     table: Arc<Understood>,
     channel: String,
-    /// Places of the requests among the table's rows.
+    /// The indices of the rows that are to be submitted.
     requests: Vec<usize>,
-    /// How many of them were sent.
+    /// How many of `request_indices` have been processed.
     sent: usize,
     outcomes: Submissions,
-    /// The ledger didn't answer.
+    /// Set when a ledger call fails.
     stopped: bool,
 }
 
-/// What became of a row.
 struct Line {
     row: u32,
     result: String,
@@ -77,11 +76,11 @@ struct Results<'a> {
     lines: Vec<Line>,
     more: bool,
     carried: String,
-    /// By which the rest is filed, if the ledger didn't answer.
+    /// The form fields and payload with which to submit the rest after a ledger failure.
     again: Option<(&'a [(String, String)], &'a str)>,
 }
 
-/// An answer on its way.
+/// The state of the streamed response body.
 struct Answer {
     work: Work,
     form: Sent,
@@ -114,7 +113,8 @@ impl Work {
         }
     }
 
-    /// Files them while the answer is read. `form`: by which that was asked for.
+    /// Returns a response that submits the requests as its body is read. `form` is the form that
+    /// started the import.
     pub(super) fn answer(
         self,
         form: Sent,
@@ -132,7 +132,7 @@ impl Work {
         };
         let pieces = stream::unfold(answer, |answer| answer.next().boxed());
         let mut response = html(Body::from_stream(pieces));
-        // A large table may take longer than a connection is given.
+        // A large import may exceed the maximum connection age.
         response.extensions_mut().insert(delivery);
         let close = header::HeaderValue::from_static("close");
         response.headers_mut().insert(header::CONNECTION, close);
@@ -143,14 +143,13 @@ impl Work {
         self.stopped || self.sent == self.requests.len()
     }
 
-    /// Files some more.
     async fn go_on(&mut self) {
         let some = self.requests.iter().skip(self.sent).take(MOST_FILINGS);
         let some: Vec<usize> = some.copied().collect();
         let count = some.len();
         let (desk, keyring) = (self.desk.clone(), self.keyring.clone());
         let (table, channel) = (self.table.clone(), self.channel.clone());
-        // A thousand encryptions would hold up whoever shares this thread.
+        // Encrypting up to a thousand requests would block the async runtime's thread.
         let prepared = spawn_blocking(move || {
             let rows = some.iter().filter_map(|at| table.rows.get(*at));
             let requests = rows.filter_map(|(row, fate)| match fate {
@@ -201,7 +200,7 @@ impl Work {
         )
     }
 
-    /// The page's own part, at the end.
+    /// Renders the results section, which follows the last batch.
     async fn results(&mut self, form: &Sent) -> String {
         let (table, sent) = (self.table.clone(), std::mem::take(&mut self.outcomes));
         let (keyring, user) = (self.keyring.clone(), self.visitor.user.clone());
@@ -253,7 +252,7 @@ impl Answer {
     }
 }
 
-/// A request of a table, ready for the ledger.
+/// Validates and encrypts the request of one row.
 fn prepared(
     desk: &Desk,
     keyring: &Keyring,
@@ -265,7 +264,8 @@ fn prepared(
     if desk.takes_another(request.kind, &request.laws) {
         body["needsApproval"] = true.into();
     }
-    // As of `kubectl domicile file`: whoever files a table, here or there, knows what was filed of it.
+    // Use the same idempotency key as `kubectl domicile file`, so that imports through the desk and
+    // the CLI deduplicate against each other.
     let client = format!("user/system:serviceaccount:{}:{FRONT_DESK}", desk.namespace);
     let key = idempotency_key(&client, &request.key());
     prepare(body, Way::InBulk(n), Some(key), &desk.rules, keyring)
@@ -307,7 +307,7 @@ fn page<'a>(
     let (new, before) = (count("filed"), count("filed before"));
     let meant = table.rows.iter();
     let meant = meant.filter(|(_, fate)| matches!(fate, Fate::File(_) | Fate::Not(..)));
-    // What somebody has to look at comes first.
+    // Rows that need attention come first.
     let (left, others): (Vec<_>, Vec<_>) = all.iter().partition(|(_, o)| o.result == "not filed");
     let lines = left.into_iter().chain(others).take(LINES);
     Results {

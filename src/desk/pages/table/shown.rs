@@ -1,6 +1,7 @@
-//! A table as the page shows it: how it is understood, what is in doubt with what would settle it, and what isn't filed.
+//! Builds the import preview: the column mapping, questions about ambiguities, and the rows that
+//! cannot be submitted.
 //!
-//! Owns by which control somebody answers. Only the samples contain identifiers. Pure.
+//! Only the samples contain identifiers. This module performs no I/O.
 
 use domicile_api::rights_workflow::Regime;
 use domicile_ledger::model::Channel;
@@ -19,10 +20,10 @@ use crate::pages::Choice;
 use crate::pages::act::word;
 use crate::words as say;
 
-/// How many columns are shown, and how many reasons.
 const COLUMNS: usize = 60;
 const REASONS: usize = 20;
-/// What people save tables in, as browsers name it, where nothing in the file says so.
+/// Common legacy encodings, by their WHATWG names. They are offered if the file does not declare
+/// its encoding.
 const ENCODINGS: [&str; 12] = [
     "windows-1252",
     "windows-1250",
@@ -38,56 +39,53 @@ const ENCODINGS: [&str; 12] = [
     "euc-kr",
 ];
 
-/// How a question is answered.
+/// The form control with which the user answers a question.
 pub(super) enum Control {
-    /// By one of a few.
     Radio,
-    /// By one of many.
     Select,
-    /// By a day.
     Day,
 }
 
-/// Something in doubt.
+/// A question that resolves an ambiguity.
 pub(super) struct Question {
     pub(super) what: String,
-    /// The name of its field.
+    /// The HTML field name.
     pub(super) field: String,
     pub(super) control: Control,
     pub(super) choices: Vec<Choice>,
 }
 
-/// A column, and what it may say.
+/// A column, with the meanings that the user can select for it.
 pub(super) struct Line {
     pub(super) title: String,
     pub(super) field: String,
     pub(super) choices: Vec<Choice>,
 }
 
-/// Something that was settled before.
+/// An answer from an earlier page.
 pub(super) struct Kept {
     pub(super) field: String,
     pub(super) value: String,
     pub(super) label: String,
 }
 
-/// Rows with the same fault.
+/// Rows that have the same error.
 pub(super) struct Reason {
     pub(super) rows: String,
     pub(super) place: String,
     pub(super) why: String,
 }
 
-/// A table that can be read.
+/// The preview of a successfully parsed spreadsheet.
 pub(super) struct Shown {
     pub(super) read_as: String,
     pub(super) rows: usize,
     pub(super) header: Option<u32>,
     pub(super) columns: Vec<Line>,
     pub(super) more_columns: usize,
-    /// Words that aren't known as kinds of requests, with what they may mean.
+    /// Values that are not recognized as request types, with the types to choose from.
     pub(super) unknown: Vec<Question>,
-    /// Words that are, with what they were taken for.
+    /// Recognized values, with the request types that they were mapped to.
     pub(super) known: Vec<Question>,
     pub(super) to_file: usize,
     pub(super) kinds: String,
@@ -174,7 +172,7 @@ fn line(
     let place = letters(column.at);
     let chosen = choices.column(column.at);
     let understood = column.meaning.keyword();
-    // What nobody has chosen is understood anew each time.
+    // Unless the user has selected a meaning, it is detected again on each parse.
     let mut all = match chosen {
         None => vec![Choice::new("", says(understood, labels), true)],
         Some(_) => vec![Choice::new("", "Detect from the column name", false)],
@@ -196,7 +194,8 @@ fn line(
     }
 }
 
-/// What a word of the table asks for. `taken`: what it was taken for.
+/// Asks which request type a cell value means. `default_label` describes the current
+/// interpretation.
 fn about_word(n: usize, word: &str, taken: &str) -> Question {
     let kinds = ["deletion", "access", "correction", "opt-out"];
     let kinds = kinds.map(|kind| Choice::new(format!("{word}={kind}"), asked(kind), false));
@@ -235,7 +234,7 @@ fn reasons(summary: &Summary<'_>) -> Vec<Reason> {
     .collect()
 }
 
-/// What is in doubt, each with a control by which it is settled.
+/// Returns the questions that resolve the ambiguities.
 pub(super) fn questions(
     doubts: &[Doubt],
     table: Option<&Understood>,
@@ -283,7 +282,7 @@ pub(super) fn questions(
         .collect()
 }
 
-/// What was settled on pages before.
+/// Returns the answers that the user gave on earlier pages.
 pub(super) fn kept(
     choices: &Choices,
     table: Option<&Understood>,
@@ -298,7 +297,6 @@ pub(super) fn kept(
     .collect()
 }
 
-/// How requests may have come.
 pub(super) fn channels(chosen: &str) -> Vec<Choice> {
     let all = [
         Channel::Operator,
@@ -313,7 +311,7 @@ pub(super) fn channels(chosen: &str) -> Vec<Choice> {
     all.into()
 }
 
-/// Laws that may hold for all rows; none where the workflow has one.
+/// Returns the laws that can be applied to all rows. Empty if the workflow has only one.
 pub(super) fn laws(regimes: &[Regime], chosen: Option<&str>) -> Vec<Choice> {
     if regimes.len() < 2 {
         return Vec::new();

@@ -1,6 +1,6 @@
-//! A form with a file, as browsers send it.
+//! Reads the multipart form of the import page and enforces its size limits.
 //!
-//! Owns how large it may be. What is said to be larger isn't read. Never: has what it read in an error.
+//! A body whose declared length exceeds the limit is not read. Errors never quote the content.
 
 use std::time::Duration;
 
@@ -15,28 +15,26 @@ use tokio::time::timeout;
 use super::ADDRESS;
 use crate::pages::notice::Notice;
 
-/// What a page carries is written with four letters for three bytes, and is sealed.
+/// The maximum file size after Base64 encoding, plus room for the encryption overhead.
 const CARRIED_MAX: u64 = (BYTES_MAX as u64 / 3 + 1) * 4 + (1 << 20);
-/// All choices of a form are smaller.
+/// The limit for each of the other fields.
 const FIELD_MAX: u64 = 64 << 10;
-/// The whole form.
 pub const MOST: u64 = CARRIED_MAX + (4 << 20);
-/// Its arrival, by a slow line.
+/// Long enough for a slow connection.
 const ARRIVAL: Duration = Duration::from_secs(300);
 
-/// What a form says.
 #[derive(Default)]
 pub(super) struct Sent {
-    /// A file that somebody has chosen.
+    /// A newly uploaded file.
     pub(super) file: Option<Bytes>,
-    /// What the page before has carried.
+    /// The encrypted payload from the previous page.
     pub(super) carried: Option<Bytes>,
-    /// All else, by the names of fields.
+    /// All other fields, as name and value.
     pub(super) fields: Vec<(String, String)>,
 }
 
 impl Sent {
-    /// A field, if it isn't empty.
+    /// Returns the first non-empty value of a field.
     pub(super) fn field(&self, name: &str) -> Option<&str> {
         let mut fields = self.fields.iter();
         let (_, value) = fields.find(|(n, value)| n == name && !value.is_empty())?;
@@ -44,7 +42,7 @@ impl Sent {
     }
 }
 
-/// Reads a form; or says why it can't be.
+/// Reads the form, or returns an error page.
 pub(super) async fn read(request: Request) -> Result<Sent, Box<Response>> {
     let headers = request.headers();
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
@@ -78,7 +76,7 @@ async fn all(mut parts: Multipart<'_>) -> multer::Result<Sent> {
     while let Some(field) = parts.next_field().await? {
         let name = field.name().unwrap_or_default().to_owned();
         match &*name {
-            // Of a field in which nothing was chosen, browsers send an empty file.
+            // Browsers send an empty file if the user selected none.
             "file" => sent.file = Some(field.bytes().await?).filter(|file| !file.is_empty()),
             "carried" => sent.carried = Some(field.bytes().await?),
             _ => sent.fields.push((name, field.text().await?)),

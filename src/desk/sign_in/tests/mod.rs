@@ -197,7 +197,7 @@ async fn a_user_signs_in_and_returns_to_the_requested_page() {
     assert_eq!(fixture.authorizations()[0]["scope"], "openid email groups");
     let names: Vec<String> = fixture.cookies.lock().unwrap().keys().cloned().collect();
     assert_eq!(names, [SESSION.name]);
-    // A long word: ciphertext contains any three letters now and then.
+    // Search for a long word, because the ciphertext can contain any three letters by chance.
     assert!(!format!("{:?}", fixture.cookies).contains("example"));
 }
 

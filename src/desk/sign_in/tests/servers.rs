@@ -96,7 +96,8 @@ pub struct IdentityProvider {
 }
 
 impl IdentityProvider {
-    /// Starts one, and writes the desk's secrets for it.
+    /// Starts the provider, and writes the client secret and CA certificate for the desk into
+    /// `dir`.
     pub async fn start(dir: &Path) -> Arc<Self> {
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let secrets = dir.join("desk");
@@ -253,7 +254,7 @@ async fn token(
             Some(request["nonce"].clone()),
         )
     } else if form["code"].contains('\0') {
-        // As a provider does whose database rejects the value.
+        // Simulates a provider whose database rejects the value.
         return StatusCode::INTERNAL_SERVER_ERROR.into_response();
     } else {
         (false, None)
