@@ -1,4 +1,4 @@
-//! Which column says what, by its name or as a person has decided.
+//! Assigns a role to each column, based on the user's settings and the column's name.
 
 use crate::NoTable;
 use crate::grid::{Grid, Row, column_of, letters};
@@ -7,41 +7,40 @@ use crate::settings::{Doubt, Facts, Settings};
 use crate::suggestions::{column_choices, identifier_columns, list_candidates};
 use crate::words::{Topic, is_email, plain, same_identifier, topic};
 
-/// The longest name of a column; what is longer is a text.
+/// Longer text is not considered a column name.
 const NAME_MAX: usize = 80;
 
-/// What a column says.
+/// The part of a request that a column holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Meaning {
-    /// Who the person is, by this identifier.
+    /// The data subject's identifier with this name.
     Identifier(String),
-    /// What they ask for.
+    /// The request type.
     Kind,
-    /// Under which law.
+    /// The applicable privacy laws.
     Law,
-    /// When the request came in.
+    /// The date on which the request was received.
     Received,
     /// The data subject's own text, such as what is to be corrected.
     Message,
     /// A processing status, which selects the rows to submit.
     Status,
-    /// Nothing that is needed.
+    /// The column is ignored.
     Unused,
 }
 
-/// A column.
+/// A spreadsheet column and its role in the import.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Column {
-    /// Its place, from 0.
+    /// Zero-based position.
     pub at: usize,
-    /// What it is called.
+    /// The text of the header cell, with whitespace collapsed.
     pub name: Option<String>,
-    /// What it says.
     pub meaning: Meaning,
 }
 
 impl Column {
-    /// Its letters and its name, as people find it.
+    /// Returns the column's letters and name for display, such as `B (Email)`.
     #[must_use]
     pub fn title(&self) -> String {
         match &self.name {
@@ -51,7 +50,7 @@ impl Column {
     }
 }
 
-/// Whether a text is a name that a column may have.
+/// Returns whether `text` is a recognized column name, or one that the settings map to a role.
 #[must_use]
 pub fn is_known(text: &str, settings: &Settings, facts: &Facts) -> bool {
     text.len() <= NAME_MAX
@@ -64,10 +63,9 @@ pub fn is_known(text: &str, settings: &Settings, facts: &Facts) -> bool {
                 .any(|(name, _)| !plain(name).is_empty() && plain(name) == plain(text)))
 }
 
-/// What each column says, and where that can't be told.
+/// Assigns a role to each column, and returns the columns with any ambiguous assignments.
 ///
-/// # Errors
-/// If a setting names a column or a meaning that there isn't.
+/// Fails if a setting names an unknown column or role.
 pub fn assign(
     grid: &Grid,
     header: Option<u32>,
@@ -113,7 +111,7 @@ pub fn assign(
         below.any(|row| row.cell(*at).is_some())
     };
     for (meaning, mut found) in candidates(&free, &columns, settings, facts) {
-        // An empty column of the same name says nothing.
+        // Prefer a column with data to an empty column that matches the same role.
         if found.iter().any(is_filled) {
             found.retain(is_filled);
         }
@@ -150,7 +148,7 @@ pub fn assign(
     Ok((columns, doubts))
 }
 
-/// The columns that may say each thing which no setting has decided.
+/// Returns the indexes of the candidate columns for each role that the settings do not assign.
 fn candidates(
     free: &[Column],
     columns: &[Column],
@@ -197,7 +195,7 @@ fn candidates(
 }
 
 impl Meaning {
-    /// The keyword by which the setting `column` assigns this meaning.
+    /// Returns the keyword by which the `column` setting assigns this role.
     #[must_use]
     pub fn keyword(&self) -> &str {
         match self {
@@ -229,7 +227,7 @@ fn unclear(columns: &[Column], several: &[usize], meaning: &Meaning) -> Doubt {
     Doubt::new(what, "column", choices)
 }
 
-/// The question if no column holds an identifier.
+/// Builds the ambiguity that is reported when no column holds an identifier.
 fn missing_identifier(rows: &[&Row], columns: &[Column], facts: &Facts) -> Doubt {
     let (mut candidates, mut settled_by) = (Vec::new(), Vec::new());
     for identifier in &facts.identifiers {
@@ -247,7 +245,7 @@ fn missing_identifier(rows: &[&Row], columns: &[Column], facts: &Facts) -> Doubt
     Doubt { what, settled_by }
 }
 
-/// The column that a person means.
+/// Returns the index of the column that `selector` refers to, by name or else by letters.
 fn named(columns: &[Column], wanted: &str) -> Result<usize, NoTable> {
     let is_it = |c: &&Column| {
         c.name

@@ -1,6 +1,7 @@
-//! The day on which a request came in, as countries write it.
+//! Parses the date on which a request was received, in the formats of many locales.
 //!
-//! Owns that 03/04/2026 is never guessed: only other dates of the column, or a person, can say what it is.
+//! The order of day and month in a date such as 03/04/2026 is never guessed. It is inferred from
+//! the other dates in the column, or specified by the user.
 
 use std::fmt;
 
@@ -11,12 +12,10 @@ use unicode_normalization::UnicodeNormalization as _;
 use crate::settings::DateOrder;
 use crate::words::plain;
 
-/// When a request came in.
+/// The time at which a request was received, at the precision that the source provides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Received {
-    /// On a day.
     On(Date),
-    /// At a moment.
     At(Timestamp),
 }
 
@@ -29,27 +28,24 @@ impl fmt::Display for Received {
     }
 }
 
-/// What a text says of a day.
+/// The result of parsing a cell as a date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Written {
-    /// It can be read in one way.
+    /// The text has only one interpretation.
     Clear(Received),
-    /// Two numbers that are a day and a month, and a year. With dots between, only those write who begin with the day.
+    /// A numeric date in which either the day or the month may come first.
     Numbers {
-        /// The first number.
         first: i8,
-        /// The second.
         second: i8,
-        /// The year.
         year: i16,
-        /// Whether dots are between them.
+        /// Whether the numbers are separated by dots, which only day-first locales use.
         dots: bool,
     },
-    /// It is no date.
+    /// The text is not a date.
     None,
 }
 
-/// Names of months, or their beginnings, in the order of months.
+/// The normalized names and abbreviations of each month, starting with January.
 const MONTHS: [&str; 12] = [
     "jan january januar janvier janv enero ene gennaio gen januari janeiro stycznia styczen",
     "feb february februar fevrier fevr fev febrero febbraio februari fevereiro lutego luty",
@@ -72,7 +68,7 @@ fn month(word: &str) -> Option<i8> {
     i8::try_from(place + 1).ok()
 }
 
-/// Reads a text.
+/// Parses an ISO 8601 date or timestamp, a localized date, or a spreadsheet serial date.
 #[must_use]
 pub fn read(text: &str) -> Written {
     let text: String = text.trim().nfkc().collect();
@@ -86,7 +82,7 @@ pub fn read(text: &str) -> Written {
         Date::new(year, month, day).map_or(Written::None, |day| Written::Clear(Received::On(day)))
     };
     match (numbers.as_slice(), months.as_slice()) {
-        // 2026-12-31, and the same with other signs between.
+        // Year first, with any separator: 2026-12-31.
         ([y, m, d], []) if *y > 999 => clear(year(*y), small(*m), small(*d)),
         ([first, second, y], []) => Written::Numbers {
             first: small(*first),
@@ -100,7 +96,7 @@ pub fn read(text: &str) -> Written {
         ([all], []) if (19_000_000..30_000_000).contains(all) => {
             clear(year(all / 10_000), small(all / 100 % 100), small(all % 100))
         }
-        // Days since 1900, as spreadsheets count them.
+        // A spreadsheet serial date: days since 1899-12-30.
         ([days], []) if (36_526..73_051).contains(days) => {
             let day = Date::constant(1899, 12, 30).checked_add(days.days());
             day.map_or(Written::None, |day| Written::Clear(Received::On(day)))
@@ -109,7 +105,8 @@ pub fn read(text: &str) -> Written {
     }
 }
 
-/// The numbers of a date and its months by name, without the time of day; and whether there are only dots between numbers.
+/// Splits a date into its numbers and named months, ignoring the time of day. The flag is true if
+/// dots are the only separators.
 fn parts(text: &str) -> (Vec<i32>, Vec<i8>, bool) {
     // 2026-12-31T09:30:00
     let text = match text.split_once('T') {
@@ -131,14 +128,14 @@ fn parts(text: &str) -> (Vec<i32>, Vec<i8>, bool) {
         let end = rest.find(|other: char| !same(other)).unwrap_or(rest.len());
         let (part, more) = rest.split_at(end.max(c.len_utf8()));
         if c.is_ascii_digit() {
-            // What has more digits is no part of a date.
+            // A number that overflows cannot be part of a date, so it becomes an invalid value.
             numbers.push(part.parse().unwrap_or(-1));
         } else if c.is_alphabetic() {
             months.extend(month(part));
         }
         rest = more;
     }
-    // 46012.5 is a time of day, too.
+    // The fraction of a serial date such as 46012.5 is the time of day.
     if let ([days, _], []) = (numbers.as_slice(), months.as_slice())
         && *days > 9_999
     {
@@ -148,7 +145,7 @@ fn parts(text: &str) -> (Vec<i32>, Vec<i8>, bool) {
     (numbers, months, dots)
 }
 
-/// The day of two numbers, in an order.
+/// Returns the date that an ambiguous numeric date denotes in the given order, if that date exists.
 #[must_use]
 pub fn day(first: i8, second: i8, year: i16, order: DateOrder) -> Option<Date> {
     let (day, month) = match order {
@@ -158,7 +155,10 @@ pub fn day(first: i8, second: i8, year: i16, order: DateOrder) -> Option<Date> {
     Date::new(year, month, day).ok()
 }
 
-/// The order in which a column writes its days; none: it can't be told. Nothing can have come in after `today`.
+/// Infers whether a column puts the day or the month first. Returns `None` if both orders, or
+/// neither, fit all dates.
+///
+/// An order does not fit if it puts a date more than one day after `today`.
 #[must_use]
 pub fn order(column: &[Written], today: Date) -> Option<DateOrder> {
     let latest = today.checked_add(1.day()).unwrap_or(today);
@@ -259,7 +259,7 @@ mod tests {
         );
         // Contradictory.
         assert_eq!(told(&["13/04/2026", "04/13/2026"]), None);
-        // The other way, it would be in the future.
+        // Both orders yield past dates here. In the next case, month-first yields a future date.
         assert_eq!(
             told(&[
                 "03/04/2026",

@@ -1,53 +1,49 @@
-//! A table as it lies in its file: rows with their numbers, cells with their texts.
-//!
-//! Owns how much of it there may be.
+//! Holds the rows and cells of a spreadsheet independently of the file format, and enforces the
+//! size limits.
 
 use std::collections::BTreeSet;
 
 use crate::{NoTable, header};
 
-/// The largest file.
+/// The maximum file size.
 pub const BYTES_MAX: usize = 64 << 20;
 /// The maximum number of non-empty rows below the header.
 pub const ROWS_MAX: usize = 100_000;
-/// The most columns.
 pub const COLUMNS_MAX: usize = 1_000;
-/// The most cells in all.
+/// The maximum number of cells across all rows.
 pub const CELLS_MAX: usize = 8_000_000;
 
-/// What a cell is in its file.
+/// The type of a cell's value in the source file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Form {
-    /// A text.
     #[default]
     Text,
-    /// A number, whose text has all of its digits.
+    /// A number that has all of its digits.
     Number,
-    /// A number of which a spreadsheet has kept only the first digits.
+    /// A number with more than 15 digits, of which the spreadsheet application kept only the first
+    /// 15.
     Rounded,
     /// A value as its number format displays it, which differs from the stored value.
     Formatted,
     /// A number whose displayed text cannot be reproduced. The text is the stored number.
     UnsupportedFormat,
-    /// A date or a time, whose text is ISO 8601.
+    /// A date or time, as ISO 8601 text.
     Day,
-    /// An error, such as `#REF!`.
+    /// A formula error, such as `#REF!`.
     Error,
-    /// Part of a merged cell that begins above, with its text.
+    /// The continuation of a merged cell that starts in an earlier row. The text is copied from
+    /// that cell.
     Merged,
 }
 
-/// A cell.
+/// A cell's text, and the type of value from which the text was produced.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Cell {
-    /// What it shows.
     pub text: String,
-    /// What it is.
     pub form: Form,
 }
 
 impl Cell {
-    /// A text.
     #[must_use]
     pub fn text(text: impl Into<String>) -> Self {
         Self {
@@ -56,41 +52,41 @@ impl Cell {
         }
     }
 
-    /// Whether nothing can be seen in it.
+    /// Returns whether the cell contains only whitespace and invisible characters.
     #[must_use]
     pub fn is_blank(&self) -> bool {
         self.text.chars().all(|c| c.is_whitespace() || is_unseen(c))
     }
 }
 
-/// Whether a character takes no place, and comes along when a text is copied from a page.
+/// Returns whether `c` is a zero-width or bidirectional control character, as often found in text
+/// copied from web pages.
 #[must_use]
 pub fn is_unseen(c: char) -> bool {
     matches!(c, '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
 }
 
-/// A row with something in it.
+/// A non-empty row.
 pub struct Row {
-    /// Its number, as spreadsheets count: from 1.
+    /// The one-based row number, as spreadsheet applications display it.
     pub number: u32,
-    /// Whether a spreadsheet hides it.
     pub hidden: bool,
-    /// Its cells, up to the last that isn't empty.
+    /// The cells up to the last non-empty one.
     pub cells: Vec<Cell>,
 }
 
 impl Row {
-    /// A cell, if it isn't blank.
+    /// Returns the cell in `column`, or `None` if it is blank.
     #[must_use]
     pub fn cell(&self, column: usize) -> Option<&Cell> {
         self.cells.get(column).filter(|cell| !cell.is_blank())
     }
 }
 
-/// A table.
+/// The contents of one sheet or CSV file.
 #[derive(Default)]
 pub struct Grid {
-    /// Rows with something in them, by their numbers.
+    /// The non-empty rows, in ascending order.
     pub rows: Vec<Row>,
     /// The numbers of rows with struck-through text.
     pub struck_rows: BTreeSet<u32>,
@@ -100,10 +96,7 @@ pub struct Grid {
 }
 
 impl Grid {
-    /// Another row, below all others. One with nothing in it is left out.
-    ///
-    /// # Errors
-    /// If the table becomes too large.
+    /// Appends a row unless it is blank. Fails if the row or the grid would exceed a size limit.
     pub fn push(&mut self, number: u32, hidden: bool, mut cells: Vec<Cell>) -> Result<(), NoTable> {
         while cells.last().is_some_and(|cell| cell.text.is_empty()) {
             cells.pop();
@@ -130,7 +123,7 @@ impl Grid {
         Ok(())
     }
 
-    /// How many columns there are.
+    /// Returns the number of columns in the widest row.
     #[must_use]
     pub fn width(&self) -> usize {
         let widths = self.rows.iter().map(|row| row.cells.len());
@@ -138,7 +131,7 @@ impl Grid {
     }
 }
 
-/// What is said of too large a table.
+/// Returns the error for a spreadsheet that exceeds the row or cell limit.
 #[must_use]
 pub fn too_long() -> NoTable {
     NoTable::new(format!(
@@ -146,7 +139,7 @@ pub fn too_long() -> NoTable {
     ))
 }
 
-/// A column's letters, as spreadsheets write them: A, B, … Z, AA.
+/// Converts a zero-based column index to its letters: A, B, … Z, AA.
 #[must_use]
 pub fn letters(column: usize) -> String {
     let mut left = column + 1;
@@ -159,7 +152,7 @@ pub fn letters(column: usize) -> String {
     letters.iter().rev().map(|b| char::from(*b)).collect()
 }
 
-/// The column that such letters name.
+/// Parses up to three uppercase column letters into a zero-based index.
 #[must_use]
 pub fn column_of(letters: &str) -> Option<usize> {
     if letters.is_empty() || letters.len() > 3 {

@@ -1,18 +1,17 @@
-//! Where a table begins: the row with the names of its columns.
+//! Finds the header row, which holds the column names.
 //!
-//! Titles, dates of an export and groups of columns may stand above it.
+//! Titles, export dates and column group labels may precede the header row.
 
 use crate::NoTable;
 use crate::grid::{Cell, Grid};
 use crate::settings::Settings;
 
-/// How far down it may be.
+/// The number of non-empty rows that are searched for the header.
 pub(crate) const DEPTH: usize = 50;
 
-/// The number of that row; none: the first row is a person's already. `known`: whether a text is a column's name.
+/// Returns the number of the header row, or `None` if the data starts in the first row.
 ///
-/// # Errors
-/// If the settings name a row that isn't there, or nothing is in the table.
+/// Fails if the grid is empty or the settings name an empty row.
 pub fn find(
     grid: &Grid,
     settings: &Settings,
@@ -40,7 +39,8 @@ pub fn find(
             best = (names, Some(row.number));
         }
     }
-    // Without any name that is known, what holds somebody's address or number is no header.
+    // If no name is recognized, the first row is the header unless it contains an email address or
+    // a digit.
     let is_name =
         |cell: &Cell| !cell.text.contains('@') && !cell.text.bytes().any(|b| b.is_ascii_digit());
     let named = first.cells.iter().all(is_name).then_some(first.number);

@@ -1,4 +1,5 @@
-//! What people ask for, in the words of a table.
+//! Recognizes request types (deletion, access, correction, opt-out) from cell text in many
+//! languages.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -10,16 +11,20 @@ use crate::Understood;
 use crate::columns::Meaning;
 use crate::words::plain;
 
-/// The longest word that a person is asked about, in bytes; and how many.
+/// Limits on the length and number of the unrecognized labels that the user is asked to map.
 const WORD_MAX: usize = 60;
 const WORDS_MAX: usize = 12;
-/// Of how many words what is asked for is at most: "Right to erasure (right to be forgotten)" has seven. What is longer is a sentence.
+/// Text with more words is a sentence, not a label. "Right to erasure (right to be forgotten)" has
+/// seven.
 const LABEL: usize = 8;
 /// The maximum number of words in each request type of a list.
 const MAX_LISTED_WORDS: usize = 4;
 
-/// Beginnings of what stands for a kind, at the beginning of a word and of those behind it. None may begin another word that people
-/// write there: "forgot", "cancellation", "wissen", which is to know in German.
+/// The stems that identify each request type. A stem matches at the start of a word and may extend
+/// over the following words.
+///
+/// A stem must not also match unrelated text that is common in this column, such as "forgot",
+/// "cancellation" or "wissen" (German for "to know").
 const STEMS: [(Kind, &str); 4] = [
     (
         Kind::Deletion,
@@ -51,30 +56,34 @@ const EXACT_LABELS: [(Kind, &str); 2] = [
     ),
     (Kind::Correction, "updatedata dataupdate updatemydata"),
 ];
-/// Words that turn what follows into its opposite. Only who opts out says so.
+/// Negation words. They prevent a match for every request type except opt-out ("Do not sell").
 const NOT: &str = "not no don dont never nicht kein keine keinen nie ne pas non jamais nunca niet geen nao nie ej inte ikke ei не";
 
-/// The same as they are compared: made once, since every row is looked at.
+/// [`STEMS`] in normalized form, computed once because every row is compared with them.
 static PLAIN: LazyLock<Vec<(Kind, Vec<String>)>> = LazyLock::new(|| {
     let all = STEMS.iter();
     all.map(|(kind, stems)| (*kind, stems.split_ascii_whitespace().map(plain).collect()))
         .collect()
 });
 
-/// A text as it is compared: its words.
+/// Splits text into normalized words.
 fn words(text: &str) -> Vec<String> {
-    // Some programs write a letter and its accent apart.
+    // Compose first, because some applications store a letter and its accent as separate code
+    // points.
     let text: String = text.nfkc().collect();
     let words = text.split(|c: char| !c.is_alphanumeric()).map(plain);
     words.filter(|word| !word.is_empty()).collect()
 }
 
-/// Whether a stem is in scripts that set no spaces between words.
+/// Returns whether a stem is in a script that does not separate words with spaces.
 fn is_unspaced(stem: &str) -> bool {
     stem.chars().all(|c| c >= '\u{1100}')
 }
 
-/// The kind that a text names; none: none, more than one, or the text is a sentence. `own`: words that a person has decided on.
+/// Parses a single request type. Returns `None` if the text matches no type or several types, or is
+/// a sentence.
+///
+/// `overrides` holds the user's mappings from labels to types, which take precedence.
 #[must_use]
 pub fn kind(text: &str, own: &[(String, Kind)]) -> Option<Kind> {
     let whole = plain(text);
@@ -113,7 +122,8 @@ fn is_negated(words: &[String]) -> bool {
         .any(|word| NOT.split(' ').any(|not| not == word))
 }
 
-/// The request types in a cell, which may list several: `Access; Deletion`. Empty if the cell is not recognized.
+/// Parses a cell that may list several request types, such as `Access; Deletion`. Returns none if
+/// the cell is not recognized.
 #[must_use]
 pub fn parse_kinds(text: &str, own: &[(String, Kind)]) -> Vec<Kind> {
     // In "Do not sell, share or delete", the negation extends past the comma.
@@ -142,8 +152,10 @@ pub fn parse_kinds(text: &str, own: &[(String, Kind)]) -> Vec<Kind> {
     kind(text, own).into_iter().collect()
 }
 
-/// Texts of a table's column of kinds that are known, as they stand there, with what they were taken for: nobody is to be erased by a
-/// misunderstanding.
+/// Returns each distinct recognized label in the request type column, with the types that it maps
+/// to.
+///
+/// The user reviews this mapping so that a misinterpreted label cannot cause an erasure.
 #[must_use]
 pub fn known(understood: &Understood, own: &[(String, Kind)]) -> Vec<(String, Vec<Kind>)> {
     let mut found: Vec<(String, String, Vec<Kind>)> = Vec::new();
@@ -160,7 +172,7 @@ pub fn known(understood: &Understood, own: &[(String, Kind)]) -> Vec<(String, Ve
         .collect()
 }
 
-/// What stands below the header in the column of kinds.
+/// Iterates over the non-blank values in the request type column.
 fn cells(understood: &Understood) -> impl Iterator<Item = &str> {
     let mut columns = understood.columns.iter();
     let column = columns.find(|c| c.meaning == Meaning::Kind);
@@ -170,7 +182,8 @@ fn cells(understood: &Understood) -> impl Iterator<Item = &str> {
     cells.map(|cell| cell.text.trim())
 }
 
-/// Words of a table's column of kinds that aren't known, as they stand there: a person can say what each means.
+/// Returns the distinct unrecognized labels in the request type column, so that the user can map
+/// them to types.
 #[must_use]
 pub fn unknown(understood: &Understood, own: &[(String, Kind)]) -> Vec<String> {
     let mut columns = understood.columns.iter();
@@ -179,7 +192,7 @@ pub fn unknown(understood: &Understood, own: &[(String, Kind)]) -> Vec<String> {
     let header = header.map(plain).unwrap_or_default();
     let mut found: Vec<(String, String)> = Vec::new();
     for text in cells(understood) {
-        // What is longer is a sentence.
+        // Longer text is a sentence, not a label.
         let is_word = text.len() <= WORD_MAX && !text.contains(['\n', '\r']);
         let same = plain(text);
         let is_known = same.is_empty()
@@ -212,7 +225,7 @@ mod tests {
             ("Do not sell", Some(Kind::OptOut)),
             ("ｄｅｌｅｔｉｏｎ", Some(Kind::Deletion)),
             ("access and deletion", None),
-            // In English, it stands for being left alone, and in French for deletion.
+            // "Suppression" means opt-out in English, but deletion in French.
             ("suppression", None),
             ("", None),
             (
@@ -222,7 +235,7 @@ mod tests {
             ("Lo\u{308}schung", Some(Kind::Deletion)),
             ("個人情報の削除", Some(Kind::Deletion)),
             ("Recht auf Vergessenwerden", Some(Kind::Deletion)),
-            // Whoever guessed here would erase somebody who never asked for it.
+            // A wrong guess here would erase a data subject who did not request it.
             ("Customer asks what data we hold about him", None),
             ("Customer asks", None),
             ("User asks to update the address", None),

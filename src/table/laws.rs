@@ -1,11 +1,11 @@
-//! The laws of a workflow, as people name them.
+//! Matches the names of laws and jurisdictions in a cell against the workflow's regimes.
 
 use domicile_api::rights_workflow::Regime;
 use domicile_rules::deadlines::{Rules, rules};
 
 use crate::words::plain;
 
-/// Short names, and the beginnings of the ids that they stand for.
+/// Common abbreviations, and the IDs of the regimes that each may refer to.
 const SHORT: [(&str, &[&str]); 25] = [
     ("gdpr", &["eu-gdpr", "uk-gdpr"]),
     ("dsgvo", &["eu-gdpr"]),
@@ -34,8 +34,9 @@ const SHORT: [(&str, &[&str]); 25] = [
     ("eea", &["eu-gdpr"]),
 ];
 
-/// Codes with two meanings. The workflow's laws do not tell which one a row means, because a list may name places outside them.
-/// `VA` is missing on purpose: it is read as Virginia, not as Vatican City.
+/// Codes with two meanings. The workflow's regimes cannot disambiguate them, because a spreadsheet
+/// may name other jurisdictions. `VA` is deliberately omitted: it is read as Virginia, not as
+/// Vatican City.
 const AMBIGUOUS_CODES: [(&str, &str); 14] = [
     ("ar", "Arkansas or Argentina"),
     ("ca", "California or Canada"),
@@ -59,10 +60,9 @@ const EEA_COUNTRIES: &str = "austria at belgium be bulgaria bg croatia hr cyprus
      lithuania lt luxembourg lu malta mt netherlands thenetherlands nl norway no poland pl portugal pt romania ro slovakia sk \
      slovenia si spain es sweden se";
 
-/// The laws that a text names, one or several.
+/// Parses a list of laws or jurisdictions into sorted, distinct regimes.
 ///
-/// # Errors
-/// If one isn't the workflow's, could be two of them, or is a code with two meanings.
+/// Fails if an entry matches none or several of the `configured` regimes, or is an ambiguous code.
 pub fn laws(text: &str, known: &[Regime]) -> Result<Vec<Regime>, String> {
     let parts = text.split([',', ';', '+', '&', '/', '\n']);
     let parts = parts.filter(|part| !plain(part).is_empty());
@@ -89,7 +89,7 @@ fn law(text: &str, known: &[Regime]) -> Result<Regime, String> {
     }
     let short = SHORT.iter().find(|(short, _)| *short == name);
     let is_it = |r: &&&Rules| {
-        // us-ca is the beginning of us-ca-ccpa.
+        // Match ID prefixes, such as `us-ca` for `us-ca-ccpa`.
         let begins = text.trim().to_lowercase().replace(['_', ' '], "-") + "-";
         r.id.starts_with(&begins)
             || short.is_some_and(|(_, ids)| ids.contains(&r.id))

@@ -1,18 +1,20 @@
-//! Tables of privacy requests, as people have them: what each column and row says, and what is in doubt.
+//! Parses spreadsheets of privacy requests for bulk import, and reports the ambiguities that the
+//! user must resolve.
 //!
-//! - [`open`]: from a file's bytes to a [`grid`], whatever it was saved as
-//! - [`header`]: where the table begins
-//! - [`columns`]: which column says what, by the [`words`] of common languages
-//! - [`dates`], [`kinds`], [`laws`], [`values`]: what cells say
-//! - [`rows`]: what is to be filed for each row, as [`requests`]
-//! - [`selection`]: rows that a status, strikethrough or heading may exclude
-//! - [`summary`]: all of them in numbers; [`samples`]: a few with their values
-//! - [`results`]: the table again, with what became of each row
-//! - [`settings`]: what a person has decided, and what is still theirs to decide
-//! - [`sheet`]: other tables for spreadsheets
+//! - [`file_format`]: detects the file format and reads the file into a [`grid`]
+//! - [`header`]: finds the header row
+//! - [`columns`]: assigns a role to each column, using the multilingual [`column_names`]
+//! - [`dates`], [`request_types`], [`regimes`], [`identifiers`]: parse cell values
+//! - [`rows`]: converts rows to [`requests`]
+//! - [`exclusions`]: finds rows that a status, strikethrough or heading may exclude
+//! - [`summary`], [`samples`]: row counts and sample requests for the preview
+//! - [`results`]: writes a copy of the spreadsheet with the outcome of each row
+//! - [`settings`]: the user's import settings, and the ambiguities that they resolve
+//! - [`csv_export`]: writes other CSV exports
 //!
-//! Pure: bytes and the time are given. Never: guesses where a table can be read in two ways; has a value of a person in what it says
-//! of a table, except for its own cells and the samples.
+//! The crate performs no I/O and does not read the clock. It never guesses when the input has two
+//! interpretations. Personal data appears only in the parsed cells and requests and in the samples,
+//! not in the messages that describe a spreadsheet.
 
 pub mod columns;
 pub mod dates;
@@ -42,7 +44,8 @@ use grid::Grid;
 use rows::{Fate, Reading};
 use settings::{Doubt, Facts, Settings};
 
-/// A table that can't be read: what is wrong, and what to do.
+/// A spreadsheet cannot be parsed. Holds the error message and any settings that would resolve the
+/// error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .0.what)]
 pub struct NoTable(pub Doubt);
@@ -56,28 +59,27 @@ impl NoTable {
     }
 }
 
-/// What is understood of a table.
+/// A parsed spreadsheet: its cells, its layout and the disposition of each row.
 pub struct Understood {
-    /// The table itself.
     pub grid: Grid,
-    /// How it was read: its form, encoding, separator, sheet.
+    /// Describes to the user how the file was read, such as its encoding, separator or sheet.
     pub read_as: Vec<String>,
-    /// Between the cells, if it is a text.
+    /// The field separator. `None` for a workbook.
     pub separator: Option<char>,
-    /// The row with the names of columns; none: there is none.
+    /// The one-based number of the header row, if there is one.
     pub header: Option<u32>,
-    /// What each column says.
     pub columns: Vec<columns::Column>,
-    /// What a person must settle before anything is filed.
+    /// Ambiguities that the user must resolve before any request is submitted.
     pub doubts: Vec<Doubt>,
-    /// What is to become of each row below the header, by its number. A row with several request types has an entry for each.
+    /// The number and disposition of each row below the header. A row with several request types
+    /// has one entry per type.
     pub rows: Vec<(u32, Fate)>,
 }
 
-/// Understands a table.
+/// Parses a CSV file or workbook into privacy requests.
 ///
-/// # Errors
-/// If it is none, is larger than [`grid`] permits, or a setting names something that isn't there.
+/// Fails if the file is not a spreadsheet, exceeds the limits in [`grid`], or lacks a sheet, row or
+/// column that a setting names.
 pub fn understand(bytes: &[u8], settings: &Settings, facts: &Facts) -> Result<Understood, NoTable> {
     let known = |text: &str| columns::is_known(text, settings, facts);
     let opened = open::open(bytes, settings, &known)?;

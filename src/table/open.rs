@@ -1,24 +1,23 @@
-//! From the bytes of a file to a table, by what the file is, and not by its name.
+//! Detects a file's format from its content, not its name, and reads the file into a grid.
 
 use crate::grid::{BYTES_MAX, Grid};
 use crate::settings::{Doubt, Settings};
 use crate::{NoTable, plain_text, workbook};
 
-/// A table that was read.
+/// The contents of a file, before the header and columns are interpreted.
 pub struct Opened {
-    /// The table.
     pub grid: Grid,
-    /// How it was read, for people.
+    /// Describes to the user how the file was read, such as its encoding, separator or sheet.
     pub read_as: Vec<String>,
-    /// Between the cells, if it is a text.
+    /// The field separator. `None` for a workbook.
     pub separator: Option<char>,
-    /// The encoding, if nothing in the file says it.
+    /// The name of the encoding, if it had to be detected heuristically.
     pub guessed: Option<&'static str>,
-    /// What can't be told yet.
     pub doubts: Vec<Doubt>,
 }
 
-/// What begins a file that isn't a table, and what it is.
+/// The magic numbers of common non-spreadsheet formats, each with a description for the error
+/// message.
 const OTHERS: [(&[u8], &str); 6] = [
     (b"%PDF", "a PDF"),
     (b"\x1f\x8b", "a gzip archive"),
@@ -28,10 +27,9 @@ const OTHERS: [(&[u8], &str); 6] = [
     (b"\xff\xd8\xff", "an image"),
 ];
 
-/// Opens a file. `known`: whether a text is a column's name.
+/// Reads a workbook or delimited text file. `is_column_name` helps to detect the field separator.
 ///
-/// # Errors
-/// If it is no table, or too large a one.
+/// Fails if the file is not a spreadsheet or exceeds a size limit.
 pub fn open(
     bytes: &[u8],
     settings: &Settings,
@@ -54,7 +52,8 @@ pub fn open(
     plain_text::open(bytes, settings, known)
 }
 
-/// The error for a file above the size limit. `size` is in bytes, and unknown if the input was truncated at the limit.
+/// Returns the error for a file above the size limit. `size` is in bytes, or `None` if the input
+/// was truncated at the limit.
 #[must_use]
 pub fn too_large(size: Option<u64>) -> NoTable {
     let size = size.map(|bytes| format!(" ({} MiB)", bytes.div_ceil(1 << 20)));
@@ -65,5 +64,5 @@ pub fn too_large(size: Option<u64>) -> NoTable {
     ))
 }
 
-/// What to do with what can't be read.
+/// The remedy that error messages suggest for an unreadable file.
 pub const SAVE_AS: &str = "open the data in a spreadsheet application and save it as .xlsx or .csv";

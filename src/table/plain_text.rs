@@ -1,4 +1,4 @@
-//! Tables as texts: in which encoding, and what is between the cells.
+//! Reads CSV and other delimited text files, detecting their encoding and field separator.
 
 use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
 use csv::{ReaderBuilder, StringRecord};
@@ -9,12 +9,12 @@ use crate::grid::{Cell, Grid, letters};
 use crate::open::{Opened, SAVE_AS};
 use crate::settings::Settings;
 
-/// What may be between cells, the most likely first.
+/// Candidate field separators, most likely first.
 const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
-/// How many rows tell which it is.
+/// The number of rows that are inspected to detect the separator.
 const SAMPLE: usize = 200;
 
-/// Opens a text.
+/// Reads a delimited text file. The settings override the detected encoding and separator.
 pub fn open(
     bytes: &[u8],
     settings: &Settings,
@@ -65,7 +65,8 @@ pub fn open(
     })
 }
 
-/// The text, its encoding, and whether that was guessed.
+/// Decodes the file. Returns the text, its encoding, and whether the encoding was detected
+/// heuristically.
 fn decode(
     bytes: &[u8],
     wanted: Option<&str>,
@@ -94,7 +95,7 @@ fn decode(
 }
 
 fn guess(bytes: &[u8]) -> (&'static Encoding, bool) {
-    // Every other byte of most texts in UTF-16 is 0, and no other text has one.
+    // In most UTF-16 text every other byte is zero. Text in other encodings has no zero bytes.
     let sample = bytes.get(..4096).unwrap_or(bytes);
     let zeros = |first: usize| {
         sample
@@ -116,7 +117,8 @@ fn guess(bytes: &[u8]) -> (&'static Encoding, bool) {
     (detector.guess(None, Utf8Detection::Deny), true)
 }
 
-/// The line `sep=;`, which tells spreadsheets the separator, and which they don't show.
+/// Strips a leading `sep=;` line, which declares the separator and which spreadsheet applications
+/// hide. Returns the separator and the remaining text.
 fn said_separator(text: &str) -> (Option<char>, &str) {
     let (line, rest) = text.split_once('\n').unwrap_or((text, ""));
     let said = line.trim_end_matches('\r').trim_matches('"');
@@ -127,7 +129,8 @@ fn said_separator(text: &str) -> (Option<char>, &str) {
     }
 }
 
-/// The separator by which there are most names of columns in a row; or else most rows with as many cells as others.
+/// Returns the separator that yields the most recognized column names in a row. Ties go to the one
+/// that yields the most rows of equal width.
 fn likely_separator(text: &str, known: &dyn Fn(&str) -> bool) -> char {
     let weight = |separator: char| {
         let (mut names, mut widths) = (0, Vec::new());
@@ -171,7 +174,7 @@ fn read(text: &str, separator: char) -> Result<Grid, NoTable> {
         if !some.map_err(|e| NoTable::new(format!("failed to parse the file as CSV: {e}")))? {
             return Ok(grid);
         }
-        // The reader passes over empty lines, and spreadsheets count them.
+        // The CSV reader skips empty lines, but spreadsheet row numbers include them.
         number += 1 + empty_lines(text, from);
         let width = record.len();
         let swallowed = record.iter().position(|c| swallows(c, separator, width));
@@ -187,13 +190,14 @@ fn read(text: &str, separator: char) -> Result<Grid, NoTable> {
     }
 }
 
-/// Whether a cell has lines in it that look like rows: its quotation mark was never meant to begin a text.
+/// Returns whether a cell contains lines that look like rows, which indicates that a stray
+/// quotation mark opened the cell.
 fn swallows(cell: &str, separator: char, width: usize) -> bool {
     let mut lines = cell.split('\n').skip(1);
     lines.any(|line| line.matches(separator).count() + 1 >= width)
 }
 
-/// Empty lines that begin there, after the end of another line.
+/// Counts the empty lines at byte `offset`, which follows the end of another line.
 fn empty_lines(text: &str, from: usize) -> u32 {
     let Some(rest) = text.get(from..) else {
         return 0;
@@ -248,7 +252,7 @@ mod tests {
         let (rows, read_as) = texts(b"sep;seen\n1,5;2,5\n1,5;2,5\n");
         assert_eq!(rows[1].1, ["1,5", "2,5"]);
         assert_eq!(read_as, ["UTF-8", "separated by \";\""]);
-        // Said by the file itself.
+        // The file declares its own separator.
         assert_eq!(
             texts(b"sep=|\r\nid|a,b\r\n").0,
             [(1, vec!["id".to_owned(), "a,b".to_owned()])]

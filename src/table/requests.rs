@@ -1,7 +1,7 @@
-//! A request as a table says it, and as gateways take it.
+//! Defines an imported request, its idempotency key and the JSON body that the gateway accepts.
 //!
-//! Owns that the same row is the same request, however often a table is filed: its key is made of what it asks for, for whom, under
-//! which laws and since when.
+//! The key is derived from the request type, identifiers, laws and date received. Importing the
+//! same row again therefore does not create a second request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +14,9 @@ use sha2::{Digest as _, Sha256};
 
 use crate::dates::Received;
 
-/// Who a person is: names of identifiers, each with its values, in their order and none twice. There may be a hundred thousand, so it is as
-/// small as it can be.
+/// A data subject's identifiers: each name with its values, sorted and deduplicated.
+///
+/// Stored in vectors rather than maps to save memory, because an import may hold 100,000 requests.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Identifiers(Vec<(String, Vec<String>)>);
 
@@ -30,7 +31,7 @@ impl From<BTreeMap<String, BTreeSet<String>>> for Identifiers {
 }
 
 impl Identifiers {
-    /// Names and values.
+    /// Iterates over the identifier names and their values.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &[String])> {
         let all = self.0.iter();
         all.map(|(name, values)| (name.as_str(), values.as_slice()))
@@ -43,23 +44,20 @@ impl Identifiers {
     }
 }
 
-/// A request.
+/// A privacy request parsed from a spreadsheet row.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Request {
-    /// What is asked for.
     pub kind: Kind,
-    /// Under which laws; none: all of the workflow's.
+    /// The applicable laws. If empty, all of the workflow's laws apply.
     pub laws: Vec<Regime>,
-    /// Who the person is.
     pub identifiers: Identifiers,
-    /// When it came in.
     pub received: Received,
     /// The data subject's own text. It is not part of the key, so that editing it does not create a second request.
     pub message: Option<String>,
 }
 
 impl Request {
-    /// The key by which a gateway knows it again.
+    /// Returns the key by which the gateway recognizes a repeated submission.
     #[must_use]
     pub fn key(&self) -> String {
         let mut key = "table-".to_owned();
@@ -70,7 +68,7 @@ impl Request {
         key
     }
 
-    /// The same as bytes.
+    /// Returns the SHA-256 digest from which the idempotency key is formed.
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         let laws: Vec<&str> = self.laws.iter().map(|law| rules(*law).id).collect();
@@ -79,7 +77,7 @@ impl Request {
         Sha256::digest(text).into()
     }
 
-    /// It as gateways take it. `known`: the workflow's laws.
+    /// Returns the JSON body for submitting the request to the gateway.
     #[must_use]
     pub fn body(&self, channel: &str, known: &[Regime], now: Timestamp) -> Value {
         let laws = if self.laws.is_empty() {
@@ -104,7 +102,8 @@ impl Request {
     }
 }
 
-/// The last moment that is on this day wherever the laws look at it.
+/// Converts the time of receipt to a timestamp. A date becomes the last second that falls on that
+/// date in the time zones of all `laws`.
 fn moment(received: Received, laws: &[Regime]) -> Timestamp {
     let day = match received {
         Received::At(moment) => return moment,

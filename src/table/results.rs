@@ -1,6 +1,7 @@
-//! The table again, with what became of each row.
+//! Writes the results file: a CSV copy of the spreadsheet with the outcome of each row.
 //!
-//! Owns that no cell becomes a formula when a spreadsheet opens it: whoever asks to be deleted may have chosen their own name.
+//! Cells are escaped against CSV formula injection, because data subjects control values such as
+//! their own name.
 
 use std::collections::BTreeMap;
 
@@ -12,21 +13,22 @@ use crate::grid::{Cell, Form, Grid, Row};
 use crate::rows::Fate;
 use crate::values::without_apostrophe;
 
-/// What became of a row.
+/// The outcome of importing a row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// The request's id.
+    /// The ID of the submitted request.
     pub reference: String,
-    /// One word or two.
+    /// A short status, such as `filed` or `not filed`.
     pub result: String,
-    /// Why it wasn't filed.
+    /// The reason why the row was not submitted.
     pub reason: String,
 }
 
 /// The outcomes of submitted requests, by row number and request type.
 pub type Submissions = BTreeMap<(u32, Kind), Outcome>;
 
-/// The outcome of every row. A row with several requests lists their references and differing results, separated by semicolons.
+/// Returns the outcome of every row. A row with several requests lists their references and
+/// differing results, separated by semicolons.
 #[must_use]
 pub fn of_all_rows(
     understood: &Understood,
@@ -52,7 +54,8 @@ pub fn of_all_rows(
     merged.collect()
 }
 
-/// The outcome of every entry in [`Understood::rows`]. `unsent` is the reason for requests that are missing from `sent`.
+/// Returns the outcome of every entry in [`ParsedSpreadsheet::rows`]. Requests that are missing
+/// from `submitted` get `unsent_reason`.
 #[must_use]
 pub fn of_all_requests(
     understood: &Understood,
@@ -85,16 +88,17 @@ pub fn of_all_requests(
     .collect()
 }
 
-/// What the columns are called that are added.
+/// The names of the columns that the results file appends.
 pub const ADDED: [&str; 3] = ["reference", "result", "reason"];
 
-/// A text that no spreadsheet takes for a formula. It is read again as it was.
+/// Prefixes an apostrophe to text that a spreadsheet application would evaluate as a formula. Text
+/// that already starts with an apostrophe is left unchanged.
 #[must_use]
 pub fn guarded(text: &str) -> String {
     let first = without_apostrophe(text).trim_start().chars().next();
     let dangerous =
         text.starts_with(['\t', '\r']) || first.is_some_and(|c| "=+-@＝＋－＠".contains(c));
-    // A dash alone says that there is nothing.
+    // A lone dash is a placeholder for an empty value, not a formula.
     if dangerous && text.trim().len() > 1 && !text.starts_with('\'') {
         format!("'{text}")
     } else {
@@ -102,11 +106,8 @@ pub fn guarded(text: &str) -> String {
     }
 }
 
-/// Writes the table as a text in UTF-8, with its rows where they were. A table that has these columns already gets new ones in their
-/// place.
-///
-/// # Errors
-/// None that is known: it is written to memory.
+/// Writes the results file as UTF-8 CSV, preserving row numbers. Result columns from an earlier
+/// import are replaced.
 pub fn write(
     grid: &Grid,
     header: Option<u32>,
@@ -115,7 +116,7 @@ pub fn write(
 ) -> Result<Vec<u8>, csv::Error> {
     let names = grid.rows.iter().find(|row| Some(row.number) == header);
     let width = names.and_then(earlier).unwrap_or_else(|| grid.width());
-    // Spreadsheets read UTF-8 only if it says so.
+    // Spreadsheet applications need a byte order mark to detect UTF-8.
     let mut writer = WriterBuilder::new()
         .delimiter(u8::try_from(separator).unwrap_or(b','))
         .quote_style(QuoteStyle::Necessary)
@@ -145,14 +146,15 @@ pub fn write(
     writer.into_inner().map_err(|e| e.into_error().into())
 }
 
-/// Whether a line is the header of a table with results.
+/// Returns whether `line` is the header of a results file.
 #[must_use]
 pub fn is_header(line: &str) -> bool {
     let end = |separator: &str| line.trim_end().ends_with(&ADDED.join(separator));
     [",", ";", "\t", "|"].into_iter().any(end)
 }
 
-/// How wide the table was before these columns were added.
+/// Returns the number of columns before the result columns, or `None` if the header has no result
+/// columns.
 pub(crate) fn earlier(names: &Row) -> Option<usize> {
     let texts: Vec<&str> = names.cells.iter().map(|cell| cell.text.as_str()).collect();
     texts.ends_with(&ADDED).then(|| texts.len() - ADDED.len())

@@ -1,4 +1,4 @@
-//! What is to be filed for each row, or why nothing is.
+//! Converts each data row into requests, or into the reason why the row is not submitted.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -22,23 +22,24 @@ use crate::{results, selection};
 /// The gateway's limit for a request's message.
 pub const MAX_MESSAGE_CHARS: usize = 4_000;
 
-/// What is to become of a row.
+/// What the import does with a row.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Fate {
-    /// It is filed.
+    /// The row is submitted as this request.
     File(Request),
-    /// It repeats the request of this type in an earlier row.
+    /// The row repeats the request of this type in the earlier row with this number.
     SameAs(u32, Kind),
-    /// It isn't filed: in which column, if in one, and why.
+    /// The row cannot be submitted. Holds the index of the offending column, if any, and the error
+    /// message.
     Not(Option<usize>, String),
-    /// It is left out for this reason: it is a header or heading, or the user excluded it.
+    /// The row is skipped for this reason: it is a header or heading, or the user excluded it.
     Passed(&'static str),
 }
 
-/// What is the same for all rows.
+/// Parses the data rows of one spreadsheet, and holds the state that they share.
 pub(crate) struct Reading<'t> {
     pub(crate) columns: &'t [Column],
-    /// Whether it is told what each column says.
+    /// Whether roles were assigned to the columns without ambiguity.
     pub(crate) settled: bool,
     pub(crate) settings: &'t Settings,
     pub(crate) facts: &'t Facts,
@@ -46,12 +47,12 @@ pub(crate) struct Reading<'t> {
     pub(crate) dates: Option<DateOrder>,
     laws: Vec<Regime>,
     people: Vec<Person<'t>>,
-    /// What the texts of these columns say: many rows have the same.
+    /// Parse results by cell text, cached because many rows have the same date or request type.
     pub(crate) days: HashMap<String, Written>,
     pub(crate) kinds: HashMap<String, Vec<Kind>>,
 }
 
-/// A column that says who the people are.
+/// A column that holds an identifier of the data subject.
 struct Person<'t> {
     at: usize,
     name: &'t str,
@@ -59,11 +60,11 @@ struct Person<'t> {
     digits: Option<Digits>,
 }
 
-/// In which column something is wrong, and what.
+/// The index of the offending column, if any, and the error message.
 pub(crate) type Why = (Option<usize>, String);
 
 impl<'t> Reading<'t> {
-    /// Begins to read. `settled`: whether it is told what each column says.
+    /// Creates a parser. Adds an ambiguity if the laws in the settings cannot be parsed.
     pub(crate) fn new(
         columns: &'t [Column],
         settled: bool,
@@ -102,8 +103,8 @@ impl<'t> Reading<'t> {
         }
     }
 
-    /// The rows below the header, by their numbers; what can't be told is added to `doubts`. `guessed`: the encoding, if the file
-    /// doesn't say it.
+    /// Returns the number and disposition of each row below the header, and appends to
+    /// `ambiguities` what the user must resolve.
     pub(crate) fn read(
         mut self,
         grid: &Grid,
@@ -169,13 +170,13 @@ impl<'t> Reading<'t> {
         fates
     }
 
-    /// The column that says something.
+    /// Returns the index of the column with this role.
     pub(crate) fn column(&self, meaning: &Meaning) -> Option<usize> {
         let mut columns = self.columns.iter();
         columns.find(|c| c.meaning == *meaning).map(|c| c.at)
     }
 
-    /// The requests of a row, one for each request type.
+    /// Parses a row into one request per request type.
     fn requests(&self, row: &Row) -> Result<Vec<Request>, Why> {
         let identifiers = self.identifiers(row)?;
         let kinds = self.row_kinds(row)?;
@@ -238,7 +239,7 @@ impl<'t> Reading<'t> {
         Ok(all)
     }
 
-    /// What a row asks for.
+    /// Returns the request types of a row.
     pub(crate) fn row_kinds(&self, row: &Row) -> Result<&[Kind], Why> {
         if let Some(kind) = &self.settings.kind {
             return Ok(std::slice::from_ref(kind));
@@ -327,9 +328,11 @@ impl<'t> Reading<'t> {
     }
 }
 
-/// Submits a request unless an earlier row has the same one, which then takes over its message.
+/// Returns the disposition for a request. If an earlier row has the same request, that row takes
+/// over the message.
 ///
-/// `first` maps the digests of earlier requests to their indexes in `fates`. The result must be pushed to `fates` next.
+/// `first_by_digest` maps the digests of earlier requests to their indexes in `dispositions`. The
+/// caller must push the result to `dispositions` next.
 fn deduplicate(
     request: Request,
     first: &mut HashMap<[u8; 32], usize>,
@@ -356,7 +359,7 @@ fn deduplicate(
     Fate::SameAs(*row, request.kind)
 }
 
-/// What each text of a column says, looked at once.
+/// Parses each distinct value of a column once, and returns the results by cell text.
 fn each_once<T>(
     rows: &[&Row],
     column: Option<usize>,
@@ -374,7 +377,7 @@ fn each_once<T>(
     all
 }
 
-/// Whether a row is the header once more, as where several lists were put together.
+/// Returns whether a row repeats the header, as happens when several lists are concatenated.
 fn repeats(names: &Row, row: &Row) -> bool {
     let cells = names.cells.iter().zip(&row.cells);
     let mut both = cells.filter(|(name, cell)| !name.is_blank() && !cell.is_blank());

@@ -1,4 +1,4 @@
-//! Sample requests for the preview, with their values exactly as they will be submitted.
+//! Selects sample requests for the preview, with their values exactly as they will be submitted.
 
 use std::collections::BTreeSet;
 
@@ -20,8 +20,9 @@ pub struct Sample {
 }
 
 impl Understood {
-    /// Up to five requests in row order. Requests that differ from all earlier ones in type or in the length of an identifier are
-    /// preferred, because a lost leading zero or prefix shows there.
+    /// Returns up to five requests in row order. Requests that differ from all earlier ones in type
+    /// or in the length of an identifier are preferred, because they reveal a lost leading zero or
+    /// prefix.
     #[must_use]
     pub fn samples(&self) -> Vec<Sample> {
         let mut shapes = BTreeSet::new();
@@ -43,7 +44,7 @@ impl Understood {
     }
 }
 
-/// The length of each identifier value. Email addresses all count as equally long.
+/// Returns the length of each identifier value. All email addresses count as equally long.
 fn value_lengths(request: &Request) -> Vec<usize> {
     let values = request.identifiers.iter().flat_map(|(_, values)| values);
     values

@@ -1,7 +1,9 @@
-//! Finds rows that a spreadsheet may not mean to be submitted: by a status, by strikethrough, or by a heading above them.
+//! Finds rows that may not be meant for submission because of a status, strikethrough or a heading
+//! above them.
 //!
-//! A deletion cannot be undone, so such rows are never submitted or left out without a decision. They form groups, and the setting
-//! `rows` decides each group by its key: `D:Rejected`, `struck` or `below:4`. The keys `D:*` and `below:*` cover the remaining groups.
+//! A deletion cannot be undone, so such rows are never submitted or skipped without the user's
+//! decision. They form groups, and the `rows` setting decides each group by its key: `D:Rejected`,
+//! `struck` or `below:4`. The keys `D:*` and `below:*` cover the remaining groups.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -75,7 +77,7 @@ enum Heading {
 }
 
 impl Heading {
-    /// The reason in the results.
+    /// Returns the reason that the results file gives for the row.
     fn reason(self) -> &'static str {
         match self {
             Self::Certain => "section heading",
@@ -84,16 +86,17 @@ impl Heading {
     }
 }
 
-/// Rows that are submitted or left out together.
+/// Rows that are submitted or skipped together.
 struct RowGroup {
     key: String,
     rows: Vec<u32>,
-    /// The reason in the results if the rows are left out.
+    /// The reason that the results file gives if the rows are skipped.
     reason: &'static str,
     needs_decision: bool,
 }
 
-/// Returns the rows that are left out, each with the reason, and adds a question for each undecided group.
+/// Returns the numbers of the rows to skip, each with its reason, and adds an ambiguity for each
+/// undecided group.
 ///
 /// `rows` are the rows below the header. `width` excludes the columns that a results file adds.
 pub(crate) fn exclude_rows(
@@ -130,7 +133,7 @@ pub(crate) fn exclude_rows(
             Some(RowAction::File) | None => {}
         }
     }
-    // A group needs no decision if all of its rows are left out already.
+    // A group needs no decision if all of its rows are already skipped.
     undecided.retain(|group| group.rows.iter().any(|row| !excluded.contains_key(row)));
     doubts.extend(
         undecided
@@ -151,9 +154,11 @@ pub(crate) fn exclude_rows(
     excluded
 }
 
-/// The reason that records the formatting of a row that is left out, also if it comes from an earlier results file.
+/// Returns the skip reason that records a row's formatting, including formatting that an earlier
+/// results file recorded.
 ///
-/// It takes precedence over other reasons: statuses and headings remain in a results file, but formatting does not.
+/// This reason takes precedence over others, because a results file preserves statuses and headings
+/// but not formatting.
 pub(crate) fn formatting_reason(
     grid: &Grid,
     row: &Row,
@@ -178,7 +183,7 @@ pub(crate) fn formatting_reason(
     }
 }
 
-/// Describes the rows that a key of the setting `rows` selects.
+/// Describes the rows that a key of the `rows` setting selects.
 #[must_use]
 pub fn describe_rows(key: &str) -> String {
     match key.split_once(':') {
@@ -225,7 +230,8 @@ fn decision(settings: &Settings, key: &str) -> Option<RowAction> {
     Some(*action)
 }
 
-/// Reports a key that matches no rows next to a wildcard that submits them: a typo would submit the rows it was meant to leave out.
+/// Reports a skip key that matches no rows while its wildcard submits rows. A typo in the key would
+/// submit the rows that it was meant to skip.
 fn check_keys(settings: &Settings, groups: &[RowGroup]) -> Option<Doubt> {
     let (key, _) = settings.rows.iter().find(|(key, action)| {
         *action == RowAction::LeaveOut
@@ -295,7 +301,8 @@ fn stop_phrase(cell: &Cell) -> Option<&'static str> {
     find_stop_phrase(&cell.text)
 }
 
-/// The first of [`STOP_PHRASES`] that a text contains. Email addresses such as `hidden@example.com` are not searched.
+/// Returns the first of [`STOP_PHRASES`] that `text` contains. Email addresses such as
+/// `hidden@example.com` are not searched.
 pub(crate) fn find_stop_phrase(text: &str) -> Option<&'static str> {
     let words: Vec<&str> = text
         .split_whitespace()
@@ -334,7 +341,7 @@ fn section_groups(rows: &[&Row], headings: &[(u32, Heading)]) -> Vec<RowGroup> {
     groups.collect()
 }
 
-/// The numbers of rows that hold a caption instead of a request and have rows below them.
+/// Finds the rows that hold a caption instead of a request and have rows below them.
 fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, Heading)> {
     if !columns
         .iter()
@@ -398,7 +405,8 @@ fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, H
     headings
 }
 
-/// Whether a text has several words, one of which is not part of a code such as `DE 123 456`.
+/// Returns whether `text` has several words, at least one of which is too long to be part of a code
+/// such as `DE 123 456`.
 fn has_words(text: &str) -> bool {
     let is_word = |word: &str| word.chars().filter(|c| c.is_alphabetic()).count() > 3;
     text.trim().contains(char::is_whitespace) && text.split_whitespace().any(is_word)

@@ -1,6 +1,7 @@
-//! What a person has decided about a table, what the workflow knows, and what is still in doubt.
+//! Defines the user's import settings, the workflow context, and the ambiguities that settings
+//! resolve.
 //!
-//! Owns how decisions are written: in options of a command and in forms alike.
+//! Command-line options and web forms share the setting syntax that is parsed here.
 
 use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_api::rights_workflow::Regime;
@@ -10,7 +11,7 @@ use jiff::civil::Date;
 
 use crate::grid::column_of;
 
-/// How dates are written that could be read in two ways.
+/// The order of day and month in numeric dates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DateOrder {
     /// 31/12/2026.
@@ -20,7 +21,7 @@ pub enum DateOrder {
 }
 
 impl DateOrder {
-    /// The word for it.
+    /// Returns the value of the `dates` setting for this order.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -33,57 +34,55 @@ impl DateOrder {
 /// Whether to submit rows that are hidden, struck through or otherwise set apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RowAction {
-    /// They are filed as all others.
     File,
-    /// They are left out.
     LeaveOut,
 }
 
-/// How many digits a number has that a spreadsheet may have shortened.
+/// The expected length of a numeric identifier, from which a spreadsheet application may have
+/// removed leading zeros.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Digits {
-    /// As many as there are.
+    /// Values of any length are used as they are.
     Any,
-    /// So many: shorter ones have lost zeros in front.
+    /// Shorter values are padded with leading zeros to this length. Longer values are rejected.
     Exactly(usize),
 }
 
-/// What a person has decided.
+/// The user's settings for an import. They override automatic detection and resolve ambiguities.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
-    /// The sheet of a workbook.
+    /// The name of the sheet to read from a workbook.
     pub sheet: Option<String>,
-    /// The encoding of a text, by its label.
+    /// The encoding label of a text file, such as `windows-1252`.
     pub encoding: Option<String>,
-    /// What is between a text's cells.
+    /// The field separator of a text file.
     pub separator: Option<char>,
-    /// The number of the row with the columns' names; 0: there is none.
+    /// The number of the header row, or 0 if there is no header.
     pub header: Option<u32>,
-    /// Columns, by name or letters, and what they say: an identifier, `kind`, `law`, `received`, `message`, `status`, or nothing.
+    /// Maps columns, by name or letters, to roles: an identifier name, `kind`, `law`, `received`,
+    /// `message`, `status`, or empty to ignore the column.
     pub columns: Vec<(String, String)>,
-    /// What is asked for in every row, whatever it says.
+    /// The request type of every row, regardless of the row's content.
     pub kind: Option<Kind>,
-    /// What words in the column of kinds stand for.
+    /// Maps labels in the request type column to request types.
     pub kinds: Vec<(String, Kind)>,
-    /// The laws of every row, whatever it says.
+    /// The laws of every row, regardless of the row's content.
     pub laws: Vec<String>,
-    /// How dates are written.
     pub dates: Option<DateOrder>,
-    /// The day on which rows came in that don't say it.
+    /// The date received for rows that have none.
     pub received: Option<Date>,
-    /// What becomes of hidden rows.
     pub hidden: Option<RowAction>,
-    /// Decisions on groups of rows, by the keys that [`selection`](crate::selection) defines.
+    /// The action for each group of rows, by the keys that [`exclusions`](crate::exclusions)
+    /// defines.
     pub rows: Vec<(String, RowAction)>,
-    /// Identifiers that are numbers, and their digits.
+    /// The expected length of numeric identifiers, by identifier name.
     pub digits: Vec<(String, Digits)>,
 }
 
 impl Settings {
-    /// Takes a decision: a [`Choice`] that settles a doubt, or one that a person made by themselves.
+    /// Parses and applies one setting, such as a [`SettingChoice`] that resolves an ambiguity.
     ///
-    /// # Errors
-    /// If the setting has no such value: what it has.
+    /// If the value is invalid, the error describes the expected values.
     pub fn choose(&mut self, setting: &str, value: &str) -> Result<(), String> {
         match setting {
             "sheet" => self.sheet = Some(value.to_owned()),
@@ -113,10 +112,8 @@ impl Settings {
     }
 }
 
-/// What is asked for in every row, as `deletion`; or what a word of the table means, as `Suppression=deletion`.
-///
-/// # Errors
-/// If it is neither.
+/// Parses the `kind` setting: either a type for every row (`deletion`), or a label and its type
+/// (`Suppression=deletion`).
 pub fn kind(text: &str) -> Result<(Option<String>, Kind), String> {
     let (word, name) = match text.rsplit_once('=') {
         Some((word, name)) => (Some(word.to_owned()), name),
@@ -128,10 +125,7 @@ pub fn kind(text: &str) -> Result<(Option<String>, Kind), String> {
     Ok((word, kind))
 }
 
-/// A column, and what it says: `E-Mail=email`.
-///
-/// # Errors
-/// If nothing says which is which.
+/// Parses a column and its role, such as `E-Mail=email`.
 pub fn pair(text: &str) -> Result<(String, String), String> {
     let (column, word) = text
         .rsplit_once('=')
@@ -139,10 +133,7 @@ pub fn pair(text: &str) -> Result<(String, String), String> {
     Ok((column.to_owned(), word.to_owned()))
 }
 
-/// An identifier, and how many digits it has: `customerId=8`, or `customerId=any`.
-///
-/// # Errors
-/// If it is no number of digits.
+/// Parses an identifier name and its length, such as `customerId=8` or `customerId=any`.
 pub fn digits(text: &str) -> Result<(String, Digits), String> {
     let (name, digits) = pair(text)?;
     let digits = match digits.as_str() {
@@ -155,20 +146,14 @@ pub fn digits(text: &str) -> Result<(String, Digits), String> {
     Ok((name, digits))
 }
 
-/// `day-first` or `month-first`.
-///
-/// # Errors
-/// If it is neither.
+/// Parses `day-first` or `month-first`.
 pub fn date_order(text: &str) -> Result<DateOrder, String> {
     let orders = [DateOrder::DayFirst, DateOrder::MonthFirst];
     let order = orders.into_iter().find(|order| order.word() == text);
     order.ok_or_else(|| "expected day-first or month-first".to_owned())
 }
 
-/// `file` or `leave-out`.
-///
-/// # Errors
-/// If it is neither.
+/// Parses `file` or `leave-out`.
 pub fn row_action(text: &str) -> Result<RowAction, String> {
     match text {
         "file" => Ok(RowAction::File),
@@ -177,10 +162,7 @@ pub fn row_action(text: &str) -> Result<RowAction, String> {
     }
 }
 
-/// Parses a decision on a group of rows, such as `D:Rejected=leave-out`.
-///
-/// # Errors
-/// If the key or the action is malformed.
+/// Parses the key and action for a group of rows, such as `D:Rejected=leave-out`.
 pub fn parse_row_decision(text: &str) -> Result<(String, RowAction), String> {
     let is_key = |key: &str| match key.split_once(':') {
         Some((scope, _)) => scope == "below" || column_of(&scope.to_ascii_uppercase()).is_some(),
@@ -192,41 +174,38 @@ pub fn parse_row_decision(text: &str) -> Result<(String, RowAction), String> {
     Ok((key.to_owned(), row_action(action)?))
 }
 
-/// What is known of the workflow, and when.
+/// The workflow configuration and current time against which rows are validated.
 #[derive(Clone, Debug)]
 pub struct Facts {
-    /// Names of identifiers.
+    /// The names of the workflow's identifiers.
     pub identifiers: Vec<String>,
-    /// The laws that requests may be filed under.
+    /// The laws under which requests may be submitted.
     pub regimes: Vec<Regime>,
-    /// Targets, and the identifiers without which nobody can be found there.
+    /// The name of each target, with the identifiers that it requires to find a data subject.
     pub needs: Vec<(String, IdentifierRequirements)>,
-    /// How many days ago a request may have come in.
+    /// The maximum age of a request's date received.
     pub days_ago_max: i64,
-    /// The present time.
     pub now: Timestamp,
 }
 
-/// What a person must settle before anything is filed.
+/// A question that the user must answer before any request is submitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Doubt {
-    /// What can't be told, and where.
+    /// Describes what is ambiguous, and where.
     pub what: String,
-    /// What would settle it.
+    /// Alternative settings that would resolve the ambiguity.
     pub settled_by: Vec<Choice>,
 }
 
-/// A setting that would settle a doubt.
+/// A setting and value that would resolve an ambiguity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Choice {
-    /// Its name.
     pub setting: &'static str,
-    /// Its value.
     pub value: String,
 }
 
 impl Doubt {
-    /// A doubt that one of these values of a setting would settle.
+    /// Creates an ambiguity that is resolved by giving `setting` one of `values`.
     #[must_use]
     pub fn new<V: Into<String>>(
         what: impl Into<String>,

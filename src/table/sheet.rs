@@ -1,18 +1,14 @@
-//! Tables for spreadsheets, written row by row.
-//!
-//! Owns their form: CSV in UTF-8, in which no cell becomes a formula.
+//! Writes UTF-8 CSV exports for spreadsheet applications, with every cell escaped against formula
+//! injection.
 
 use csv::Writer;
 
 use crate::results::guarded;
 
-/// What a file begins with: spreadsheets read UTF-8 only if it says so.
+/// The byte order mark that must start an export, so that spreadsheet applications detect UTF-8.
 pub const MARK: &str = "\u{feff}";
 
-/// Some rows of a table.
-///
-/// # Errors
-/// If they aren't equally long.
+/// Encodes rows as CSV. Fails if the rows differ in length.
 pub fn rows<R>(rows: impl IntoIterator<Item = R>) -> Result<String, csv::Error>
 where
     R: IntoIterator<Item = String>,

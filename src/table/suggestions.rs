@@ -1,6 +1,7 @@
-//! Suggests columns, by their content, for a meaning that no column name matches.
+//! Suggests columns, based on their content, for a role that no column name matches.
 //!
-//! Users copy a suggestion without checking it. So every plausible column is offered, and none that belongs to a third party.
+//! Users tend to accept a suggestion without checking it. Every plausible column is therefore
+//! offered, but never one that refers to a third party.
 
 use jiff::ToSpan as _;
 use jiff::civil::Date;
@@ -24,7 +25,7 @@ const OTHER_TEXTS: &str =
 const OTHER_DATES: &str =
     "due deadline closed complet resolved updated modified birth dob frist erledigt geburt";
 
-/// Unused columns that may hold an identifier.
+/// Returns the unused columns that may hold an identifier.
 pub(crate) fn identifier_columns<'c>(
     rows: &[&Row],
     columns: &'c [Column],
@@ -45,7 +46,7 @@ pub(crate) fn identifier_columns<'c>(
     found
 }
 
-/// Unused columns that may hold the date of receipt.
+/// Returns the unused columns that may hold the date of receipt.
 pub(crate) fn date_columns<'c>(
     rows: &[&Row],
     columns: &'c [Column],
@@ -70,14 +71,14 @@ pub(crate) fn date_columns<'c>(
     })
 }
 
-/// Unused columns that may hold the request type.
+/// Returns the unused columns that may hold the request type.
 pub(crate) fn kind_columns<'c>(rows: &[&Row], columns: &'c [Column]) -> Vec<&'c Column> {
     matching(rows, columns, "", |cell| {
         !cell.text.contains('@') && !parse_kinds(&cell.text, &[]).is_empty()
     })
 }
 
-/// The choices that assign `meaning` to one of the columns.
+/// Returns one choice per column that assigns `role` to it.
 pub(crate) fn column_choices(columns: &[&Column], meaning: &str) -> Vec<Choice> {
     let choices = columns.iter().map(|column| Choice {
         setting: "column",
@@ -86,7 +87,8 @@ pub(crate) fn column_choices(columns: &[&Column], meaning: &str) -> Vec<Choice> 
     choices.collect()
 }
 
-/// A sentence that names the suggested columns, to be appended to a question. Empty if there are none.
+/// Returns a sentence that lists the suggested columns, to append to an ambiguity's message. Empty
+/// if there are none.
 pub(crate) fn list_candidates(columns: &[&Column]) -> String {
     if columns.is_empty() {
         return String::new();
@@ -98,7 +100,8 @@ pub(crate) fn list_candidates(columns: &[&Column]) -> String {
     )
 }
 
-/// Unused columns in which at least half of the values fit, unless their name contains one of `excluded_names`.
+/// Returns the unused columns in which at least half of the values fit, except those whose name
+/// contains one of `excluded_names`.
 fn matching<'c>(
     rows: &[&Row],
     columns: &'c [Column],
@@ -127,7 +130,8 @@ fn is_named(column: &Column, parts: &str) -> bool {
         .any(|part| name.contains(part))
 }
 
-/// Whether a column counts 1, 2, 3. Taken as customer numbers, these would select unrelated customers.
+/// Returns whether a column counts 1, 2, 3. Used as customer numbers, these values would select
+/// unrelated customers.
 fn numbers_rows(rows: &[&Row], column: &Column) -> bool {
     let cells = rows
         .iter()

@@ -1,6 +1,6 @@
-//! What is to become of a table's rows, in numbers, and why some can't be filed.
+//! Counts the rows of a spreadsheet by disposition, and groups invalid rows by error.
 //!
-//! Owns that rows with the same fault are said together. Never: has anything that stands in a row.
+//! A summary never contains identifiers or other cell text from the rows.
 
 use std::collections::BTreeMap;
 
@@ -10,40 +10,38 @@ use crate::dates::Received;
 use crate::requests::Request;
 use crate::rows::Fate;
 
-/// Rows that can't be filed for the same reason.
+/// Rows that cannot be submitted for the same reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused<'u> {
-    /// Where it is.
+    /// The offending column, if the error concerns a single column.
     pub column: Option<&'u Column>,
-    /// What is wrong.
     pub why: &'u str,
-    /// Their numbers.
+    /// One-based row numbers.
     pub rows: Vec<u32>,
 }
 
-/// A table in numbers.
+/// The counts that are shown before an import is confirmed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary<'u> {
-    /// How many ask for what.
+    /// The number of requests to submit, by request type.
     pub kinds: BTreeMap<String, usize>,
-    /// How many say what an earlier row says.
+    /// The number of requests that repeat an earlier row.
     pub same: usize,
-    /// How many are no requests.
+    /// The number of rows that are headings or repeated headers, or that the user excluded.
     pub passed: usize,
-    /// The others.
     pub refused: Vec<Refused<'u>>,
-    /// The first and the last day on which they came in.
+    /// The earliest and latest date received, as `YYYY-MM-DD`.
     pub days: Option<(String, String)>,
 }
 
 impl Summary<'_> {
-    /// How many are to be filed.
+    /// Returns the number of requests to submit.
     #[must_use]
     pub fn to_file(&self) -> usize {
         self.kinds.values().sum()
     }
 
-    /// How many can't be.
+    /// Returns the number of rows that cannot be submitted.
     #[must_use]
     pub fn not_filed(&self) -> usize {
         self.refused.iter().map(|refused| refused.rows.len()).sum()
@@ -51,7 +49,7 @@ impl Summary<'_> {
 }
 
 impl Understood {
-    /// The number of non-empty rows below the header.
+    /// Returns the number of non-empty rows below the header.
     #[must_use]
     pub fn row_count(&self) -> usize {
         self.rows
@@ -59,7 +57,7 @@ impl Understood {
             .count()
     }
 
-    /// What is to be filed, with the numbers of the rows.
+    /// Returns the requests to submit, each with its row number.
     #[must_use]
     pub fn requests(&self) -> Vec<(u32, &Request)> {
         let rows = self.rows.iter();
@@ -70,7 +68,7 @@ impl Understood {
         requests.collect()
     }
 
-    /// The table in numbers.
+    /// Counts the rows by disposition.
     #[must_use]
     pub fn summary(&self) -> Summary<'_> {
         let mut summary = Summary::default();

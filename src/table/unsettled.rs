@@ -1,4 +1,4 @@
-//! What can't be told from the rows themselves, and which settings would tell it.
+//! Detects ambiguities in the data rows, and offers the settings that would resolve them.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,8 @@ use crate::values::perhaps_shortened;
 use crate::words::Writing;
 
 impl Reading<'_> {
-    /// Looks whether dates can be read in one way only.
+    /// Infers the order of day and month. Reports an ambiguity if the order is unclear or no date
+    /// received is available.
     pub(crate) fn look_at_dates(&mut self, rows: &[&Row], doubts: &mut Vec<Doubt>) {
         let Some(column) = self.column(&Meaning::Received) else {
             if self.settings.received.is_none() && self.settled {
@@ -67,7 +68,8 @@ impl Reading<'_> {
         doubts.push(Doubt::new(what, "dates", orders));
     }
 
-    /// Looks whether rows say what is asked for.
+    /// Reports an ambiguity if there is no request type column, or none of its values is
+    /// recognized.
     pub(crate) fn look_at_kinds(&self, rows: &[&Row], doubts: &mut Vec<Doubt>) {
         if self.settings.kind.is_some() {
             return;
@@ -97,7 +99,8 @@ impl Reading<'_> {
         }
     }
 
-    /// Looks whether people can be found by what columns say of them.
+    /// Reports identifiers that may have lost leading zeros or been decoded incorrectly, and
+    /// required identifiers that have no column.
     pub(crate) fn look_at_identifiers(
         &self,
         rows: &[&Row],

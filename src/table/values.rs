@@ -1,7 +1,8 @@
-//! Who a person is, from what stands in a cell.
+//! Parses and validates the data subject identifiers in a cell.
 //!
-//! Owns what spreadsheets and copying do to identifiers, as far as it can be undone without a doubt. What can't is said, and not
-//! filed: a number that lost its last digits may be another person's.
+//! Changes made by spreadsheet applications or by copying are undone only if that is unambiguous.
+//! Otherwise the value is rejected, because a number that lost its last digits may identify another
+//! data subject.
 
 use unicode_normalization::UnicodeNormalization as _;
 
@@ -9,11 +10,11 @@ use crate::grid::{Cell, Form, is_unseen};
 use crate::settings::Digits;
 use crate::words::{Writing, plain};
 
-/// The longest value, in bytes, as gateways take it.
+/// The gateway's limit for an identifier value.
 const VALUE_MAX: usize = 512;
-/// What is longer, in bytes, says something.
+/// Longer text is never treated as a placeholder.
 const NOTHING_MAX: usize = 60;
-/// What people write where they know nothing.
+/// Normalized placeholders for a missing value.
 const NOTHING: [&str; 27] = [
     "na",
     "none",
@@ -44,10 +45,10 @@ const NOTHING: [&str; 27] = [
     "xxx",
 ];
 
-/// The values of an identifier in a cell: none, one, or several of the same person.
+/// Parses a cell into the identifier values of one data subject. Returns no values for a blank cell
+/// or a placeholder.
 ///
-/// # Errors
-/// Why it can't be used. Never has the value.
+/// The error message never contains the value.
 pub fn values(
     cell: &Cell,
     writing: Writing,
@@ -103,12 +104,13 @@ pub fn values(
     number(text, digits).map(|value| vec![value])
 }
 
-/// Whether a value is `0`, `000000` or `0.0`, which exports write for a missing number.
+/// Returns whether a value is `0`, `000000` or `0.0`, which exports write for a missing number.
 fn is_zero(text: &str) -> bool {
     text.chars().all(|c| "0.,- ".contains(c))
 }
 
-/// Whether a value is a list such as `c-53, c-54`, as opposed to `Doe, Jane`, `4,711` or `4711,0`.
+/// Returns whether a value is a list such as `c-53, c-54`, as opposed to `Doe, Jane`, `4,711` or
+/// `4711,0`.
 fn is_comma_list(text: &str) -> bool {
     let is_code = |part: &str| {
         part.contains(|c: char| c.is_ascii_digit()) && !part.trim().contains([' ', '='])
@@ -117,12 +119,13 @@ fn is_comma_list(text: &str) -> bool {
     text.contains(',') && text.split(',').all(is_code) && !is_grouped(text) && !text.ends_with(",0")
 }
 
-/// Whether there are only signs in it.
+/// Returns whether `text` has no letters or digits.
 fn is_blank(text: &str) -> bool {
     !text.chars().any(char::is_alphanumeric)
 }
 
-/// Without the apostrophe that keeps a spreadsheet from reading a number or a formula.
+/// Removes the leading apostrophe that stops a spreadsheet application from interpreting text as a
+/// number or formula.
 #[must_use]
 pub fn without_apostrophe(text: &str) -> &str {
     let rest = text.strip_prefix('\'');
@@ -131,7 +134,8 @@ pub fn without_apostrophe(text: &str) -> &str {
     rest.filter(guarded).unwrap_or(text)
 }
 
-/// Whether letters were replaced, or written by one encoding and read by another: `Ã¼` was an `ü`.
+/// Returns whether `text` has replacement characters or is UTF-8 that was decoded as Windows-1252,
+/// such as `Ã¼` for `ü`.
 fn is_garbled(text: &str) -> bool {
     if text.contains('\u{fffd}') {
         return true;
@@ -143,7 +147,8 @@ fn is_garbled(text: &str) -> bool {
     !lossy && std::str::from_utf8(&bytes).is_ok()
 }
 
-/// Addresses, as mail programs write them, too: `Ada <ada@example.com>; …`.
+/// Parses a list of email addresses, including those with display names:
+/// `Ada <ada@example.com>; …`.
 fn addresses(text: &str) -> Result<Vec<String>, String> {
     let text: String = text.nfkc().collect();
     let inside = |part: &str| Some(part.split_once('<')?.1.split_once('>')?.0.to_owned());
@@ -183,7 +188,7 @@ fn all_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit())
 }
 
-/// `1.23E+15`, in which only the first digits are left.
+/// Returns whether `text` is a number such as `1.23E+15`, which retains only its first digits.
 fn is_exponent(text: &str) -> bool {
     let Some((number, exponent)) = text.split_once(['E', 'e']) else {
         return false;
@@ -193,13 +198,14 @@ fn is_exponent(text: &str) -> bool {
     exponent.is_some_and(all_digits) && all_digits(&number)
 }
 
-/// A number as its digits; any other text as it is.
+/// Normalizes a numeric identifier and pads it to the expected length. Returns other text
+/// unchanged.
 fn number(text: &str, digits: Option<Digits>) -> Result<String, String> {
     if is_exponent(text) {
         return Err("the number is in scientific notation, which keeps only its first digits: copy it again from the source, formatted as \
              text".to_owned());
     }
-    // 4711.0 is what programs make of a column of numbers with a gap.
+    // Some tools export an integer column with missing values as floats, such as 4711.0.
     let whole = [".0", ",0"].iter().find_map(|end| text.strip_suffix(end));
     let text = whole.filter(|whole| all_digits(whole)).unwrap_or(text);
     if digits != Some(Digits::Any) && is_grouped(text) {
@@ -214,7 +220,7 @@ fn number(text: &str, digits: Option<Digits>) -> Result<String, String> {
     }
 }
 
-/// `4.711` or `4,711,000`.
+/// Returns whether `text` is a number such as `4.711` or `4,711,000`.
 fn is_grouped(text: &str) -> bool {
     let mut groups = text.split(['.', ',', '\'', '\u{2019}', '\u{a0}', '\u{202f}']);
     let first = groups.next().unwrap_or_default();
@@ -225,7 +231,8 @@ fn is_grouped(text: &str) -> bool {
         && rest.iter().all(|g| g.len() == 3 && all_digits(g))
 }
 
-/// How many digits the numbers of a column may have had before a spreadsheet took zeros away in front. None: nothing looks like it.
+/// Returns the likely original length of a column's numbers if some of them appear to have lost
+/// leading zeros.
 #[must_use]
 pub fn perhaps_shortened<'v>(values: impl Iterator<Item = &'v str>) -> Option<usize> {
     let numbers: Vec<&str> = values.filter(|v| all_digits(v) && !is_zero(v)).collect();
@@ -237,7 +244,7 @@ pub fn perhaps_shortened<'v>(values: impl Iterator<Item = &'v str>) -> Option<us
     let some_have_zeros = numbers
         .iter()
         .any(|n| n.starts_with('0') && n.len() == longest);
-    // Of numbers with a fixed length, nine in ten don't begin with a zero.
+    // Nine in ten fixed-length numbers do not start with a zero, and so keep their full length.
     let most = numbers.len() >= 10 && longest >= 5 && longest_ones * 4 >= numbers.len() * 3;
     (some_have_zeros || most).then_some(longest)
 }

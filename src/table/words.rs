@@ -1,13 +1,14 @@
-//! What people call the columns of a table, in the languages that cost little.
+//! Recognizes common column names in many languages.
 //!
-//! Owns the lists. A word that isn't here can still be told by a setting.
+//! The user can map a name that is not listed here with the `column` setting.
 
 use std::collections::HashSet;
 use std::sync::LazyLock;
 
 use unicode_normalization::UnicodeNormalization as _;
 
-/// A word as it is compared: letters and digits alone, without accents, in lower case.
+/// Normalizes text for comparison: keeps only letters and digits, removes accents and converts to
+/// lowercase.
 #[must_use]
 pub fn plain(text: &str) -> String {
     let letters = text.nfkd().flat_map(char::to_lowercase);
@@ -25,9 +26,10 @@ pub fn plain(text: &str) -> String {
     plain
 }
 
-/// Names of identifiers that mean the same, whatever a workflow calls them.
+/// Groups of identifier names that are equivalent, so that a column matches whichever name the
+/// workflow uses.
 const IDENTIFIERS: [&str; 5] = [
-    // E-mail addresses.
+    // Email addresses.
     "email emails mail emailaddress emailaddresses mailaddress emailid customeremail useremail consumeremail consumeremailaddress \
      customeremailaddress subjectemail datasubjectemail datasubjectemailaddress clientemail emailadresse mailadresse \
      courriel adresseemail adressemail adressecourriel adresseelectronique correo correoelectronico direcciondecorreo \
@@ -52,7 +54,7 @@ const IDENTIFIERS: [&str; 5] = [
      nombreyapellidos nome nomecompleto nomeecognome naam volledigenaam navn namn imieinazwisko 氏名 名前 姓名 이름 имя",
 ];
 
-/// The day on which a request came in.
+/// Names of a column with the date received.
 const RECEIVED: &str = "received receivedat receivedon receiveddate datereceived dateofreceipt receiptdate requestdate daterequested \
      dateofrequest requestedat requestedon submitted submittedat submittedon submissiondate timestamp zeitstempel eingang \
      eingangsdatum eingangam eingegangen eingegangenam antragsdatum anfragedatum datederception datedereception recule \
@@ -60,18 +62,20 @@ const RECEIVED: &str = "received receivedat receivedon receiveddate datereceived
      recibidoel marcatemporal datadiricezione dataricezione datarichiesta datadellarichiesta ricevutoil ontvangen ontvangenop \
      ontvangstdatum datumontvangst datarecebimento datadorecebimento datadopedido datadasolicitacao recebidoem datawplywu \
      dataotrzymania modtaget mottatt mottagen vastaanotettu 受付日 受領日 收到日期 接收日期 접수일 датаполучения";
-/// What may be that day, if nothing else is.
+/// Generic names of a date column, which is used as the date received if no column has a more
+/// specific name.
 const DATE: &str = "date day datum tag fecha data dato pvm 日付 日期 날짜 дата";
-/// What is asked for.
+/// Names of a column with the request type.
 const KIND: &str = "kind request requesttype typeofrequest requestkind type right action art artderanfrage artdesantrags antrag antragsart \
      anliegen anfrage anfragetyp typ betroffenenrecht recht demande typededemande typedelademande droit solicitud tipo \
      tipodesolicitud derecho richiesta tipodirichiesta tiporichiesta diritto verzoek soortverzoek typeverzoek pedido \
      tipodepedido tipodesolicitacao direito rodzajzadania typzadania wniosek 請求の種類 種類 请求类型 类型 요청유형 типзапроса";
-/// Under which law.
+/// Names of a column with the applicable law.
 const LAW: &str = "law laws regime regimes regulation legislation jurisdiction gesetz gesetze loi reglement ley normativa legge normativaapplicabile \
      wet lei ustawa 法律 法規 закон";
 
-/// Names of a column with the data subject's own text. Names for staff notes are deliberately missing.
+/// Names of a column with the data subject's own text. Names for staff notes are deliberately
+/// omitted.
 const MESSAGE: &str = "message messagetext consumermessage customermessage requestdetails requesttext nachricht mensaje messaggio mensagem";
 /// Names of a column with the processing status in a request tracker.
 const STATUS: &str = "status stage requeststatus requeststage requeststate ticketstatus casestatus currentstatus progress outcome \
@@ -79,16 +83,14 @@ const STATUS: &str = "status stage requeststatus requeststage requeststate ticke
      approvalstatus legalhold hold onhold withdrawn rejected completed done bearbeitungsstand bearbeitungsstatus erledigt statut \
      estatus stato";
 
-/// What a column may say besides who a person is.
+/// The content that a column's name suggests, other than an identifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Topic {
-    /// The day on which the request came in.
+    /// The date on which the request was received.
     Received,
-    /// What may be that day.
+    /// A generic date, which may be the date received.
     Date,
-    /// What is asked for.
     Kind,
-    /// Under which law.
     Law,
     /// The data subject's own text.
     Message,
@@ -96,7 +98,7 @@ pub enum Topic {
     Status,
 }
 
-/// The same lists as words are compared: made once, since many cells are looked at.
+/// The name lists in normalized form, computed once because many cells are compared with them.
 struct Lists {
     identifiers: Vec<HashSet<String>>,
     topics: [(HashSet<String>, Topic); 6],
@@ -117,7 +119,7 @@ static LISTS: LazyLock<Lists> = LazyLock::new(|| {
     }
 });
 
-/// What a column of this name is about.
+/// Returns the topic that a column name suggests.
 #[must_use]
 pub fn topic(name: &str) -> Option<Topic> {
     let name = plain(name);
@@ -126,7 +128,7 @@ pub fn topic(name: &str) -> Option<Topic> {
     found.map(|(_, topic)| *topic)
 }
 
-/// Whether two names mean the same identifier.
+/// Returns whether two names refer to the same identifier.
 #[must_use]
 pub fn same_identifier(one: &str, other: &str) -> bool {
     let (one, other) = (plain(one), plain(other));
@@ -135,19 +137,17 @@ pub fn same_identifier(one: &str, other: &str) -> bool {
         || lists.any(|list| list.contains(&one) && list.contains(&other))
 }
 
-/// How an identifier is written.
+/// The syntax of an identifier's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Writing {
-    /// As an e-mail address.
     Address,
-    /// As a telephone number.
     Telephone,
-    /// As a number, or in any other way.
+    /// A number or any other text.
     Other,
 }
 
 impl Writing {
-    /// Of an identifier of this name.
+    /// Infers the format from the identifier's name.
     #[must_use]
     pub fn of(identifier: &str) -> Self {
         if is_email(identifier) {
@@ -160,7 +160,7 @@ impl Writing {
     }
 }
 
-/// Whether an identifier is an e-mail address.
+/// Returns whether the identifier with this name holds email addresses.
 #[must_use]
 pub fn is_email(identifier: &str) -> bool {
     same_identifier(identifier, "email")

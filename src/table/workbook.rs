@@ -1,6 +1,7 @@
-//! Tables in workbooks: .xlsx, .ods and .xls.
+//! Reads a sheet from an .xlsx, .ods or .xls workbook.
 //!
-//! Owns how much a workbook may unpack to: a few kilobytes can stand for more than any memory has.
+//! The uncompressed size is limited, because a file of a few kilobytes can expand enough to exhaust
+//! memory.
 
 use std::collections::BTreeMap;
 use std::io::{Cursor, Read as _, copy, sink};
@@ -16,24 +17,25 @@ use crate::grid::{CELLS_MAX, Cell, Form, Grid, letters, too_long};
 use crate::open::{Opened, SAVE_AS};
 use crate::settings::{Doubt, Settings};
 
-/// The most that the parts of a workbook may be when they are unpacked.
+/// The maximum total size of a workbook's uncompressed XML parts.
 const UNPACKED_MAX: u64 = 256 << 20;
-/// How many digits of a number a spreadsheet keeps.
+/// Spreadsheet applications keep 15 significant digits, so numbers of this magnitude or more may
+/// have been rounded.
 const DIGITS_KEPT: f64 = 1e15;
 
 type Bytes<'a> = Cursor<&'a [u8]>;
 
-/// A workbook.
+/// The calamine reader for each supported format.
 enum Book<'a> {
     Xlsx(Box<Xlsx<Bytes<'a>>>),
     Ods(Box<Ods<Bytes<'a>>>),
     Xls(Box<Xls<Bytes<'a>>>),
 }
 
-/// Opens a workbook that is an archive.
+/// Reads a ZIP-based workbook (.xlsx or .ods).
 pub fn open_zipped(bytes: &[u8], settings: &Settings) -> Result<Opened, NoTable> {
     let mut archive = ZipArchive::new(Cursor::new(bytes)).map_err(damaged)?;
-    // Before any part is parsed.
+    // Check the size before any part is parsed.
     check_unpacked(&mut archive, UNPACKED_MAX)?;
     let is_xlsx = xlsx::workbook_folder(bytes).is_some();
     let is_ods = archive
@@ -54,17 +56,17 @@ pub fn open_zipped(bytes: &[u8], settings: &Settings) -> Result<Opened, NoTable>
     read(Book::Ods(Box::new(book)), bytes, settings)
 }
 
-/// Refuses a workbook that unpacks to more than `most` bytes.
+/// Rejects a workbook whose XML parts decompress to more than `max_bytes`.
 pub fn check_unpacked(archive: &mut ZipArchive<Bytes<'_>>, most: u64) -> Result<(), NoTable> {
     let mut left = most;
     for n in 0..archive.len() {
         let part = archive.by_index(n).map_err(damaged)?;
-        // Images aren't looked at.
+        // Other parts, such as images, are never decompressed.
         let name = part.name().to_ascii_lowercase();
         if !name.ends_with(".xml") && !name.ends_with(".rels") {
             continue;
         }
-        // What it says of its own size may be wrong.
+        // The declared size may be too small, so measure the actual size.
         let size = if part.size() > left {
             part.size()
         } else {
@@ -80,7 +82,7 @@ pub fn check_unpacked(archive: &mut ZipArchive<Bytes<'_>>, most: u64) -> Result<
     Ok(())
 }
 
-/// Opens a workbook of before 2007.
+/// Reads a binary .xls workbook (Excel 2003 and earlier).
 pub fn open_old(bytes: &[u8], settings: &Settings) -> Result<Opened, NoTable> {
     xls::check(bytes)?;
     let book = Xls::new(Cursor::new(bytes)).map_err(damaged)?;
@@ -137,7 +139,8 @@ fn read(mut book: Book<'_>, bytes: &[u8], settings: &Settings) -> Result<Opened,
     })
 }
 
-/// The sheet that is meant. Of several with something in them, a person must say which.
+/// Returns the name and cells of the requested sheet, or else of the only visible sheet with data.
+/// If several sheets have data, the user must select one.
 fn choose(
     book: &mut Book<'_>,
     sheets: &[(String, bool)],
@@ -171,7 +174,7 @@ fn choose(
         .ok_or_else(|| NoTable::new("all visible sheets of the workbook are empty"))
 }
 
-/// Lays cells into rows. With the number of hidden rows.
+/// Adds the cells to `grid` row by row, expanding merged cells. Returns the number of hidden rows.
 fn fill(
     grid: &mut Grid,
     mut cells: Cells,
@@ -187,7 +190,8 @@ fn fill(
             Form::Rounded | Form::UnsupportedFormat | Form::Error => first.form,
             _ => Form::Merged,
         };
-        // Of a merged area, the file has a value only in the first cell, and people see it beside each row.
+        // The file stores a merged area's value only in its first cell, but users see the value
+        // next to every row.
         let last = area.end.0.min(area.start.0 + 1000);
         for row in area.start.0 + 1..=last {
             let place = cells.entry((row, area.start.1));
@@ -205,7 +209,7 @@ fn fill(
         let row = rows.entry(row).or_default();
         let column = column as usize;
         if column >= crate::grid::COLUMNS_MAX {
-            // Whatever lies so far out is said with its row.
+            // Make the row too wide, so that `Grid::push` reports the error with the row number.
             row.resize(crate::grid::COLUMNS_MAX + 1, Cell::default());
         }
         if row.len() <= column {
@@ -231,7 +235,7 @@ fn fill(
 }
 
 impl Book<'_> {
-    /// Names of sheets, and whether they can be seen.
+    /// Returns the name of each worksheet and whether it is visible.
     fn sheets(&self) -> Vec<(String, bool)> {
         let sheets = match self {
             Self::Xlsx(book) => book.sheets_metadata(),
@@ -283,7 +287,7 @@ fn of_range(range: &Range<Data>) -> Cells {
     cells.collect()
 }
 
-/// A cell, as a spreadsheet has it.
+/// Converts a calamine value to a cell. Returns `None` for an empty value.
 fn cell(data: &Data) -> Option<Cell> {
     let (text, form) = match data {
         Data::Empty => return None,

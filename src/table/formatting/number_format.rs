@@ -43,8 +43,8 @@ enum Token {
 }
 
 impl NumberFormat {
-    /// The predefined formats that display another value than the stored one, by the IDs that workbooks use without defining them
-    /// (ECMA-376, part 1, 18.8.30).
+    /// Returns the predefined formats that display a value other than the stored one, keyed by the
+    /// IDs that workbooks use without defining them (ECMA-376, part 1, 18.8.30).
     pub fn predefined<Id: From<u8> + Ord>() -> BTreeMap<Id, Self> {
         let codes = [(9, "0%"), (10, "0.00%"), (12, "# ?/?"), (13, "# ??/??")];
         BTreeMap::from(codes.map(|(id, code): (u8, _)| (id.into(), Self::parse(code))))
@@ -107,7 +107,8 @@ impl NumberFormat {
         set_displayed(cell, section.and_then(|section| section.render(&cell.text)));
     }
 
-    /// The first section whose condition holds. Without conditions, that is the section for positive numbers.
+    /// Returns the first section whose condition holds. Without conditions, that is the section for
+    /// positive numbers.
     fn number_section(&self, stored: &str) -> Option<&Section> {
         let value: f64 = stored.parse().ok()?;
         self.0.iter().find(|section| {

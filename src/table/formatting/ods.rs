@@ -20,14 +20,15 @@ struct ValueCell {
     displayed: Option<String>,
 }
 
-/// The state of the pass over one sheet.
+/// Parser state for one sheet.
 #[derive(Default)]
 struct SheetReader {
     formatting: Formatting,
     struck_styles: BTreeSet<String>,
     /// Whether the default cell style of each column is struck through.
     struck_columns: Vec<bool>,
-    /// The same for the current row, if it has a default cell style.
+    /// Whether the default cell style of the current row is struck through. `None` if the row has
+    /// no default style.
     struck_row: Option<bool>,
     rows: Range<u32>,
     next_column: u32,
@@ -91,7 +92,8 @@ impl SheetReader {
         }
     }
 
-    /// Whether the style that an attribute names is struck through; `None` without that attribute.
+    /// Returns whether the style that an attribute names is struck through, or `None` if the
+    /// attribute is missing.
     fn is_struck(&self, element: &BytesStart<'_>, style_attribute: &str) -> Option<bool> {
         attribute(element, style_attribute).map(|name| self.struck_styles.contains(&name))
     }
@@ -153,7 +155,7 @@ impl SheetReader {
         let Some(value) = self.cell.take() else {
             return;
         };
-        // `check_ods` has bounded the number of repetitions.
+        // `check_size` has already limited the number of repetitions.
         for column in value.columns.take(COLUMNS_MAX) {
             let inherited = || self.struck_columns.get(column as usize).copied();
             let struck = value.struck.or(self.struck_row).or_else(inherited);
@@ -171,7 +173,8 @@ impl SheetReader {
     }
 }
 
-/// Refuses an .ods that says "the same again" so often that no memory would hold it.
+/// Rejects an .ods file whose repeated rows and columns expand to more than `MAX_CELLS` cells,
+/// which could exhaust memory.
 pub fn check_ods(bytes: &[u8]) -> Result<(), NoTable> {
     let (mut all, mut times, mut empty) = (0_usize, 1_usize, 0_usize);
     let mut cells_of_row = 0_usize;

@@ -1,6 +1,7 @@
-//! Reads the extent and the formatting of an .xls sheet.
+//! Reads the dimensions and formatting of an .xls sheet.
 //!
-//! Such a workbook is a stream of records: two bytes say which, two how long it is.
+//! An .xls workbook is a stream of BIFF records. Each record starts with a two-byte type and a
+//! two-byte length.
 
 use std::io::{Cursor, Read as _};
 
@@ -18,13 +19,13 @@ const FONT: u16 = 0x0031;
 const FORMAT: u16 = 0x041e;
 /// A cell style ("extended format").
 const XF: u16 = 0x00e0;
-/// Several numbers beside each other, whose last column is said at the end.
+/// Several numbers in adjacent cells. The record ends with the index of the last column.
 const SEVERAL: u16 = 0x00bd;
-/// Cells that have something in them: each begins with its row and column.
+/// The record types of non-empty cells. Each record starts with the cell's row and column.
 const CELLS: [u16; 8] = [
     0x0006, SEVERAL, 0x00d6, 0x00fd, 0x0203, 0x0204, 0x0205, 0x027e,
 ];
-/// Of a row's flags: it is hidden.
+/// The hidden bit in a row's flags.
 const HIDDEN: u16 = 0x20;
 /// The strikethrough bit in a font's flags.
 const STRIKETHROUGH: u16 = 0x08;
@@ -47,7 +48,7 @@ fn word(bytes: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_le_bytes(pair.try_into().ok()?))
 }
 
-/// Records from there on: which, and what is in it.
+/// Iterates over the type and payload of each record, beginning at byte offset `start`.
 fn records(stream: &[u8], from: usize) -> impl Iterator<Item = (u16, &[u8])> {
     let mut at = from;
     std::iter::from_fn(move || {
@@ -58,7 +59,7 @@ fn records(stream: &[u8], from: usize) -> impl Iterator<Item = (u16, &[u8])> {
     })
 }
 
-/// Where the sheets begin, in their order.
+/// Returns the byte offset of each sheet, in sheet order.
 fn sheets(stream: &[u8]) -> Vec<usize> {
     let all = records(stream, 0).take_while(|(kind, _)| *kind != END);
     let sheets = all.filter(|(kind, _)| *kind == SHEET);
@@ -69,7 +70,7 @@ fn sheets(stream: &[u8]) -> Vec<usize> {
     begins.collect()
 }
 
-/// The records of a sheet, without those of charts in it.
+/// Iterates over the row and cell records of the sheet at byte offset `start`.
 fn of_sheet(stream: &[u8], from: usize) -> impl Iterator<Item = (u16, &[u8])> {
     let mut depth = 0;
     let all = records(stream, from).take_while(move |(kind, _)| {
@@ -79,10 +80,11 @@ fn of_sheet(stream: &[u8], from: usize) -> impl Iterator<Item = (u16, &[u8])> {
     all.filter(|(kind, _)| *kind == ROW || CELLS.contains(kind))
 }
 
-/// Refuses a workbook whose cells lie so far apart that no memory would hold what is between them.
+/// Rejects a workbook whose sheets span more than `MAX_CELLS` cells. The empty cells between
+/// distant values also take memory.
 pub fn check(bytes: &[u8]) -> Result<(), NoTable> {
     let Some(stream) = stream(bytes) else {
-        // Also what a workbook of today is that is protected by a password.
+        // A password-protected .xlsx file is also a compound file, but has no workbook stream.
         return Err(NoTable::new(format!(
             "the file is password-protected or is not an Excel workbook: {SAVE_AS} without a password"
         )));
@@ -148,7 +150,7 @@ pub fn read(bytes: &[u8], sheet: usize, cells: &mut Cells) -> Formatting {
     formatting
 }
 
-/// The workbook's cell styles, in the order in which cells refer to them.
+/// Reads the workbook's cell styles, in the order of the indexes by which cells refer to them.
 fn read_styles(stream: &[u8]) -> Vec<CellStyle> {
     let is_biff5 = word(stream, 4) == Some(BIFF5);
     let (mut struck_fonts, mut formats, mut styles) =

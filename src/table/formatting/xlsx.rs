@@ -11,7 +11,8 @@ use super::xml::{Node, attribute, elements, find_part, is_on, number, walk};
 use super::{CellStyle, Cells, Formatting, Position};
 use crate::grid::column_of;
 
-/// The folder that holds `workbook.xml`, usually `xl/`. Returns `None` if the archive is not an .xlsx workbook.
+/// Returns the directory that holds `workbook.xml`, usually `xl/`, or `None` if the archive is not
+/// an .xlsx workbook.
 pub fn workbook_folder(bytes: &[u8]) -> Option<String> {
     let mut target = None;
     elements(bytes, "_rels/.rels", |element| {
@@ -91,7 +92,7 @@ pub fn read(bytes: &[u8], sheet: &str, cells: &mut Cells) -> Formatting {
     formatting
 }
 
-/// The zero-based columns of a `col` element.
+/// Returns the zero-based columns that a `col` element covers.
 fn column_range(element: &BytesStart<'_>) -> std::ops::Range<u32> {
     match (number::<u32>(element, "min"), number::<u32>(element, "max")) {
         // All columns after the last used one are often hidden together.
@@ -114,7 +115,7 @@ fn parse_reference(reference: &str) -> Option<Position> {
     Some((row.checked_sub(1)?, u32::try_from(column_of(column)?).ok()?))
 }
 
-/// The name of the part that holds a sheet.
+/// Returns the name of the part that holds a sheet.
 fn sheet_part(bytes: &[u8], folder: &str, sheet: &str) -> Option<String> {
     let mut id = None;
     elements(bytes, &format!("{folder}workbook.xml"), |element| {
@@ -185,7 +186,8 @@ fn read_styles(bytes: &[u8], folder: &str) -> Styles {
     styles
 }
 
-/// The indexes of shared strings with a struck-through run, such as an old address next to its replacement.
+/// Returns the indexes of shared strings with a struck-through run, such as an old address next to
+/// its replacement.
 fn struck_shared_strings(bytes: &[u8], folder: &str) -> BTreeSet<usize> {
     let (mut struck, mut count) = (BTreeSet::new(), 0_usize);
     elements(bytes, &format!("{folder}sharedStrings.xml"), |element| {

@@ -16,7 +16,8 @@ pub enum Node<'a> {
     Text(&'a str),
 }
 
-/// The archive's own spelling of a part name. Some writers use other casing or backslashes.
+/// Returns the name under which the archive stores a part. Some writers use different casing or
+/// backslashes.
 pub fn find_part(archive: &ZipArchive<Cursor<&[u8]>>, part: &str) -> Option<String> {
     let mut names = archive.file_names();
     let name = names.find(|name| name.replace('\\', "/").eq_ignore_ascii_case(part))?;
@@ -52,7 +53,7 @@ pub fn walk(bytes: &[u8], part: &str, mut visit: impl FnMut(Node<'_>) -> bool) -
     }
 }
 
-/// Like [`walk`], for start tags only.
+/// Like [`visit_nodes`], but visits only start tags.
 pub fn elements(
     bytes: &[u8],
     part: &str,
@@ -64,7 +65,7 @@ pub fn elements(
     })
 }
 
-/// An attribute, whatever namespace it is in.
+/// Returns the value of the attribute with this local name, in any namespace.
 pub fn attribute(element: &BytesStart<'_>, name: &str) -> Option<String> {
     let mut all = element.attributes();
     let mut all = all.with_checks(false).flatten();

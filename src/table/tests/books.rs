@@ -1,4 +1,4 @@
-//! Workbooks, made as small as they can be.
+//! Builds minimal .xlsx and .ods files, and tests how workbooks are read.
 
 use std::io::{Cursor, Write as _};
 
@@ -11,12 +11,12 @@ use crate::settings::{Facts, Settings};
 use crate::understand;
 use crate::workbook::check_unpacked;
 
-/// A sheet, as XML.
+/// The XML fragments of a test sheet.
 #[derive(Default)]
 pub struct Sheet {
     pub rows: String,
     pub merged: &'static str,
-    /// More sheets with the same rows.
+    /// The number of additional sheets with the same rows.
     pub others: usize,
     /// XML that follows the rows.
     pub trailer: &'static str,
@@ -39,9 +39,10 @@ pub fn xlsx(sheet: &Sheet) -> Vec<u8> {
     relocated_xlsx(sheet, "xl/", "/")
 }
 
-/// An .xlsx with its parts in `folder`, and `separator` in the names of its entries.
+/// Builds an .xlsx with its parts in `dir`, and `separator` as the path separator in entry names.
 ///
-/// Styles: 1 is `00000`, 2 a date, 3 `"C-"000000`, 4 `"C-"#,##0`, 5 struck through, 6 has strikethrough switched off, 7 is `0%`.
+/// Styles: 1 is `00000`, 2 a date, 3 `"C-"000000`, 4 `"C-"#,##0`, 5 struck through, 6 has
+/// strikethrough switched off, 7 is `0%`.
 pub fn relocated_xlsx(sheet: &Sheet, folder: &str, separator: &str) -> Vec<u8> {
     let main = "http://schemas.openxmlformats.org/spreadsheetml/2006/main";
     let office = "http://schemas.openxmlformats.org/officeDocument/2006/relationships";
@@ -112,7 +113,8 @@ pub fn relocated_xlsx(sheet: &Sheet, folder: &str, separator: &str) -> Vec<u8> {
     archive(&parts)
 }
 
-/// A row of texts; what begins with `#` is a number, with its style behind a second one.
+/// Builds the XML of a row. `#VALUE` is a number, `#VALUE#STYLE` is a number with a style index,
+/// and anything else is text.
 pub fn row(number: u32, cells: &[&str]) -> String {
     let cells = cells
         .iter()

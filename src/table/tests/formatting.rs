@@ -1,4 +1,4 @@
-//! Number formats and strikethrough in each workbook format.
+//! Tests number formats and strikethrough in each workbook format.
 
 use std::io::{Cursor, Write as _};
 
@@ -9,7 +9,8 @@ use crate::settings::{RowAction, Settings};
 
 const STRUCK_QUESTION: &str = "rows struck=leave-out, rows struck=file";
 
-/// Reads a list of customer numbers as deletions, with these values of the setting `rows`.
+/// Parses a list of customer numbers as deletion requests, with these values for the `rows`
+/// setting.
 fn read_list(bytes: &[u8], decisions: &[&str]) -> Understood {
     let mut settings = Settings::default();
     settings.choose("kind", "deletion").unwrap();
@@ -20,7 +21,7 @@ fn read_list(bytes: &[u8], decisions: &[&str]) -> Understood {
     read_with(bytes, &settings)
 }
 
-/// For each row, the submitted customer number or the reason why there is none.
+/// Returns the submitted customer number of each row, or the reason why the row is not submitted.
 fn customers(table: &Understood) -> Vec<String> {
     let rows = said(table).into_iter();
     rows.map(|(_, text)| text.replace("deletion 2026-12-01 customerId=", ""))
@@ -210,7 +211,7 @@ fn record(kind: u16, parts: &[&[u8]]) -> Vec<u8> {
     [le_bytes(&[kind, data.len().try_into().unwrap()]), data].concat()
 }
 
-/// An .xls with a header "Customer ID" in B1, and these cell records.
+/// Builds an .xls with the header "Customer ID" in B1, followed by these cell records.
 ///
 /// Styles: 1 is `00000000`, 2 is `"№"000000`, 3 is struck through.
 fn xls(cells: &[Vec<u8>]) -> Vec<u8> {

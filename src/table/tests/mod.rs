@@ -1,4 +1,4 @@
-//! Whole tables, as people have them.
+//! Tests that parse complete, realistic spreadsheets.
 
 mod books;
 mod formatting;
@@ -36,7 +36,7 @@ fn read(bytes: impl AsRef<[u8]>) -> Understood {
     read_with(bytes, &Settings::default())
 }
 
-/// Each row in short: its number, and what is filed or why nothing is.
+/// Returns the number of each row, with its request or the reason why it is not submitted.
 fn said(understood: &Understood) -> Vec<(u32, String)> {
     let short = |fate: &Fate| match fate {
         Fate::File(request) => request_said(request),
@@ -57,7 +57,7 @@ fn request_said(request: &Request) -> String {
         .iter()
         .flat_map(|(name, values)| values.iter().map(move |v| format!(" {name}={v}")));
     let Received::On(day) = request.received else {
-        panic!("a day is expected")
+        panic!("expected a date without a time")
     };
     format!("{} {day}{}", request.kind, who.collect::<String>())
 }
@@ -93,7 +93,7 @@ fn either_alternative_identifier_is_enough() {
     );
 }
 
-/// What settings would settle what is in doubt.
+/// Returns the choices that each ambiguity offers, as text.
 fn doubts(understood: &Understood) -> Vec<String> {
     let choices = understood.doubts.iter().map(|d| {
         let all: Vec<String> = d
@@ -158,12 +158,12 @@ Summe;2;;;;
 fn nothing_is_guessed() {
     let row = "4711,ada@example.com,deletion,03/04/2026\n";
     for (text, expected) in [
-        // A date that can be read in two ways, and nothing in the column settles it.
+        // The date is ambiguous, and no other date in the column resolves it.
         (
             format!("customerId,email,request,received\n{row}"),
             "dates day-first, dates month-first",
         ),
-        // Two columns that may be it.
+        // Two columns match the same identifier.
         (
             format!("customerId,E-Mail,E-Mail,request\n{row}"),
             "column B=email, column C=email",
@@ -296,7 +296,7 @@ fn the_same_row_has_the_same_key_wherever_it_stands() {
         "E-Mail;Kundennummer;Anliegen;Eingang\nbob@example.org;4712;Auskunft;14.12.2026\nada@example.com;4711;Löschung;3.12.2026\n",
     );
     assert_eq!(one, [other[1].clone(), other[0].clone()]);
-    // Who asks again, another day, asks anew.
+    // The same request on another day is a new request.
     let later = keys(&PLAIN.replace("12-03", "12-04"));
     assert_ne!(one[0], later[0]);
     assert_eq!(one[1], later[1]);
@@ -306,11 +306,12 @@ fn the_same_row_has_the_same_key_wherever_it_stands() {
 fn a_day_is_that_day_under_every_law() {
     let understood = read(PLAIN);
     let Fate::File(request) = &understood.rows[0].1 else {
-        panic!("a request is expected")
+        panic!("expected a request")
     };
     let facts = facts();
     let body = request.body("operator", &facts.regimes, facts.now);
-    // The end of the day in the Antilles, which is before its end in California.
+    // The end of the day in the French Antilles (the GDPR's time zone here), which is earlier than
+    // in California.
     assert_eq!(body["receivedAt"], "2026-12-04T03:59:59Z");
     assert_eq!(
         body["identifiers"]["customerId"],
@@ -342,7 +343,7 @@ fn results_are_the_table_with_three_columns_more() {
     let expected = "\u{feff}Liste;;;;;\n;;;;;\ncustomerId;Notiz;Eingang;reference;result;reason\n\
         4711;'=1+1;03.12.2026;id-1;filed;\n4712;\"a;\"\"b\"\"\";04.12.2026;;;\n";
     assert_eq!(String::from_utf8(written.clone()).unwrap(), expected);
-    // It can be filed again, and has no more columns then.
+    // The results file can be imported again without gaining more columns.
     let again = read_with(&written, &settings);
     assert_eq!(said(&again), said(&understood));
     assert_eq!(

@@ -1,4 +1,5 @@
-//! Request trackers and exports: statuses, headings, column suggestions, messages and samples.
+//! Tests imports from request trackers: statuses, headings, column suggestions, messages and
+//! samples.
 
 use domicile_rules::deadlines::rules::Kind;
 
@@ -28,13 +29,13 @@ fn read(text: &str, choices: &[(&str, &str)]) -> Understood {
     try_read(text, "email", choices).unwrap()
 }
 
-/// The rows that are submitted. No question may be open.
+/// Asserts that there are no ambiguities, and returns the numbers of the rows to submit.
 fn submitted(table: &Understood) -> Vec<u32> {
     assert_eq!(table.doubts, []);
     table.requests().iter().map(|(row, _)| *row).collect()
 }
 
-/// The keys of the row groups that need a decision.
+/// Returns the keys of the row groups that need a decision.
 fn undecided(table: &Understood) -> Vec<&str> {
     let choices = table.doubts.iter().flat_map(|doubt| &doubt.settled_by);
     choices
