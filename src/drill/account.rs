@@ -1,7 +1,9 @@
-//! What became of the commits, in little memory: sums, a bit for each, a line for each second.
+//! Records the outcome of a drill's commits compactly: totals, one bit per commit, and one sample
+//! per second.
 //!
-//! Owns the definitions. A commit's time counts from the moment at which it was due, so that one that had to wait for others isn't
-//! taken for a quick one. The gap is measured from when the load is steady. Never: reads a clock; all times are since the load began.
+//! Latency is measured from a commit's scheduled time, so that time spent queuing behind other
+//! commits counts. The gap (the longest time without an acknowledgment) is measured once the load
+//! is steady. This module reads no clock: all times are offsets from the start of the load.
 
 use std::time::Duration;
 
@@ -11,24 +13,25 @@ use domicile_api::failover_drill::DrillMeasured;
 use crate::numbers::NumberSet;
 use crate::rise::LoadSecond;
 
-/// What became of the commits up to now.
+/// The outcomes of all commits so far.
 #[derive(Debug, Default)]
 pub struct Account {
     acknowledged: NumberSet,
     measured: DrillMeasured,
     seconds: Vec<Second>,
-    /// The latest acknowledgement.
+    /// Time of the latest acknowledgment.
     last: Option<Duration>,
-    /// The longest time between two of them.
+    /// The longest time between two acknowledgments.
     gap: Duration,
-    /// What the load's rise is judged by. `None`: it is steady, and the gap counts.
+    /// The current second's sample during ramp-up. `None` once the load is steady and the gap is
+    /// being measured.
     rising: Option<LoadSecond>,
     /// When the load ended.
     ended: Option<Duration>,
 }
 
 impl Account {
-    /// Nothing yet, and the load is about to rise.
+    /// Creates empty statistics in the ramp-up phase.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -37,7 +40,7 @@ impl Account {
         }
     }
 
-    /// The server said that this commit, due at `moment`, is there.
+    /// Records that the server acknowledged a commit.
     pub fn acknowledge(&mut self, number: u64, moment: Duration, now: Duration) {
         self.acknowledged.insert(number);
         self.measured.acknowledged += 1;
@@ -54,7 +57,7 @@ impl Account {
         }
     }
 
-    /// A commit, due at `moment`, was refused in such words, or got no answer.
+    /// Records a commit that was rejected with `error`, or that got no response.
     pub fn give_up(&mut self, moment: Duration, now: Duration, refusal: Option<String>) {
         self.measured.unanswered += 1;
         if let Some(rising) = &mut self.rising {
@@ -67,7 +70,8 @@ impl Account {
         }
     }
 
-    /// A commit was begun late, and not for want of a session.
+    /// Records a commit that the client itself started late, not because it had to wait for a
+    /// session.
     pub fn begin_late(&mut self) {
         self.measured.late += 1;
         if let Some(rising) = &mut self.rising {
@@ -75,29 +79,29 @@ impl Account {
         }
     }
 
-    /// What the second that ends now was like. Empty once the load is steady.
+    /// Returns and resets the sample of the second that ends now. The sample is empty once the load
+    /// is steady.
     pub fn take_second(&mut self) -> LoadSecond {
         self.rising.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// From now on the gap counts.
+    /// Ends the ramp-up phase and starts measuring the gap.
     pub fn be_steady(&mut self, median: Duration) {
         self.rising = None;
         self.measured.median_micros = i64::try_from(median.as_micros()).unwrap_or(i64::MAX);
     }
 
-    /// The load has ended.
     pub fn end(&mut self, now: Duration) {
         self.ended.get_or_insert(now);
     }
 
-    /// How many acknowledged commits aren't among these.
+    /// Returns the number of acknowledged commits that are not in `found`.
     #[must_use]
     pub fn lost(&self, found: &NumberSet) -> u64 {
         self.acknowledged.missing_in(found)
     }
 
-    /// Sums up to now. A gap that goes on counts as far as it has come.
+    /// Returns the totals so far. An ongoing gap counts with its current length.
     #[must_use]
     pub fn measured(&self, now: Duration) -> DrillMeasured {
         let mut gap = self.gap;
@@ -110,14 +114,14 @@ impl Account {
         }
     }
 
-    /// For how long no commit has been acknowledged.
     #[must_use]
     pub fn silence(&self, now: Duration) -> Option<Duration> {
         let now = self.ended.unwrap_or(now);
         Some(now.saturating_sub(self.last?))
     }
 
-    /// All seconds that are over, and the last one once the load has ended.
+    /// Returns the samples of all completed seconds, plus the final partial second once the load
+    /// has ended.
     #[must_use]
     pub fn seconds(&self, now: Duration) -> Vec<Second> {
         let whole = match self.ended {
@@ -139,7 +143,7 @@ impl Account {
     }
 }
 
-/// Seconds that are kept: a client lives for an hour.
+/// Maximum number of per-second samples. A client runs for at most an hour.
 const LONGEST: usize = 3600;
 
 fn millis(time: Duration) -> u32 {
@@ -164,7 +168,7 @@ mod tests {
         account.be_steady(ms(2));
         account.acknowledge(2, ms(800), ms(803));
         assert_eq!(account.measured(ms(803)).gap_millis, 101);
-        // One that goes on counts as well.
+        // An ongoing gap also counts.
         assert_eq!(account.measured(ms(1903)).gap_millis, 1100);
         account.give_up(ms(900), ms(1900), None);
         account.acknowledge(3, ms(2000), ms(2103));
@@ -187,7 +191,7 @@ mod tests {
             slowest_millis,
             failed,
         };
-        // The third isn't over yet.
+        // The third second is not complete yet.
         assert_eq!(account.seconds(ms(2300)), [line(2, 30, 0), line(0, 0, 0)]);
         account.end(ms(2300));
         let all = [line(2, 30, 0), line(0, 0, 0), line(0, 0, 1)];
@@ -201,7 +205,7 @@ mod tests {
             account.acknowledge(number, ms(number), ms(number + 1));
         }
         let mut found = NumberSet::default();
-        // 100 got no answer, and is there.
+        // Commit 100 was not acknowledged, but its row exists.
         for number in (0..=100).filter(|n| *n != 64) {
             found.insert(number);
         }

@@ -1,7 +1,8 @@
-//! Commits that are due and wait for a session.
+//! Queues scheduled commits and requests until a connection is free to send them.
 //!
-//! Owns that none waits longer than an application would: so what piles up while nobody serves is bounded, and doesn't fall upon the
-//! new primary. Never: gives one out twice.
+//! Entries expire as they would in an application with a timeout. This bounds the backlog that
+//! builds up during an outage, so that it does not flood the new primary. Each entry is dequeued at
+//! most once.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,16 +10,15 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
-/// A commit that is due.
+/// A commit or request that is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Arrival {
-    /// Its row. No other commit has this number.
+    /// Unique sequence number. For a commit, this is the value of its row.
     pub number: u64,
-    /// Since when it is due.
     pub moment: Instant,
 }
 
-/// Commits that wait, the oldest first.
+/// A FIFO queue of due commits or requests.
 #[derive(Debug, Default)]
 pub struct Arrivals {
     waiting: Mutex<VecDeque<Arrival>>,
@@ -26,7 +26,8 @@ pub struct Arrivals {
 }
 
 impl Arrivals {
-    /// Adds one. Those that have waited for longer than `patience` are given back.
+    /// Enqueues `arrival`, and removes and returns the entries that have waited longer than
+    /// `max_wait`.
     #[must_use]
     pub fn add(&self, arrival: Arrival, patience: Duration) -> Vec<Arrival> {
         let mut waiting = self.waiting();
@@ -34,17 +35,18 @@ impl Arrivals {
         let given_up = waiting.drain(..fresh).collect();
         waiting.push_back(arrival);
         drop(waiting);
-        // Whoever began to wait last has a session: so no more of them are opened than are needed.
+        // Wake the most recent waiter, which already has a session, so that no more sessions are
+        // opened than needed.
         self.more.notify_last();
         given_up
     }
 
-    /// The next one.
+    /// Waits for the next entry and dequeues it.
     pub async fn next(&self) -> Arrival {
         self.wait(VecDeque::pop_front).await
     }
 
-    /// Returns when one waits.
+    /// Waits until the queue is not empty.
     pub async fn is_due(&self) {
         self.wait(|waiting| waiting.front().copied()).await;
     }
@@ -52,7 +54,7 @@ impl Arrivals {
     async fn wait(&self, look: impl Fn(&mut VecDeque<Arrival>) -> Option<Arrival>) -> Arrival {
         loop {
             let mut more = std::pin::pin!(self.more.notified());
-            // Before looking: what comes in between is told.
+            // Register before checking the queue, so that a concurrent push is not missed.
             more.as_mut().enable();
             if let Some(arrival) = look(&mut self.waiting()) {
                 return arrival;

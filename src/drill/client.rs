@@ -1,7 +1,7 @@
-//! What a client does from its first to its last order.
+//! Runs the phases of a drill client (prepare, apply load, verify) and reports their progress.
 //!
-//! Owns the order of the steps, and what is said of them. Commits nothing before the operator asks for it, and nothing any more once the
-//! operator is silent; then it compares all the same. Never: begins a second load.
+//! The client commits nothing until the operator tells it to start. If the operator's heartbeats
+//! stop, the client stops the load but still verifies the result. It never starts a second load.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -21,25 +21,25 @@ use crate::load::{Load, LoadState};
 use crate::search::Search;
 use crate::table;
 
-/// For how long a primary is looked for, before the load and after it.
+/// How long to keep trying to reach a primary, before the load and after it.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Between two attempts: PostgreSQL tells nobody when it begins to serve.
+/// Delay between attempts. PostgreSQL sends no notification when it starts to accept connections.
 const AGAIN: Duration = Duration::from_millis(200);
-/// Seconds that each answer has.
+/// Number of per-second samples in each progress report.
 const LATEST: usize = 60;
 
-/// What the operator wants. The later one counts, whatever comes after it.
+/// A command from the operator. Once received, a later variant is never replaced by an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Order {
-    /// It hasn't said anything yet.
+    /// No command has been received yet.
     None,
-    /// Commits.
+    /// Start or continue the load.
     GoOn,
-    /// The end of the load, and the comparison.
+    /// Stop the load and verify the result.
     Check,
 }
 
-/// The client of a run.
+/// The client of one drill run.
 pub struct DrillClient {
     store: String,
     commits_per_second: u32,
@@ -57,7 +57,7 @@ struct State {
     trouble: Option<String>,
 }
 
-/// What the table said at the end.
+/// The result of comparing the table with the acknowledged commits.
 #[derive(Clone, Default)]
 struct Compared {
     lost: i64,
@@ -66,7 +66,6 @@ struct Compared {
 }
 
 impl DrillClient {
-    /// One that has done nothing yet.
     #[must_use]
     pub fn new(
         store: String,
@@ -84,13 +83,13 @@ impl DrillClient {
         }
     }
 
-    /// Takes an order. What it says then.
+    /// Applies a command from the operator and returns the current progress.
     pub fn take(&self, order: Order) -> Progress {
         self.order.send_modify(|last| *last = order.max(*last));
         self.progress()
     }
 
-    /// How far it is.
+    /// Returns the current phase, the measurements and the most recent samples.
     pub fn progress(&self) -> Progress {
         let state = self.state();
         let mut progress = Progress {
@@ -119,14 +118,14 @@ impl DrillClient {
         progress
     }
 
-    /// All seconds since the first.
+    /// Returns the per-second samples since the start of the load.
     pub fn course(&self) -> Vec<Second> {
         let load = self.state().load.clone();
         load.map(|load| load.account().seconds(load.now()))
             .unwrap_or_default()
     }
 
-    /// Does all there is to do.
+    /// Runs the drill to completion, and records any error in the client's state.
     pub async fn carry_out(&self) {
         if let Err(why) = self.drill().await {
             let why = format!("{why:#}");
@@ -142,7 +141,7 @@ impl DrillClient {
         let ready = async {
             self.make_table().await?;
             info!("waiting for the operator's signal to start the failover drill's test workload");
-            // This client has the other end.
+            // Cannot fail, because `self` holds the sender.
             let _ = self.order.subscribe().wait_for(|o| *o != Order::None).await;
             anyhow::Ok(())
         };
@@ -212,7 +211,7 @@ impl DrillClient {
         Ok(())
     }
 
-    /// The instance at a host: hosts are the names of instances' Services.
+    /// Returns the instance name for a host. Hosts are the names of the instances' Services.
     fn instance(&self, host: &str) -> String {
         let name = host.split('.').next().unwrap_or_default();
         let known = names::slot(&self.store, name).is_some();
@@ -229,7 +228,7 @@ impl DrillClient {
     }
 }
 
-/// Returns when the operator wants the comparison, or has fallen silent.
+/// Waits until the operator requests verification or its heartbeats stop.
 async fn end_of_load(mut order: watch::Receiver<Order>) {
     let silence = Duration::from_secs(SILENCE_SECONDS);
     if order.wait_for(|order| *order != Order::None).await.is_err() {
@@ -243,7 +242,7 @@ async fn end_of_load(mut order: watch::Receiver<Order>) {
     }
 }
 
-/// Tries until it succeeds, or for two minutes.
+/// Retries `attempt` until it succeeds or [`RETRY_TIMEOUT`] has passed.
 async fn patiently<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let begin = Instant::now();
     let mut said = String::new();

@@ -1,7 +1,8 @@
-//! Files requests of invented people at the gateway of a workflow's twin, at moments that are set beforehand.
+//! Submits erasure requests for synthetic data subjects to the gateway of a shadow workflow, on a
+//! fixed schedule.
 //!
-//! Owns the people, the moments, and what was answered. As a careful form does, it sends a request again, with the same key, until it
-//! is accepted. Never: files for anybody but the numbers that it has invented.
+//! Like a well-behaved client, the submitter retries each request with the same idempotency key
+//! until it is accepted. It submits requests only for the subjects that it created.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -31,20 +32,18 @@ use crate::arrivals::{Arrival, Arrivals};
 use crate::identity::RunCertificate;
 use crate::search::Search;
 
-/// Connections to gateways at a time; opened only when they are needed.
+/// Maximum number of concurrent gateway connections. They are opened on demand.
 const LINES: u32 = 64;
-/// The longest that an answer may take: a gateway gives up on its ledger after ten seconds.
+/// Longer than the 10 seconds for which a gateway waits for its ledger.
 const ANSWER: Duration = Duration::from_secs(15);
-/// Before a request is sent again.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Between two looks how many are open.
+/// Interval at which open requests are counted.
 const LOOK: Duration = Duration::from_secs(1);
-/// Longer than any client lives: no request is given up for its age.
+/// Longer than a client's lifetime, so that queued requests never expire.
 const FOR_GOOD: Duration = Duration::from_secs(24 * 3600);
-/// The largest answer.
 const LARGEST: usize = 64 << 10;
 
-/// Where the gateway is, and how one is known there.
+/// The gateway's address and the TLS configuration for authenticating to it.
 pub struct Gateway {
     address: String,
     host: String,
@@ -53,10 +52,8 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// At HOST:PORT, by the run's certificate.
-    ///
-    /// # Errors
-    /// If the address is none, or the certificate can't be used.
+    /// Creates an endpoint for `address` (`HOST:PORT`) that authenticates with the run's
+    /// certificate.
     pub fn new(address: &str, certificate: &RunCertificate<'_>) -> anyhow::Result<Self> {
         let (host, _) = address
             .rsplit_once(':')
@@ -75,7 +72,7 @@ impl Gateway {
         let stream = tls.connect(self.name.clone(), stream).await?;
         let (sender, connection) = handshake(TokioIo::new(stream)).await?;
         let connection = AbortOnDropHandle::new(tokio::spawn(async {
-            // Its end shows as an error of the next request.
+            // A closed connection surfaces as an error on the next request.
             let _ = connection.await;
         }));
         Ok(Line {
@@ -85,25 +82,24 @@ impl Gateway {
     }
 }
 
-/// An open connection.
 struct Line {
     sender: SendRequest<Body>,
     _connection: AbortOnDropHandle<()>,
 }
 
-/// What became of the requests.
+/// The progress of the submitted requests.
 #[derive(Default)]
 struct Filed {
-    /// The numbers of those that were accepted, by the ids that they were given.
+    /// The subject numbers of accepted requests, keyed by request ID.
     accepted: HashMap<String, u64>,
     repeated: i64,
     slowest: Duration,
-    /// As the ledger said last.
+    /// Number of open requests at the last poll of the ledger.
     open: i64,
     done: Option<Duration>,
 }
 
-/// Invented people who ask to be deleted.
+/// Submits and verifies the erasure requests of a drill's synthetic data subjects.
 pub struct Filing {
     gateway: Gateway,
     search: Arc<Search>,
@@ -115,7 +111,7 @@ pub struct Filing {
 }
 
 impl Filing {
-    /// So many people, who ask within this time.
+    /// Creates a submitter that spreads `requests` requests evenly over `period`.
     #[must_use]
     pub fn new(gateway: Gateway, search: Arc<Search>, requests: u32, within: Duration) -> Self {
         Self {
@@ -129,10 +125,7 @@ impl Filing {
         }
     }
 
-    /// Puts the people into their table, which the primary makes.
-    ///
-    /// # Errors
-    /// If it isn't there yet.
+    /// Inserts the synthetic data subjects. Fails if the primary has not created their table yet.
     pub async fn invent(&self, session: &Session) -> anyhow::Result<()> {
         let sql = format!(
             "insert into {PEOPLE} select generate_series(0, {} - 1) on conflict do nothing",
@@ -148,7 +141,7 @@ impl Filing {
         })
     }
 
-    /// Files them all, and sees them end, until `ended`.
+    /// Submits all requests and tracks their completion, until `stop` is canceled.
     pub async fn run(self: Arc<Self>, ended: CancellationToken) {
         let begin = Instant::now();
         let mut all = JoinSet::new();
@@ -175,7 +168,7 @@ impl Filing {
         all.shutdown().await;
     }
 
-    /// What is known now.
+    /// Returns the measurements so far.
     #[must_use]
     pub fn measured(&self) -> RequestsMeasured {
         let compared = lock(&self.compared).clone();
@@ -190,7 +183,7 @@ impl Filing {
         }
     }
 
-    /// One connection after the other.
+    /// Submits queued requests over one connection, and reconnects and retries after each error.
     async fn file_all(&self) {
         let (mut line, mut said) = (None, String::new());
         loop {
@@ -217,9 +210,9 @@ impl Filing {
         Ok(())
     }
 
-    /// Returns the id that the request has.
+    /// Sends one request and returns its ID.
     async fn send(&self, line: &mut Option<Line>, number: u64) -> anyhow::Result<String> {
-        // Gateways end a connection now and then, so that clients come to know others.
+        // Gateways close connections periodically, so that clients spread across replicas.
         if line.as_ref().is_none_or(|line| line.sender.is_closed()) {
             *line = Some(self.gateway.connect().await?);
         }
@@ -249,7 +242,7 @@ impl Filing {
         Ok(id.to_owned())
     }
 
-    /// Counts what is open, until queued all synthetic requests for submission and nothing is.
+    /// Polls the number of open requests until all requests are accepted and closed.
     async fn see_them_end(&self, begin: Instant) {
         loop {
             let session = self.search.primary().await;
@@ -263,6 +256,7 @@ impl Filing {
         }
     }
 
+    /// Records the number of open requests, and returns whether all requests are complete.
     fn have_ended(&self, open: i64, after: Duration) -> bool {
         let mut filed = lock(&self.filed);
         filed.open = open;
@@ -277,12 +271,9 @@ impl Filing {
         filed.done.is_some()
     }
 
-    /// Compares what was accepted with the ledger, and with who is still there.
-    ///
-    /// # Errors
-    /// If the server refuses or doesn't answer.
+    /// Compares the accepted requests with the ledger and with the remaining data subjects.
     pub async fn compare(&self, session: &Session) -> anyhow::Result<()> {
-        // At one moment: requests go from one table to the other.
+        // Read both tables in one snapshot, because requests move from one to the other.
         let ledger = texts(
             session,
             "select id::text from ledger.closed union all select '+' || id from ledger.request",
@@ -292,7 +283,7 @@ impl Filing {
             .iter()
             .map(String::as_str)
             .partition(|id| id.starts_with('+'));
-        // Afterwards: whose request had ended then must be gone.
+        // Read the subjects second: every subject whose request was closed by then must be gone.
         let people = texts(session, &format!("select number from {PEOPLE}")).await?;
         let mut filed = lock(&self.filed);
         *lock(&self.compared) = compare(&filed.accepted, self.requests, (&open, &ended), &people);
@@ -301,7 +292,8 @@ impl Filing {
     }
 }
 
-/// `accepted`: the numbers of requests by their ids. `open` have a sign before their id.
+/// Counts lost and duplicated requests, and subjects that were not erased. `accepted` maps request
+/// IDs to subject numbers. The IDs in `open` have a `+` prefix.
 fn compare(
     accepted: &HashMap<String, u64>,
     requests: u32,
@@ -313,7 +305,7 @@ fn compare(
     let there: HashSet<&str> = all.iter().copied().collect();
     let lost = accepted.keys().filter(|id| !there.contains(id.as_str()));
     let unknown = there.iter().filter(|id| !accepted.contains_key(**id));
-    // Whoever never got an answer may be there once.
+    // A request that was never acknowledged may still be in the ledger once.
     let unanswered = usize::try_from(requests)
         .unwrap_or(usize::MAX)
         .saturating_sub(accepted.len());
@@ -389,7 +381,7 @@ mod tests {
         assert_eq!(measured(&all, &[], &["a", "b", "c", "d"], &[]), (0, 1, 0));
         assert_eq!(measured(&all, &["+a"], &["a", "b", "c"], &[]), (0, 1, 0));
         assert_eq!(measured(&all, &[], &["a", "b", "c"], &["1"]), (0, 0, 1));
-        // The answer to one was lost, and it is there all the same.
+        // One response was lost, but the request is in the ledger.
         assert_eq!(measured(&all[..2], &[], &["a", "b", "c"], &[]), (0, 0, 0));
         assert_eq!(
             measured(&all[..2], &[], &["a", "b", "c", "d"], &[]),

@@ -1,7 +1,9 @@
-//! The run's certificate, by which operator and client know each other.
+//! Builds the mutual TLS configuration with which the operator and the drill client authenticate
+//! each other.
 //!
-//! Owns that both show the same one, and take no other: not even one of the same authority, which every instance and gateway of the
-//! store has. Never: resumes a session.
+//! Both sides present the run's certificate and accept no other. Trusting the CA is not enough,
+//! because it also signs the certificates of the store's instances and gateways. TLS session
+//! resumption is disabled.
 
 use std::sync::Arc;
 
@@ -15,32 +17,24 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use domicile_shared::postgres::client_config;
 
-/// What the Secret of a run holds, in PEM. No `Debug`: it would print the key.
+/// The PEM contents of a run's Secret. Does not implement `Debug`, which would print the key.
 #[derive(Clone, Copy)]
 pub struct RunCertificate<'a> {
-    /// The store's authority.
+    /// The store's CA bundle.
     pub ca: &'a [u8],
-    /// The certificate.
     pub cert: &'a [u8],
-    /// Its key.
     pub key: &'a [u8],
 }
 
 impl RunCertificate<'_> {
-    /// The one certificate that the other side has to show.
-    ///
-    /// # Errors
-    /// If there is none.
+    /// Returns the leaf certificate, which the peer must present.
     pub fn leaf(&self) -> anyhow::Result<CertificateDer<'static>> {
         let mut chain = CertificateDer::pem_slice_iter(self.cert);
         let first = chain.next().context("tls.crt contains no certificate")?;
         first.context("tls.crt is not valid PEM")
     }
 
-    /// How the operator speaks to the client.
-    ///
-    /// # Errors
-    /// If the certificate can't be used.
+    /// Returns the TLS configuration for connecting with the run's certificate.
     pub fn client(&self) -> anyhow::Result<Arc<ClientConfig>> {
         let pair = (self.cert, self.key);
         let mut config = client_config(Some(self.ca), Some(pair)).map_err(|what| anyhow!(what))?;
@@ -48,10 +42,7 @@ impl RunCertificate<'_> {
         Ok(Arc::new(config))
     }
 
-    /// How the client answers.
-    ///
-    /// # Errors
-    /// If the certificate can't be used.
+    /// Returns the TLS configuration of the drill client's command port.
     pub fn server(&self) -> anyhow::Result<Arc<ServerConfig>> {
         let mut roots = RootCertStore::empty();
         for root in CertificateDer::pem_slice_iter(self.ca) {

@@ -1,13 +1,16 @@
-//! The client of a failover drill: commits rows while a store is broken, and compares what is there with what was acknowledged.
+//! The client of a failover drill, which commits rows while a fault is injected and then checks
+//! that every acknowledged commit survived.
 //!
-//! - [`client`]: its steps; [`ports`]: what it answers, and whose orders it takes
-//! - [`load`]: commits at their moments, by [`arrivals`] and [`rise`], with whom [`search`] finds
-//! - [`filing`]: the same for requests of invented people, at the gateway of a workflow's twin
-//! - [`account`]: what became of them, in little memory ([`numbers`]); [`table`]: what is there
-//! - [`orders`]: the operator's half, by which it has a client go on or compare
-//! - [`identity`]: the run's certificate, which both sides show
+//! - [`client`]: the phases of a run
+//! - [`routes`]: the status and command endpoints
+//! - [`load`]: the commit workload, built on [`arrival_queue`], [`ramp_up`] and [`primary_finder`]
+//! - [`submitter`]: the erasure request workload, sent to the gateway of a shadow workflow
+//! - [`commit_stats`], [`bitset`]: the outcomes of the commits
+//! - [`commit_table`]: the table that the commits write to
+//! - [`controller`]: the operator's side of the command protocol
+//! - [`identity`]: the run's certificate, which both sides present
 //!
-//! Never: touches a database but the run's own, or writes a row twice.
+//! The client uses only the run's own database, and never writes a row twice.
 
 pub mod account;
 pub mod arrivals;
@@ -44,7 +47,7 @@ use filing::{Filing, Gateway};
 use identity::RunCertificate;
 use search::Search;
 
-/// The longest that a client lives, whatever it does.
+/// The client exits after this time, regardless of its phase.
 const LIFE: Duration = Duration::from_secs(3600);
 
 /// Options of the drill client.
@@ -93,10 +96,8 @@ fn run_name(name: &str) -> Result<String, String> {
     }
 }
 
-/// Runs a client until it is told to stop, or for an hour.
-///
-/// # Errors
-/// If it can't begin: a certificate or a port is missing.
+/// Runs a drill client until `stop` is canceled or an hour has passed. Fails if the certificate
+/// cannot be loaded or a port cannot be bound.
 pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     name_process("store", &args.store);
     name_process("run", &args.run);
@@ -143,7 +144,7 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         certificate.server()?,
         certificate.leaf()?,
     );
-    // What it has found out can be read until it is ended.
+    // Keep serving after the drill has finished, so that the results remain readable.
     let life = async { tokio::join!(looks, orders, client.carry_out()) };
     tokio::select! {
         _ = life => {}

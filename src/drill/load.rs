@@ -1,7 +1,8 @@
-//! Commits rows at moments that are set beforehand, whatever the store does.
+//! Generates an open-loop commit workload: rows are committed on a fixed schedule, regardless of
+//! how the store responds.
 //!
-//! Owns the moments, the sessions and their end. A session that gives no answer in time is dropped where it is. Never: tries a row
-//! twice, or goes on once it was ended.
+//! A session that times out is dropped without further cleanup. A row is never retried, and a load
+//! that has ended never resumes.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -20,28 +21,28 @@ use crate::rise::{NextLoad, Rise};
 use crate::search::{SESSIONS, Search};
 use crate::table::TABLE;
 
-/// The longest that a commit waits for a session, and then for its answer.
+/// How long a commit waits for a session, and then again for its response.
 const ANSWER: Duration = Duration::from_secs(1);
-/// A commit that is begun so long after its moment is late.
+/// A commit that is enqueued this long after its scheduled time counts as late.
 const LATE: Duration = Duration::from_millis(100);
 const SECOND: Duration = Duration::from_secs(1);
 
-/// How the load is.
+/// The phase of the workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LoadState {
-    /// More each second.
+    /// The rate increases each second.
     Rising,
-    /// As much as was asked for.
+    /// The store sustains the target rate.
     Steady,
-    /// The store doesn't bear it: why.
+    /// The store cannot sustain the rate, for the given reason.
     TooMuch(String),
 }
 
-/// A load on a store, from its first second on.
+/// The commit workload of one drill run.
 pub struct Load {
     search: Arc<Search>,
     begin: Instant,
-    /// The same by the clock on the wall.
+    /// The start as wall-clock time.
     pub since: Timestamp,
     account: Mutex<Account>,
     arrivals: Arrivals,
@@ -50,7 +51,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// One that begins now, when it is [run](Self::run).
+    /// Creates a workload whose schedule starts now. Call [`run`](Self::run) to execute it.
     #[must_use]
     pub fn new(search: Arc<Search>) -> Self {
         Self {
@@ -64,11 +65,9 @@ impl Load {
         }
     }
 
-    /// Commits rows, in the end so many a second, until `end` or until the store doesn't bear it. Returns when the last answer has
-    /// come or was given up.
-    ///
-    /// # Errors
-    /// If there is no thread for it.
+    /// Commits rows, ramping up to `target_rate` per second, until `end` completes or the store is
+    /// overloaded. Returns once every pending commit has completed or timed out. Fails if the
+    /// scheduler thread cannot be spawned.
     pub async fn run(
         self: &Arc<Self>,
         goal: u32,
@@ -80,7 +79,8 @@ impl Load {
             sessions.spawn(async move { load.commit_all().await });
         }
         let load = self.clone();
-        // A thread of its own: the runtime's clock has milliseconds only, as long as a commit takes.
+        // Use a dedicated thread: Tokio's timer has a resolution of one millisecond, which is as
+        // long as a commit takes.
         std::thread::Builder::new()
             .name("moments".to_owned())
             .spawn(move || load.keep_time(goal))?;
@@ -94,18 +94,17 @@ impl Load {
         Ok(())
     }
 
-    /// What became of its commits.
+    /// Locks and returns the commit statistics.
     pub fn account(&self) -> MutexGuard<'_, Account> {
         self.account.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How it is.
     pub fn state(&self) -> LoadState {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.clone()
     }
 
-    /// The time since it began.
+    /// Returns the time since the start of the load.
     #[must_use]
     pub fn now(&self) -> Duration {
         self.begin.elapsed()
@@ -115,7 +114,8 @@ impl Load {
         *self.state.lock().unwrap_or_else(PoisonError::into_inner) = state;
     }
 
-    /// Has each commit come at its moment.
+    /// Enqueues each commit at its scheduled time, and adjusts the rate after each second of the
+    /// ramp-up.
     fn keep_time(&self, goal: u32) {
         let mut rise = Some(Rise::new(goal));
         let (mut number, mut second) = (0, self.begin);
@@ -174,7 +174,8 @@ impl Load {
         arrival.moment.saturating_duration_since(self.begin)
     }
 
-    /// One session after the other, for as long as there is something to commit.
+    /// Commits queued rows until the load ends, and opens a new session whenever the current one
+    /// fails.
     async fn commit_all(&self) {
         let ended = &self.ended;
         while let Some(session) = ended.run_until_cancelled(self.session()).await {
@@ -186,13 +187,13 @@ impl Load {
         }
     }
 
-    /// Opened only when it is needed.
+    /// Opens a session, but only once a commit is waiting for one.
     async fn session(&self) -> Session {
         self.arrivals.is_due().await;
         self.search.primary().await
     }
 
-    /// What to commit next. None: the session has ended.
+    /// Waits for the next commit. Returns `None` if the session has closed.
     async fn next(&self, session: &Session) -> Option<Arrival> {
         tokio::select! {
             biased;
@@ -201,7 +202,7 @@ impl Load {
         }
     }
 
-    /// Whether the session can be used again.
+    /// Commits one row and records the outcome. Returns whether the session can be reused.
     async fn commit(&self, session: &Session, arrival: Arrival) -> bool {
         let sql = format!("insert into {TABLE} values ({})", arrival.number);
         let answer = tokio::time::timeout(ANSWER, session.client.batch_execute(&sql)).await;
@@ -224,7 +225,8 @@ impl Load {
     }
 }
 
-/// Whether a session can still commit after this: the connection is there, and the server hasn't become a standby.
+/// Returns whether a session can still commit after this error: the connection is open, and the
+/// server has not become a standby.
 fn goes_on(refused: &tokio_postgres::Error) -> bool {
     refused.as_db_error().is_some_and(|error| {
         error.parsed_severity() == Some(Severity::Error)

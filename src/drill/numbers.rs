@@ -1,17 +1,17 @@
-//! A set of numbers from zero on, a bit each: a million commits take 125 kilobytes.
+//! A growable bit set of commit numbers. A million commits take 125 kB.
 
 const BITS: u64 = u64::BITS as u64;
 
-/// Numbers that were seen.
+/// A set of small non-negative integers, stored as one bit each.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NumberSet {
     words: Vec<u64>,
 }
 
 impl NumberSet {
-    /// Takes a number in. Whether it is new.
+    /// Inserts a number, and returns whether it was new.
     pub fn insert(&mut self, number: u64) -> bool {
-        // Nobody counts so far: an hour has seven million commits.
+        // Unreachable in practice: a run has at most about seven million commits.
         let Ok(at) = usize::try_from(number / BITS) else {
             return false;
         };
@@ -26,13 +26,13 @@ impl NumberSet {
         })
     }
 
-    /// How many there are.
+    /// Returns the number of elements.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.words.iter().map(|w| u64::from(w.count_ones())).sum()
     }
 
-    /// How many of these aren't among others.
+    /// Returns the number of elements that are not in `others`.
     #[must_use]
     pub fn missing_in(&self, others: &Self) -> u64 {
         let others = others.words.iter().copied().chain(std::iter::repeat(0));

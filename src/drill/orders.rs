@@ -1,7 +1,7 @@
-//! The operator's half: orders to a drill's client.
+//! Sends the operator's commands to a drill client.
 //!
-//! Owns the bounds of an order: a second, and the size of its answer. Never: orders anything of whoever doesn't show the run's own
-//! certificate, or retries; the operator asks again soon anyway.
+//! A command is sent only to a peer that presents the run's own certificate. Commands are not
+//! retried, because the operator repeats them at short intervals.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -18,12 +18,12 @@ use domicile_api::drill_progress::{CHECK, GO_ON, ORDERS_PORT, Progress};
 
 use crate::identity::RunCertificate;
 
-/// The longest that an order may take: half the silence after which the client gives up.
+/// Half of the heartbeat timeout after which the client stops its load.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The largest answer: a minute of seconds is a few kilobytes.
+/// A progress report with a minute of samples takes a few kilobytes.
 const LARGEST: usize = 64 << 10;
 
-/// A way to a drill's client.
+/// The operator's handle for controlling a drill client.
 pub struct Orders {
     to: SocketAddr,
     run: String,
@@ -33,10 +33,8 @@ pub struct Orders {
 }
 
 impl Orders {
-    /// To the client of this run, at its pod's address, with the run's certificate: what its Secret has as ca.crt, tls.crt and tls.key.
-    ///
-    /// # Errors
-    /// If the certificate can't be used.
+    /// Creates a handle to the client of `run` at its pod IP. `ca`, `cert` and `key` are `ca.crt`,
+    /// `tls.crt` and `tls.key` from the run's Secret.
     pub fn new(ip: IpAddr, run: &str, ca: &[u8], cert: &[u8], key: &[u8]) -> anyhow::Result<Self> {
         let certificate = RunCertificate { ca, cert, key };
         Ok(Self {
@@ -49,19 +47,14 @@ impl Orders {
         })
     }
 
-    /// Has the client commit rows, or go on with it. To be repeated each quarter of a second: after two seconds without, it ends for
-    /// good.
-    ///
-    /// # Errors
-    /// If the client doesn't answer within a second.
+    /// Tells the client to start or continue its load. Call this every 250 ms: after two seconds
+    /// without a call, the client stops the load permanently.
     pub async fn go_on(&self) -> anyhow::Result<Progress> {
         self.order(GO_ON).await
     }
 
-    /// Has the client end its load and compare. To be repeated until the answer says that it is done.
-    ///
-    /// # Errors
-    /// If the client doesn't answer within a second.
+    /// Tells the client to stop its load and verify the result. Repeat the call until the progress
+    /// reports completion.
     pub async fn check(&self) -> anyhow::Result<Progress> {
         self.order(CHECK).await
     }
@@ -103,7 +96,8 @@ impl Orders {
         tokio::pin!(exchange);
         tokio::select! {
             done = &mut exchange => done,
-            // It ends first when the other side closes at once: what came is still there to be read.
+            // The connection finishes first if the peer closes it immediately. The response can
+            // still be read.
             _ = connection => exchange.await,
         }
     }

@@ -1,6 +1,7 @@
-//! What a client answers, and to whom.
+//! Defines the HTTP routes of a drill client.
 //!
-//! Owns the paths. Everybody may look, which changes nothing; orders are another port's, for the operator alone.
+//! The status routes are read-only and unauthenticated. Commands are served on a separate port, to
+//! the operator only.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use domicile_api::drill_progress::{CHECK, COURSE, GO_ON, STATUS};
 
 use crate::client::{DrillClient, Order};
 
-/// For everybody.
+/// Returns the unauthenticated, read-only routes.
 pub fn to_look(client: &Arc<DrillClient>) -> Router {
     let (status, course) = (client.clone(), client.clone());
     Router::new()
@@ -20,7 +21,7 @@ pub fn to_look(client: &Arc<DrillClient>) -> Router {
         .route(COURSE, get(async move || Json(course.course())))
 }
 
-/// For the operator.
+/// Returns the routes for the operator's commands.
 pub fn to_order(client: &Arc<DrillClient>) -> Router {
     let take = |order| {
         let client = client.clone();

@@ -1,64 +1,68 @@
-//! How the load rises to what was asked for, and whether the store bears it.
+//! Ramps the commit rate up to its target, and decides after each second whether the store sustains
+//! the load.
 //!
-//! Owns the decision after each second. Never: reads a clock.
+//! This module reads no clock.
 
 use std::time::Duration;
 
-/// The first second's commits.
+/// Commits in the first second.
 const FIRST: u32 = 10;
-/// Commits that take so many times as long as they did at best are slow,
+/// A second is slow if its median latency exceeds both this multiple of the best median and
+/// [`MIN_SLOW_LATENCY`].
 const SLOWER: u32 = 4;
-/// if they also take longer than this.
+/// A median latency up to this value never counts as slow.
 const SLOW: Duration = Duration::from_millis(50);
-/// One slow second, or one in which most commits fail, may be a checkpoint's.
+/// Consecutive slow or mostly failing seconds that indicate overload. A single one may be caused by
+/// a checkpoint.
 const SLOW_SECONDS: u32 = 2;
-/// For so long the store has to bear what was asked for.
+/// How long the store must sustain the target rate.
 const HELD_SECONDS: u32 = 5;
-/// For so long it is tried.
+/// Time limit of the ramp-up.
 const PATIENCE: u32 = 60;
-/// One commit in so many may begin late.
+/// One in this many commits may start late.
 const LATE: usize = 100;
 
-/// What a second of the load was like.
+/// The measurements of one second of the ramp-up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LoadSecond {
-    /// How long its commits took, also those that were given up.
+    /// Latencies of all commits, including failed ones.
     pub times: Vec<Duration>,
-    /// Commits that were given up.
+    /// Number of commits that failed or timed out.
     pub failed: u32,
-    /// Why the last of them was, if the server said so.
+    /// The last error that the server returned.
     pub refusal: Option<String>,
-    /// Commits that the client itself began late.
+    /// Number of commits that the client itself started late.
     pub late: u32,
 }
 
-/// What comes next.
+/// The decision after one second of the ramp-up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NextLoad {
-    /// So many commits in the next second.
+    /// Continue with this many commits in the next second.
     Commits(u32),
-    /// The store bears what was asked for; the median of its commits.
+    /// The store sustains the target rate, with this median latency.
     Steady(Duration),
-    /// It doesn't: why.
+    /// The store cannot sustain the load, for the given reason.
     TooMuch(String),
 }
 
-/// How far the load has risen.
+/// The state of the ramp-up.
 #[derive(Debug)]
 pub struct Rise {
     goal: u32,
     rate: u32,
-    /// The median of the best second.
+    /// The lowest median latency of any second.
     best: Duration,
     slow: u32,
     seconds: u32,
-    /// Seconds for which the store has borne what was asked for, and the times of their commits.
+    /// Consecutive seconds for which the store has sustained the target rate.
     held: u32,
+    /// Latencies of the commits in those seconds.
     times: Vec<Duration>,
 }
 
 impl Rise {
-    /// To so many commits a second.
+    /// Creates a ramp-up to `target_rate` commits per second.
     #[must_use]
     pub fn new(goal: u32) -> Self {
         Self {
@@ -72,13 +76,13 @@ impl Rise {
         }
     }
 
-    /// Commits of the present second.
+    /// Returns the number of commits for the current second.
     #[must_use]
     pub fn rate(&self) -> u32 {
         self.rate
     }
 
-    /// Decides after a second.
+    /// Evaluates the second that just ended.
     pub fn after(&mut self, mut second: LoadSecond) -> NextLoad {
         self.seconds += 1;
         let median = median_of(&mut second.times);
@@ -148,7 +152,7 @@ fn mostly_failed(second: &LoadSecond) -> bool {
     usize::try_from(second.failed).unwrap_or(usize::MAX) > second.times.len() / 2
 }
 
-/// The middle one; of an even number the upper one.
+/// Returns the median, or the upper median of an even number of values.
 fn median_of(times: &mut [Duration]) -> Option<Duration> {
     let middle = times.len() / 2;
     (!times.is_empty()).then(|| *times.select_nth_unstable(middle).1)
@@ -165,7 +169,7 @@ mod tests {
         }
     }
 
-    /// The rates of all seconds, and how it ended.
+    /// Simulates a ramp-up, and returns the rate of each second and the final decision.
     fn rise(goal: u32, millis: impl Fn(u32, u32) -> u64) -> (Vec<u32>, NextLoad) {
         let mut rise = Rise::new(goal);
         let mut rates = Vec::new();

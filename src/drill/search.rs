@@ -1,8 +1,9 @@
-//! Finds the primary among the hosts, as an application does whose URI names them all and asks for one that takes writes.
+//! Finds the primary among a store's hosts, like an application with a multi-host URI and
+//! `target_session_attrs=read-write`.
 //!
-//! Owns how often that is tried. Every host is asked at once, so that one that hangs holds nobody up: what is measured is for how long no
-//! host served, not how patient a driver is. While there is no primary, the sessions take turns in looking for it, each a moment after
-//! the other.
+//! All hosts are tried concurrently, so a hung host causes no delay: the drill measures how long no
+//! host served, not a driver's timeout. While there is no primary, the sessions' connection
+//! attempts are staggered.
 
 use std::time::Duration;
 
@@ -13,24 +14,23 @@ use tracing::info;
 use domicile_api::names::drills::CONNECTIONS;
 use domicile_shared::postgres::{Address, ClientIdentity, Database, Session, Trouble};
 
-/// Sessions at a time: half of what the role may have, since a server keeps one for a while that was dropped.
+/// Maximum number of concurrent sessions. This is half of the role's connection limit, because a
+/// server keeps a dropped session for a while.
 pub const SESSIONS: u32 = CONNECTIONS / 2;
-/// The longest that a host is given to open a session, as in the application's URI (`connect_timeout`).
+/// The same as `connect_timeout` in the application's URI.
 const HOST: Duration = Duration::from_secs(2);
 
-/// The hosts of a store.
+/// Opens sessions to the current primary of a store.
 pub struct Search {
     hosts: Address,
-    /// Whether somebody found a primary last: then nobody has to wait for a turn.
+    /// Whether the last attempt found a primary. If so, attempts are not rate-limited.
     found: watch::Sender<bool>,
     turns: Mutex<Interval>,
 }
 
 impl Search {
-    /// For the database of this run, whose role has the same name.
-    ///
-    /// # Errors
-    /// If the certificate can't be used.
+    /// Creates a finder for the run's database, whose role has the same name. Fails if the
+    /// certificate is invalid.
     pub fn new(
         hosts: Vec<String>,
         port: u16,
@@ -52,7 +52,7 @@ impl Search {
         })
     }
 
-    /// A session with the primary, as soon as there is one.
+    /// Connects to the primary, retrying until there is one.
     pub async fn primary(&self) -> Session {
         loop {
             if let Ok(session) = self.try_once().await {
@@ -61,10 +61,7 @@ impl Search {
         }
     }
 
-    /// Looks once.
-    ///
-    /// # Errors
-    /// If no host is a primary now.
+    /// Makes one attempt to connect. Fails if no host is currently the primary.
     pub async fn try_once(&self) -> Result<Session, Trouble> {
         let mut found = self.found.subscribe();
         tokio::select! {

@@ -1,6 +1,6 @@
-//! The one table of a run: a row for each commit.
+//! Creates and reads the drill table, which has one row per commit.
 //!
-//! It has no unique key on purpose: a row that is there twice must be seen, not refused.
+//! The table deliberately has no unique key: a duplicate row must be detected, not rejected.
 
 use std::time::Duration;
 
@@ -12,26 +12,23 @@ use domicile_shared::postgres::{Session, refusal};
 
 use crate::numbers::NumberSet;
 
-/// Its name, in the run's own database.
+/// Name of the table in the run's own database.
 pub const TABLE: &str = "commits";
-/// The longest that a server may take for a statement, or for the next row.
+/// Timeout for a statement, and for each row of a result.
 const ANSWER: Duration = Duration::from_secs(10);
-/// More than the largest number that a client can have come to: 2,000 a second for an hour.
+/// Exceeds every commit number that a client can reach at 2,000 commits per second for an hour.
 const NUMBERS: u64 = 10_000_000;
 
-/// What is in it.
+/// The contents of the table.
 #[derive(Debug, Default)]
 pub struct Rows {
-    /// All numbers.
+    /// All commit numbers.
     pub numbers: NumberSet,
-    /// Those that are there more than once.
+    /// The numbers that occur more than once.
     pub doubled: NumberSet,
 }
 
-/// Makes the table if it isn't there. Whether it is empty.
-///
-/// # Errors
-/// If the server refuses or doesn't answer.
+/// Creates the table if it does not exist, and returns whether it is empty.
 pub async fn make(session: &Session) -> anyhow::Result<bool> {
     let made = async {
         let sql = format!("create table if not exists {TABLE} (number bigint not null)");
@@ -45,10 +42,7 @@ pub async fn make(session: &Session) -> anyhow::Result<bool> {
     made?.map_err(|e| anyhow!(refusal(&e)))
 }
 
-/// Reads it whole.
-///
-/// # Errors
-/// If the server refuses or stops answering, or if there is what no client wrote.
+/// Reads the whole table. Fails if it contains a row that the client cannot have written.
 pub async fn read(session: &Session) -> anyhow::Result<Rows> {
     let sql = format!("copy {TABLE} to stdout");
     let lines = timeout(ANSWER, session.client.copy_out(&sql)).await;
@@ -59,7 +53,7 @@ pub async fn read(session: &Session) -> anyhow::Result<Rows> {
         .await
         .context("timed out after 10 s waiting for the next row of the drill table")?
     {
-        // PostgreSQL sends each row by itself.
+        // PostgreSQL sends each row in a separate `CopyData` message.
         let line = line.map_err(|e| anyhow!(refusal(&e)))?;
         let number = std::str::from_utf8(&line).unwrap_or_default().trim_end();
         let number = number
