@@ -1,7 +1,7 @@
-//! Domicile: a Kubernetes operator for workloads that hold personal data.
+//! Domicile: a Kubernetes operator for highly available PostgreSQL that holds personal data.
 //!
-//! Each folder of `src/` but `cli/` is a crate, whose manifest says what it rests on; docs/architecture.md says what each
-//! owns. Here they are together, for `main.rs` and the tests.
+//! Every directory in `src/` except `cli/` is a separate crate, described in docs/architecture.md.
+//! This crate re-exports them for `main.rs` and the tests.
 
 pub mod cli;
 

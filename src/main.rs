@@ -1,4 +1,5 @@
-//! The binary: subcommands only.
+//! The `domicile` binary: parses the command line and dispatches to the CLI commands and the server
+//! processes.
 
 use anyhow::Context as _;
 use clap::{Parser, Subcommand};
@@ -294,7 +295,8 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    // Before anything else is set up: it must stay tiny.
+    // Start the watchdog before argument parsing and the async runtime, to keep its footprint
+    // minimal.
     if std::env::args_os()
         .nth(1)
         .is_some_and(|a| a == instance::postgres::watchdog::SUBCOMMAND)
@@ -303,7 +305,8 @@ fn main() -> ExitCode {
     }
     let cli = Cli::parse();
     let runtime = match &cli.command {
-        // One thread: an instance manager is beside a database that needs the cores, and a pooler beside PgBouncer, which has one, too.
+        // Use one thread: the instance manager leaves the cores to PostgreSQL, and the pooler runs
+        // next to the single-threaded PgBouncer.
         Command::Instance(_) | Command::Pooler(_) => tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build(),
@@ -314,7 +317,7 @@ fn main() -> ExitCode {
     };
     let outcome = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
         let outcome = runtime.block_on(run(cli));
-        // A blocking call that never returns must not hold the process.
+        // Do not let a stuck blocking task prevent the process from exiting.
         runtime.shutdown_timeout(std::time::Duration::from_secs(1));
         outcome
     });
@@ -327,7 +330,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// The text of a file, or of standard input.
+/// Reads a file, or standard input if `path` is `-`.
 fn manifests(path: &std::path::Path) -> anyhow::Result<String> {
     let text = if path.as_os_str() == "-" {
         std::io::read_to_string(std::io::stdin())
@@ -337,7 +340,8 @@ fn manifests(path: &std::path::Path) -> anyhow::Result<String> {
     text.with_context(|| format!("failed to read {}", path.display()))
 }
 
-/// Begins the log of a process in a store's pod.
+/// Initializes logging for a process that belongs to a store, and adds the namespace, store and
+/// instance to every record.
 fn log_of_store() {
     use api::names::env;
     telemetry::init();
@@ -626,7 +630,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             telemetry::init();
             Box::pin(drill::run(args, stop_signal()?)).await
         }
-        // Never reached: see `main`.
+        // Unreachable: `main` handles the watchdog before parsing.
         Command::Watchdog => Ok(()),
         Command::Install { target } => instance::install(&target),
     };
@@ -647,7 +651,7 @@ async fn fence(
     show(&done)
 }
 
-/// Cancelled at SIGTERM or SIGINT.
+/// Returns a token that is canceled on SIGTERM or SIGINT.
 fn stop_signal() -> anyhow::Result<CancellationToken> {
     let token = CancellationToken::new();
     let (mut term, mut int) = (
@@ -670,7 +674,8 @@ mod tests {
     use super::*;
     use clap::CommandFactory as _;
 
-    /// What clap itself finds wrong with the commands it finds only when one of them is used.
+    /// Without this test, clap would report an invalid definition only when that subcommand is
+    /// used.
     #[test]
     fn the_commands_are_well_formed() {
         Cli::command().debug_assert();

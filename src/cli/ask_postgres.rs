@@ -1,7 +1,8 @@
-//! One question to the PostgreSQL of a store, as its administrator, by the way that `kubectl domicile psql` takes.
+//! Runs a single query as the PostgreSQL superuser, using `kubectl exec` and psql in an instance's
+//! pod.
 //!
-//! Owns that way, and the words for when it leads nowhere. Never: resolves a name through anything but `pg_catalog`, since an
-//! application could plant a function elsewhere; waits without a limit; or has its own statements counted among the application's.
+//! The search path is restricted to `pg_catalog`, because an application could define a malicious
+//! function in another schema. Every query has a timeout and is excluded from `pg_stat_statements`.
 
 use std::process::{Output, Stdio};
 use std::time::Duration;
@@ -13,7 +14,8 @@ use tokio::process::Command;
 use super::{ClusterArgs, errors, psql};
 use domicile_api::PrivacyDataStore;
 
-/// How long the API server, the pod and PostgreSQL have together. A busy server takes seconds to begin a session.
+/// Total time allowed for the API server, the pod and PostgreSQL. A busy server can take seconds to
+/// start a session.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 const OPTIONS: &str = "PGOPTIONS=-c search_path=pg_catalog -c statement_timeout=20s -c TimeZone=UTC -c pg_stat_statements.track=none";
@@ -27,7 +29,7 @@ pub struct Whom {
     pub instance: Option<String>,
 }
 
-/// What runs in the pod: psql, which prints the answer's one value and nothing else.
+/// Returns the psql command line to run in the pod. The command prints only the result value.
 #[must_use]
 pub fn in_pod(database: &str, sql: &str) -> Vec<String> {
     let mut all: Vec<String> = psql::environment(database).into();
@@ -46,10 +48,7 @@ pub fn in_pod(database: &str, sql: &str) -> Vec<String> {
     all
 }
 
-/// Asks for one value, which is JSON.
-///
-/// # Errors
-/// If there is no primary, or it doesn't answer: why, and what to do.
+/// Runs a query that returns a single JSON value, and deserializes that value.
 pub(super) async fn ask<T: DeserializeOwned>(
     (store, namespace): (&PrivacyDataStore, &str),
     whom: &Whom,
@@ -84,7 +83,8 @@ pub(super) async fn ask<T: DeserializeOwned>(
         .with_context(|| format!("failed to parse the query result from instance {pod}"))
 }
 
-/// Why there is no answer: what was said first, since the rest only follows from it.
+/// Returns the error message of a failed `kubectl exec`. Only the first line of standard error is
+/// used, because later lines are consequences of it.
 fn refusal(answer: &Output) -> Option<String> {
     if answer.status.success() {
         return None;

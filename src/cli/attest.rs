@@ -1,8 +1,9 @@
-//! `kubectl domicile attest STORE` and `kubectl domicile verify FILE`: what was seen of a store where, and whether
-//! that is what the operator signed.
+//! `kubectl domicile attest STORE` shows or exports a store's signed residency attestations, and
+//! `kubectl domicile verify FILE` verifies an export offline.
 //!
-//! Owns the words and the file; `verify` also takes files of others, and hands them on. `attest` reads one ConfigMap, so that it works
-//! while the operator is down and after the store is gone; `verify` reads files only. Neither shows an entry that doesn't hold as if it did.
+//! `attest` reads only one ConfigMap, so it works while the operator is down and after the store is
+//! deleted. `verify` reads only local files, and also accepts drill reports and audit logs. Neither
+//! command presents an entry as valid unless it has passed verification.
 
 mod json;
 
@@ -71,10 +72,10 @@ pub struct Verify {
     pub since: Option<String>,
 }
 
-/// Shows the newest attestation or all, or writes them to a file.
+/// Renders the latest attestation or the list of all attestations, or exports the chain to a file.
 ///
-/// # Errors
-/// If there are none, they can't be read, or they don't hold.
+/// Fails if the chain does not verify. An export is written even then, so that it can serve as
+/// evidence.
 pub async fn attest(
     client: Client,
     namespace: &str,
@@ -118,18 +119,13 @@ pub async fn attest(
     })
 }
 
-/// Checks a file offline.
-///
-/// # Errors
-/// If it can't be read, or anything in it doesn't hold: which entry, and why.
+/// Verifies an exported file offline and returns a text summary. The error names the invalid entry
+/// and the cause.
 pub fn verify(args: &Verify) -> anyhow::Result<String> {
     verify_as(args, OutputFormat::Text)
 }
 
 /// Like [`verify`], in the given output format.
-///
-/// # Errors
-/// As for [`verify`], in either format.
 pub fn verify_as(args: &Verify, format: OutputFormat) -> anyhow::Result<String> {
     let known = KnownElsewhere {
         keys: args
@@ -169,7 +165,7 @@ pub fn verify_as(args: &Verify, format: OutputFormat) -> anyhow::Result<String> 
     ))
 }
 
-/// Checks a file's text.
+/// Parses an attestation export and verifies its chain.
 fn check(text: &str, known: &KnownElsewhere) -> anyhow::Result<Vec<Checked>> {
     let export: Export = serde_json::from_str(text).map_err(|e| {
         Broken::File(format!(
@@ -191,7 +187,7 @@ fn hash(option: &str, text: &str) -> anyhow::Result<String> {
     Ok(text.to_ascii_lowercase())
 }
 
-/// The id of a key that is given by its file or by its id.
+/// Resolves a `--key` argument, which is a key ID or the path of a PEM file, to a key ID.
 fn key_id(given: &str) -> anyhow::Result<String> {
     if is_hash(given) {
         return Ok(given.to_ascii_lowercase());
@@ -203,7 +199,8 @@ fn key_id(given: &str) -> anyhow::Result<String> {
     Ok(key.id())
 }
 
-/// What holds, and what that rests on.
+/// Renders the result of a successful verification, including the keys and hashes that it relies
+/// on.
 fn summary(file: &Path, checked: &[Checked], known: &KnownElsewhere) -> String {
     let mut out = String::new();
     let (Some(first), Some(last)) = (checked.first(), checked.last()) else {
@@ -269,7 +266,7 @@ fn summary(file: &Path, checked: &[Checked], known: &KnownElsewhere) -> String {
     out
 }
 
-/// Why a signing key is accepted, as a JSON value and as text.
+/// Returns the reason why a signing key is accepted, as a JSON value and as display text.
 pub(super) fn key_origin(trusted: bool, is_first: bool) -> (&'static str, &'static str) {
     match (trusted, is_first) {
         (true, _) => ("flag", "trusted through --key"),
@@ -281,7 +278,7 @@ pub(super) fn key_origin(trusted: bool, is_first: bool) -> (&'static str, &'stat
     }
 }
 
-/// What a file can't show by itself.
+/// Renders the warnings about what cannot be proven without `--key` and `--head`.
 pub(super) fn limits(known: &KnownElsewhere) -> String {
     let mut out = String::new();
     if known.keys.is_empty() {
@@ -309,7 +306,7 @@ fn entries(count: usize) -> String {
     }
 }
 
-/// Which key signs which entries, in their order.
+/// Returns each signing key with the first and last sequence number that it signed, in chain order.
 fn signers(checked: &[Checked]) -> Vec<(&str, (u64, u64))> {
     let mut order: Vec<&str> = Vec::new();
     let mut numbers: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
@@ -327,7 +324,7 @@ fn signers(checked: &[Checked]) -> Vec<(&str, (u64, u64))> {
         .collect()
 }
 
-/// What entries say of their place in the chain.
+/// Renders the notes that entries carry about their position in the chain.
 fn notes(checked: &[Checked]) -> String {
     let mut out = String::new();
     for entry in checked {
@@ -342,7 +339,7 @@ fn notes(checked: &[Checked]) -> String {
     out
 }
 
-/// One line per entry.
+/// Renders a table with one row per attestation.
 fn list(checked: &[Checked]) -> String {
     let mut rows =
         vec![["ENTRY", "OBSERVED", "VERDICT", "FINDINGS", "HASH", "NOTE"].map(str::to_owned)];
@@ -364,7 +361,7 @@ fn list(checked: &[Checked]) -> String {
     columns(&rows)
 }
 
-/// The newest entry in words.
+/// Renders the latest attestation in detail.
 fn newest(checked: &[Checked]) -> String {
     let mut out = String::new();
     let (Some(first), Some(last)) = (checked.first(), checked.last()) else {
@@ -442,7 +439,7 @@ fn newest(checked: &[Checked]) -> String {
     out.push_str(&findings(&content.findings));
     out.push('\n');
     let mut rows = vec![["NOT OBSERVED", "REASON"].map(str::to_owned)];
-    // What should have been seen comes first.
+    // List data that should have been observed before data that is out of scope.
     let (now, standing): (Vec<_>, Vec<_>) = content.unobserved.iter().partition(|u| !u.standing);
     for unobserved in now.into_iter().chain(standing) {
         let of = unobserved.subject.as_deref();
@@ -493,7 +490,8 @@ fn findings(findings: &[AttestedFinding]) -> String {
         ]);
     }
     let mut out = columns(&rows);
-    // Several findings may have the same reason: a channel has that of the copy it leads to.
+    // Print each reason once: a replication channel shares the reason of the data copy that it
+    // leads to.
     let mut said = BTreeSet::new();
     for finding in findings {
         if let Some(because) = &finding.because

@@ -1,6 +1,7 @@
-//! `kubectl domicile backups [STORE]`: what can be restored, how old that is, and how the last restore test went.
+//! `kubectl domicile backups [STORE]`: shows recovery windows, base backups and the result of the
+//! last restore test.
 //!
-//! Owns the picture, which comes from the stores' status alone: whoever may read a store needs no right to its bucket.
+//! All data comes from the store's status, so the user needs no access to the backup bucket.
 
 mod json;
 
@@ -16,10 +17,7 @@ use super::status;
 use domicile_api::store_backup::{BackupSpan, BackupStatus, DrillSeen, RestoreRecord};
 use domicile_api::{PrivacyDataStore, conditions, names};
 
-/// Reads and prints one store.
-///
-/// # Errors
-/// If it can't be read.
+/// Fetches a store and renders its backups.
 pub async fn one(
     client: Client,
     namespace: &str,
@@ -33,10 +31,7 @@ pub async fn one(
     ))
 }
 
-/// Reads and prints the stores of a namespace, or of all.
-///
-/// # Errors
-/// If they can't be read.
+/// Renders the backup state of all stores in `namespace`, or in all namespaces if it is `None`.
 pub async fn list(
     client: Client,
     namespace: Option<&str>,
@@ -53,7 +48,7 @@ pub async fn list(
     ))
 }
 
-/// One store as text.
+/// Renders the backups of one store as text.
 #[must_use]
 pub fn render(store: &PrivacyDataStore, now: Timestamp) -> String {
     let mut out = format!(
@@ -62,7 +57,6 @@ pub fn render(store: &PrivacyDataStore, now: Timestamp) -> String {
         store.name_any()
     );
     let status = store.status.clone().unwrap_or_default();
-    // Writing to a String can't fail.
     let there = status.backup.as_ref();
     let there = there.is_some_and(|known| !known.backups.is_empty());
     match &store.spec.backup {
@@ -100,7 +94,7 @@ pub fn render(store: &PrivacyDataStore, now: Timestamp) -> String {
     out
 }
 
-/// Whether the store has or takes backups whose keys exist only in its Secret.
+/// Returns whether the store has or takes backups whose keys exist only in its Secret.
 fn has_unescrowed_keys(store: &PrivacyDataStore) -> bool {
     let known = store
         .status
@@ -114,7 +108,8 @@ fn has_unescrowed_keys(store: &PrivacyDataStore) -> bool {
         .map_or(has_backups, |spec| spec.recovery_recipient.is_none())
 }
 
-/// `goes_on`: there are to be more.
+/// Renders the recovery windows, base backups and last restore test. `enabled` is whether backups
+/// are still being taken.
 fn backups(known: &BackupStatus, goes_on: bool, now: Timestamp) -> String {
     let mut out = String::new();
     if let Some(note) = known.message.as_ref().filter(|_| known.reason.is_none()) {
@@ -188,7 +183,7 @@ fn drilled(drill: &DrillSeen, now: Timestamp) -> String {
     out
 }
 
-/// What a restore came to.
+/// Summarizes a restore: its source, its last commit and the erasures that were replayed.
 fn told(record: &RestoreRecord) -> String {
     let commit = record.last_commit.as_ref();
     let commit = commit.map_or_else(String::new, |at| format!(" as of {}", show(at)));
@@ -250,12 +245,12 @@ fn show(at: &MicroTime) -> String {
     at.0.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// How long ago, in one unit.
 fn ago(at: &MicroTime, now: Timestamp) -> String {
     in_one_unit(now.duration_since(at.0))
 }
 
-/// A time that has passed, as people say it.
+/// Formats a duration in a single unit, such as "3 days" or "90 s". Negative durations count as
+/// zero.
 pub(super) fn in_one_unit(passed: SignedDuration) -> String {
     let passed = passed.max(SignedDuration::ZERO);
     let (days, hours, minutes) = (passed.as_hours() / 24, passed.as_hours(), passed.as_mins());
@@ -351,7 +346,7 @@ mod tests {
             !text.contains("the only copy of the backup encryption keys"),
             "{text}"
         );
-        // Turned off: what is there can be restored all the same.
+        // Existing backups remain restorable after backups are disabled.
         let text = render(&store(&json!(null), &known), now);
         for part in [
             "backups are disabled",

@@ -1,7 +1,8 @@
-//! `kubectl domicile blocked STORE`: who waits for whom in PostgreSQL, for how long, and which process to end.
+//! `kubectl domicile blocked STORE`: shows PostgreSQL lock waits and the sessions that cause them.
 //!
-//! Owns the question and the picture. Never: reads the text of a statement, the key of an advisory lock, or where a client comes
-//! from; or has somebody end a commit that waits for a standby, since that might be lost then.
+//! The query reads no statement text, advisory lock keys or client addresses. The output never
+//! suggests terminating a session whose commit is waiting for a standby, because that commit could
+//! then be lost.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -18,9 +19,12 @@ use super::output::OutputFormat;
 use super::status::{columns, get};
 use domicile_api::PrivacyDataStore;
 
-/// Locks that are waited for, who waits, who is in the way, and how many commits wait for standbys. While somebody waits for a row, PostgreSQL
-/// has their transaction wait for another one, and the row's table is known by a lock that they hold meanwhile. Tables have names only in the
-/// database that is asked.
+/// Selects the sessions that wait for locks, their blockers, and the number of commits that wait
+/// for synchronous standbys.
+///
+/// PostgreSQL reports a row lock wait as a wait for a transaction ID, so the table is taken from
+/// the tuple lock that the waiter holds. Table names can be resolved only in the database that the
+/// query runs in.
 pub const QUERY: &str = "WITH locks AS MATERIALIZED (SELECT * FROM pg_locks), \
     waits AS MATERIALIZED (SELECT l.*, clock_timestamp() - coalesce(l.waitstart, clock_timestamp()) AS passed, \
         ARRAY(SELECT DISTINCT b FROM unnest(pg_blocking_pids(l.pid)) b ORDER BY b) AS behind FROM locks l WHERE NOT l.granted), \
@@ -44,50 +48,52 @@ pub const QUERY: &str = "WITH locks AS MATERIALIZED (SELECT * FROM pg_locks), \
       'holding', (SELECT coalesce(json_agg(h ORDER BY h.began), '[]') FROM holding h), \
       'commits', (SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'))";
 
-/// What PostgreSQL answers.
+/// The result of [`LOCK_WAITS_SQL`].
 #[derive(Clone, Debug, Deserialize)]
 pub struct Blocked {
     waiting: Vec<Waiting>,
     holding: Vec<Holding>,
-    /// So many commits wait for standbys.
+    /// Number of commits that are waiting for synchronous standbys.
     commits: u64,
 }
 
-/// A process that waits for a lock.
+/// A backend that is waiting for a lock.
 #[derive(Clone, Debug, Deserialize)]
 struct Waiting {
+    /// PID of the backend.
     process: i32,
     role: String,
     database: Option<String>,
+    /// Description of the locked object, such as "a row of public.loan".
     what: String,
     since: String,
     seconds: i64,
-    /// Who holds the lock, or waits for it longer. 0 is a prepared transaction.
+    /// PIDs that hold the lock or are ahead in its wait queue. PID 0 is a prepared transaction.
     behind: Vec<i32>,
 }
 
-/// A process that others wait for.
+/// A backend that blocks other backends.
 #[derive(Clone, Debug, Deserialize)]
 struct Holding {
+    /// PID of the backend.
     process: i32,
     role: String,
     database: Option<String>,
     state: String,
-    /// Its transaction, if it has one.
+    /// Start time of the current transaction (`xact_start`), if there is one.
     began: Option<String>,
-    /// Its connection.
+    /// Start time of the backend (`backend_start`).
     connected: Option<String>,
-    /// Whether it is a client's. Others are parts of PostgreSQL, or of an extension.
+    /// Whether this is a client backend, as opposed to a background process of PostgreSQL or an
+    /// extension.
     client: bool,
+    /// Age of the current transaction.
     seconds: Option<i64>,
-    /// It has committed, and waits for a standby.
+    /// Whether the backend has committed locally and is waiting for a synchronous standby.
     commits: bool,
 }
 
-/// Asks and prints.
-///
-/// # Errors
-/// If the store or its PostgreSQL can't be asked.
+/// Queries the lock waits of a store and renders them.
 pub async fn run(
     client: Client,
     namespace: &str,
@@ -105,7 +111,8 @@ pub async fn run(
     ))
 }
 
-/// Ends a process if it is still in the transaction that was seen: nobody else's work, whatever happened since.
+/// Returns SQL that terminates a backend only if it is still in the transaction that started at
+/// `xact_start`. This protects later transactions and sessions that reuse the PID.
 #[must_use]
 pub fn ending(process: i32, began: &str) -> String {
     format!(
@@ -113,7 +120,8 @@ pub fn ending(process: i32, began: &str) -> String {
     )
 }
 
-/// The same for one that holds something without a transaction, as long as it hasn't begun one.
+/// Returns SQL that terminates an idle backend holding a session-level lock, unless it has since
+/// started a transaction.
 #[must_use]
 pub fn ending_idle(process: i32, connected: &str) -> String {
     format!(
@@ -122,7 +130,8 @@ pub fn ending_idle(process: i32, connected: &str) -> String {
 }
 
 impl Holding {
-    /// The statement that terminates this session. `None` for a background process, and for a commit that waits for a standby.
+    /// Returns the statement that terminates this session, or `None` for a background process or a
+    /// commit that waits for a standby.
     fn terminate_sql(&self) -> Option<String> {
         match (&self.began, &self.connected) {
             _ if self.commits || !self.client => None,
@@ -134,7 +143,7 @@ impl Holding {
 }
 
 impl Blocked {
-    /// The blocking processes that do not wait for a lock themselves.
+    /// Returns the blocking sessions that are not waiting for a lock themselves.
     fn root_blockers(&self) -> Vec<&Holding> {
         self.holding
             .iter()
@@ -142,7 +151,7 @@ impl Blocked {
             .collect()
     }
 
-    /// Who waits for this process, or for somebody who does.
+    /// Counts the sessions that `pid` blocks, directly or transitively.
     fn held_up_by(&self, process: i32) -> usize {
         let mut reached = BTreeSet::from([process]);
         loop {
@@ -170,12 +179,11 @@ fn lasted(seconds: i64) -> String {
     in_one_unit(SignedDuration::from_secs(seconds))
 }
 
-/// The answer as text.
+/// Renders the lock waits as text.
 #[must_use]
 pub fn render(store: &PrivacyDataStore, namespace: &str, whom: &Whom, seen: &Blocked) -> String {
     let name = store.name_any();
     let mut out = String::new();
-    // Writing to a String can't fail.
     match seen.waiting.iter().map(|w| w.seconds).max() {
         None => {
             let _ = writeln!(out, "no session is waiting for a lock in store {name}");
@@ -205,7 +213,7 @@ pub fn render(store: &PrivacyDataStore, namespace: &str, whom: &Whom, seen: &Blo
     out
 }
 
-/// The lock waits as JSON. In `blockedBy`, PID 0 is a prepared transaction.
+/// Returns the lock waits as JSON. In `blockedBy`, PID 0 is a prepared transaction.
 #[must_use]
 pub fn to_json(store: &str, seen: &Blocked) -> Value {
     let waiting = seen.waiting.iter().map(|w| {
@@ -259,7 +267,7 @@ fn called(process: i32) -> String {
     }
 }
 
-/// Those for whom all others wait, and what to do about each.
+/// Renders the root blockers, with advice on how to release each one's locks.
 fn in_the_way(namespace: &str, store: &str, whom: &Whom, seen: &Blocked) -> String {
     let first = seen.root_blockers();
     let prepared = seen.waiting.iter().any(|w| w.behind.contains(&0));
@@ -309,7 +317,7 @@ fn in_the_way(namespace: &str, store: &str, whom: &Whom, seen: &Blocked) -> Stri
                 "Do not terminate session {process}: its commit is waiting for a standby, and may be lost unless a standby confirms it.\n"
             ),
             Some(sql) if h.began.is_some() => end("this rolls back its transaction", &sql),
-            // An advisory lock that was taken for the whole session.
+            // The session holds a session-level advisory lock.
             Some(sql) => end("it is idle, but holds a session-level lock", &sql),
             None => format!("Process {process} is a PostgreSQL background process; wait for it to finish.\n"),
         });
@@ -398,7 +406,7 @@ mod tests {
         assert!(text.ends_with("waiting for a standby: 1; run `kubectl domicile explain books -n shelf` for details\n"), "{text}");
     }
 
-    /// A tool for migrations that was forgotten, for example.
+    /// For example, a migration tool that was left running.
     #[test]
     fn a_session_that_holds_a_lock_and_does_nothing_can_be_ended() {
         let text = shown(&json!({

@@ -1,4 +1,4 @@
-//! `domicile crds --dir`: writes the CustomResourceDefinitions into a folder.
+//! `domicile crds --dir`: writes the CustomResourceDefinitions to a directory.
 
 use std::fs;
 use std::path::Path;
@@ -6,10 +6,8 @@ use std::path::Path;
 use anyhow::Context as _;
 use domicile_api::crds;
 
-/// Writes [`crds::files`] into a folder, made if need be, and removes files of definitions that are no more.
-///
-/// # Errors
-/// As [`crds::files`], or if the folder can't be written.
+/// Writes [`crds::files`] to `dir`, creating it if necessary, and removes the files of CRDs that no
+/// longer exist.
 pub fn write_dir(folder: &Path) -> anyhow::Result<()> {
     let files = crds::files()?;
     fs::create_dir_all(folder).with_context(|| format!("failed to create {}", folder.display()))?;

@@ -1,8 +1,10 @@
-//! `kubectl domicile desk WORKFLOW`: a workflow's desk in a browser of this machine, without an identity provider.
+//! `kubectl domicile desk WORKFLOW`: serves a workflow's desk (web console) on localhost, without
+//! an identity provider.
 //!
-//! Owns a small server at 127.0.0.1 that hands everything on to the desk, with a token of a ServiceAccount. Whoever has the word in the
-//! printed link may use it; the browser keeps that as a cookie.
-//! Never: answers to another name, by which a page of somebody else's could lead here; shows the token, or gives it to the browser.
+//! A reverse proxy on 127.0.0.1 forwards requests to the desk and adds a ServiceAccount token.
+//! Access requires the random secret in the printed link, which the browser then stores in a
+//! cookie. The proxy rejects other `Host` headers to prevent DNS rebinding. The token is never
+//! printed or sent to the browser.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -25,11 +27,11 @@ use super::gateway_session::{TOKEN_SECONDS, Way, authority, token};
 use super::{ClusterArgs, requests};
 use domicile_api::names::rights::{self, FRONT_DESK};
 
-/// The largest thing that is sent to a desk: a table, as a page carries it.
+/// Maximum size of a request body. The largest body is a form that carries a spreadsheet.
 const BODY: usize = 96 << 20;
-/// From this age on a token is made anew.
+/// Age at which the ServiceAccount token is replaced.
 const RENEWED: Duration = Duration::from_secs(TOKEN_SECONDS.unsigned_abs() / 2);
-/// What is handed on of what a browser says. Nothing by which it would be known.
+/// Request headers that are forwarded to the desk. Cookies and credentials are deliberately absent.
 const HANDED_ON: [HeaderName; 8] = [
     header::ACCEPT,
     header::ACCEPT_LANGUAGE,
@@ -40,7 +42,7 @@ const HANDED_ON: [HeaderName; 8] = [
     HeaderName::from_static("sec-fetch-mode"),
     HeaderName::from_static("sec-fetch-site"),
 ];
-/// What a connection says of itself alone.
+/// Response headers that apply to a single connection and are not forwarded.
 const OF_CONNECTIONS: [HeaderName; 3] = [
     header::CONNECTION,
     header::CONTENT_LENGTH,
@@ -58,7 +60,7 @@ pub struct OpenDesk {
     pub port: u16,
 }
 
-/// The way to a desk.
+/// Forwards HTTP requests to a desk through a port-forward.
 struct Desk {
     client: Client,
     namespace: String,
@@ -66,22 +68,19 @@ struct Desk {
     account: String,
     authority: String,
     cluster: ClusterArgs,
-    /// Ends when the pod does; then another is opened.
+    /// Breaks when its pod terminates, and is then reopened.
     way: Mutex<Option<Arc<Way>>>,
     token: Mutex<Option<(String, Instant)>>,
 }
 
-/// Who may use it here.
+/// Access control for the local listener.
 #[derive(Clone)]
 struct Guard {
     port: u16,
     word: Arc<str>,
 }
 
-/// Opens the desk, says where by `say`, and serves it until `stop`.
-///
-/// # Errors
-/// If a right is missing, there is no desk, or the port is taken.
+/// Starts the proxy, passes its link to `print`, and serves requests until `stop` is canceled.
 pub async fn run(
     client: Client,
     namespace: &str,
@@ -106,7 +105,7 @@ pub async fn run(
         way: Mutex::default(),
         token: Mutex::default(),
     };
-    // Whatever is wrong is said here, and not in a browser.
+    // Connect now, so that errors appear in the terminal and not in the browser.
     desk.token().await?;
     desk.way(None).await?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await;
@@ -138,7 +137,8 @@ async fn answer(State((guard, desk)): State<(Guard, Arc<Desk>)>, request: Reques
 }
 
 impl Guard {
-    /// Whether whoever asks may go on; or else what they get.
+    /// Checks the `Host` header and the session cookie. The error is the response to send instead
+    /// of forwarding: a rejection, or the redirect that sets the cookie.
     fn look(&self, path: &str, headers: &HeaderMap) -> Result<(), Box<Response>> {
         let text = |name| {
             headers
@@ -153,7 +153,7 @@ impl Guard {
                 "Invalid Host header. Open the desk at 127.0.0.1 or localhost.\n",
             );
         }
-        // Browsers keep cookies for all ports of a host.
+        // Browsers share cookies between all ports of a host, so the name includes the port.
         let cookie = format!("domicile-desk-{}={}", self.port, self.word);
         if path.strip_prefix("/open/") == Some(&self.word) {
             let cookie = format!("{cookie}; Path=/; HttpOnly; SameSite=Strict");
@@ -208,7 +208,8 @@ impl Desk {
                 .body(body.clone());
             match asked.send().await {
                 Ok(answer) => return Ok(handed_back(answer)),
-                // Its pod has gone. What was perhaps done isn't done again.
+                // The pod may have terminated. Retry once, but only if the request is a GET or was
+                // never sent, so that no action runs twice.
                 Err(e) if first && (e.is_connect() || parts.method == Method::GET) => {
                     way = self.way(Some(&way)).await?;
                     first = false;
@@ -218,7 +219,8 @@ impl Desk {
         }
     }
 
-    /// The way there; another one than this, which is broken.
+    /// Returns the cached connection. Opens a new one if there is none, or if the cached one is
+    /// `broken`.
     async fn way(&self, broken: Option<&Arc<Way>>) -> anyhow::Result<Arc<Way>> {
         let mut present = self.way.lock().await;
         if let Some(way) = &*present
@@ -250,7 +252,7 @@ impl Desk {
     }
 }
 
-/// The desk's answer for the browser, as it comes.
+/// Streams the desk's response to the browser.
 fn handed_back(mut answer: reqwest::Response) -> Response {
     let mut headers = std::mem::take(answer.headers_mut());
     for name in OF_CONNECTIONS {

@@ -1,7 +1,7 @@
-//! `kubectl domicile drill-report DRILL`: how a store got through a failover on purpose, from the signed record.
+//! `kubectl domicile drill-report DRILL`: shows or exports the signed reports of a failover drill.
 //!
-//! Owns the words, the page and the file. Reads one ConfigMap, so that it works while the operator is down and after the drill is gone.
-//! Never shows a report that doesn't hold as if it did.
+//! The command reads only one ConfigMap, so it works while the operator is down and after the drill
+//! is deleted. It never presents a report as valid unless the report has passed verification.
 
 mod check;
 mod course;
@@ -42,21 +42,20 @@ pub struct DrillReport {
     pub out: Option<PathBuf>,
 }
 
-/// What a file is written as.
+/// The output format selected by `--out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
+    /// A self-contained HTML file.
     Page,
+    /// A JSON file with the signed records.
     Records,
-    /// Not a file: the text report on standard output.
+    /// The text report on standard output.
     Text,
-    /// Not a file: the decoded records on standard output.
+    /// The decoded records on standard output.
     Json,
 }
 
-/// Shows a report, or writes it to a file.
-///
-/// # Errors
-/// If there is none, it can't be read, or it doesn't hold.
+/// Loads the reports of a drill, verifies them, and renders one or writes it to a file.
 pub async fn run(
     client: Client,
     namespace: &str,
@@ -96,7 +95,8 @@ fn form(out: &Path) -> anyhow::Result<Form> {
     }
 }
 
-/// The report of this number, or the newest.
+/// Renders or exports the report with this `number`, or by default the latest. JSON output defaults
+/// to all reports.
 fn answer(
     map: &str,
     envelopes: &[Envelope],
@@ -105,7 +105,8 @@ fn answer(
     out: Option<(&Path, Form)>,
 ) -> anyhow::Result<String> {
     let all = ReportFile::new(envelopes.to_vec(), keys);
-    // Whoever may write the ConfigMap could put any key there: here is shown what it says, `verify` asks whose key it is.
+    // Trust the keys in the ConfigMap, although anyone with write access could have replaced them.
+    // Only `verify --key` establishes who signed the reports.
     let known = KnownElsewhere {
         keys: keys.keys().cloned().collect(),
         ..KnownElsewhere::default()

@@ -1,7 +1,7 @@
-//! What went wrong, for a person at a terminal: what was refused, by whom, what to do. One sentence, each thing once.
+//! Turns errors from the Kubernetes client and the kubeconfig into one-line messages that give the
+//! cause and the remedy.
 //!
-//! Owns the words for whatever the API server, the way to it and the kubeconfig can say. Pure, but for the one address that
-//! this process asks, which is remembered so that it can be named.
+//! The only state is the API server URL, which is recorded so that connection errors can name it.
 
 use std::error::Error as StdError;
 use std::io::ErrorKind;
@@ -13,20 +13,16 @@ use kube::core::Status;
 use kube::{Api, Error};
 use serde::de::DeserializeOwned;
 
-/// The API server that is asked.
 static SERVER: OnceLock<String> = OnceLock::new();
 
-/// Remembers which API server is asked.
+/// Records the API server URL for use in connection errors.
 pub(super) fn asks(server: String) {
-    // Only the first: a process asks one.
+    // A process uses only one API server, so the first value wins.
     let _ = SERVER.set(server);
 }
 
-/// An object, if there is one of that name. Unlike `Api::get_opt` it doesn't take a kind that isn't installed for an object
-/// that isn't there.
-///
-/// # Errors
-/// The API server's, or of the way to it.
+/// Gets an object, or `None` if it does not exist. Unlike `Api::get_opt`, this fails if the CRD is
+/// not installed.
 pub(super) async fn find<K>(api: &Api<K>, name: &str) -> kube::Result<Option<K>>
 where
     K: Clone + DeserializeOwned + std::fmt::Debug,
@@ -38,11 +34,11 @@ where
     }
 }
 
-/// The one of these names that was probably meant.
+/// Returns the name that `input` is most likely a misspelling of, if any is close enough.
 #[must_use]
 pub(super) fn nearest<'a>(typed: &str, names: &'a [String]) -> Option<&'a str> {
     let typed = typed.to_lowercase();
-    // One slip in four letters.
+    // Allow one edit, plus one for every four characters.
     let most = 1 + typed.len() / 4;
     let slips = names
         .iter()
@@ -51,7 +47,7 @@ pub(super) fn nearest<'a>(typed: &str, names: &'a [String]) -> Option<&'a str> {
     (slips <= most.min(3)).then_some(name)
 }
 
-/// The error as a sentence.
+/// Formats an error chain as one line, without repeating any cause.
 #[must_use]
 pub fn words(error: &anyhow::Error) -> String {
     let causes: Vec<&(dyn StdError + 'static)> = error.chain().collect();
@@ -62,7 +58,7 @@ pub fn words(error: &anyhow::Error) -> String {
     let mut said: Vec<String> = Vec::new();
     match found {
         Some((i, sentence)) => {
-            // What only repeats the cause in a library's words goes.
+            // Drop outer errors that only repeat the library's text for this cause.
             let repeated = causes.get(i).map(ToString::to_string).unwrap_or_default();
             let before = causes.iter().take(i).map(ToString::to_string);
             said.extend(before.filter(|text| !text.contains(&repeated)));
@@ -89,7 +85,7 @@ fn known(cause: &(dyn StdError + 'static)) -> Option<String> {
         .and_then(of_kubeconfig)
 }
 
-/// What the API server said, or why it couldn't be asked.
+/// Formats an error response from the API server, or a failure to reach it.
 #[must_use]
 pub fn of(error: &Error) -> String {
     of_client(error).unwrap_or_else(|| error.to_string())
@@ -128,20 +124,21 @@ fn of_status(status: &Status) -> String {
                 .to_owned()
         }
         403 => forbidden(message).unwrap_or_else(|| format!("the API server rejected the request: {message}")),
-        // Not an answer of the API server's own kind: it knows no such path.
+        // A 404 without the reason `NotFound` means that the API path itself is unknown.
         404 if status.reason != "NotFound" => {
             "the Domicile CRDs are not installed in this cluster; check the kubeconfig context, or install the Helm chart or the CRDs"
                 .to_owned()
         }
         404 => message.to_owned(),
-        // So it says of a pod that is on no node yet.
+        // The pod proxy returns this for a pod that is not scheduled yet.
         400 if message == "address not allowed" => "the pod has no IP address yet".to_owned(),
         429 | 500.. => format!("the API server failed to process the request: {message}"),
         _ => format!("the API server rejected the request: {message}"),
     }
 }
 
-/// Of a refusal for want of rights: who may not do what, and which role may.
+/// Rewrites an RBAC denial so that it names the user, the action and a ClusterRole that grants it.
+/// Returns `None` for other messages.
 pub(super) fn forbidden(message: &str) -> Option<String> {
     let part = |before: &str, after: &str| {
         let (_, rest) = message.split_once(before)?;

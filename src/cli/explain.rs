@@ -1,8 +1,8 @@
-//! `kubectl domicile explain STORE`: why a store is as it is, who decides, and what would happen if an instance,
-//! a zone or a region died now.
+//! `kubectl domicile explain STORE`: shows a store's conditions and quorum, and what would happen
+//! if an instance, zone or region failed.
 //!
-//! Owns the words; the arithmetic is [`domicile_rules::whatif`]'s. Reads the store alone, so that it says the same while
-//! the instances can't be reached.
+//! The command reads only the `PrivacyDataStore`, so it also works while the instances are
+//! unreachable. The failure forecasts come from the `domicile_rules` crate.
 
 mod json;
 
@@ -20,10 +20,7 @@ use domicile_failover::Configuration;
 use domicile_operator::store::primary::{self, instance_of};
 use domicile_rules::whatif::{Commits, Forecast, Voter, configuration, well, what_if};
 
-/// Reads and explains.
-///
-/// # Errors
-/// If the store can't be read.
+/// Fetches a store and renders its explanation.
 pub async fn run(
     client: Client,
     namespace: &str,
@@ -34,13 +31,12 @@ pub async fn run(
     Ok(format.render(|| render(&store), || json::explanation(&store)))
 }
 
-/// The explanation as text.
+/// Renders the explanation as text.
 #[must_use]
 pub fn render(store: &PrivacyDataStore) -> String {
     let store = &store.seen_everywhere();
     let status = store.status.clone().unwrap_or_default();
     let mut out = String::new();
-    // Writing to a String can't fail.
     let _ = writeln!(
         out,
         "{}/{}",
@@ -71,9 +67,9 @@ const REQUEST_ANNOTATIONS: [&str; 4] = [
     labels::PAUSE,
 ];
 
-/// Whether a condition is `Ready`, or reports a problem or a CA rotation.
+/// Returns whether a condition is `Ready`, or reports a problem or a CA rotation.
 fn is_notable(condition: &Condition) -> bool {
-    // Ready and its two companions say the same.
+    // `Reconciling` and `Stalled` repeat what `Ready` reports.
     let doubled = [conditions::RECONCILING, conditions::STALLED];
     let good = condition.status == "True"
         && condition.type_ != conditions::READY
@@ -81,7 +77,7 @@ fn is_notable(condition: &Condition) -> bool {
     !good && !doubled.contains(&condition.type_.as_str())
 }
 
-/// Why it is as it is: what isn't well, and what was asked for.
+/// Returns lines for the notable conditions, pending request annotations and instance messages.
 fn why(store: &PrivacyDataStore, status: &PrivacyDataStoreStatus) -> Vec<String> {
     let mut lines = Vec::new();
     for condition in status.conditions.iter().filter(|c| is_notable(c)) {
@@ -98,7 +94,7 @@ fn why(store: &PrivacyDataStore, status: &PrivacyDataStoreStatus) -> Vec<String>
             lines.push(format!("requested  {annotation}: {value}"));
         }
     }
-    // What others say is in the conditions.
+    // The conditions already include the messages of instances that are not ready.
     for entry in status.instances.iter().filter(|i| i.ready == Some(true)) {
         if let Some(message) = entry.message.as_deref().filter(|m| !m.is_empty()) {
             lines.push(format!("{}: {message}", entry.name));
@@ -119,6 +115,7 @@ fn names<'a>(voters: impl IntoIterator<Item = &'a Voter>) -> String {
     }
 }
 
+/// Returns labeled lines for the primary, the voters, the commit quorum and the last failover.
 fn rules(
     store: &PrivacyDataStore,
     status: &PrivacyDataStoreStatus,
@@ -238,7 +235,7 @@ enum FailureDomain<'a> {
     Region(&'a str),
 }
 
-/// The forecast for the loss of each instance, zone and region.
+/// Returns the forecast for the loss of each instance, zone and region.
 fn scenarios<'a>(
     status: &'a PrivacyDataStoreStatus,
     agreed: &Configuration<Voter>,
@@ -271,7 +268,7 @@ fn scenarios<'a>(
     forecasts.collect()
 }
 
-/// The names of the candidates, starting with those in the primary's region.
+/// Returns the names of the candidates, starting with those in the primary's region.
 fn ranked<'a>(
     status: &PrivacyDataStoreStatus,
     candidates: &'a [Voter],
@@ -286,7 +283,7 @@ fn ranked<'a>(
     names
 }
 
-/// The table of what would happen.
+/// Renders the table of failure scenarios.
 fn futures(
     store: &PrivacyDataStore,
     status: &PrivacyDataStoreStatus,

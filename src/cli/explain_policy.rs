@@ -1,8 +1,8 @@
-//! `kubectl domicile explain policy NAME`: what a policy permits, on which nodes, why the others don't count, and
-//! what it forbids of what is there.
+//! `kubectl domicile explain policy NAME`: shows the regions that a ResidencyPolicy permits, the
+//! eligibility of each node, and current violations.
 //!
-//! Owns the words. Shows what is true by what the API server has, and beside it what the operator has published; of
-//! nodes, pods and namespaces that the reader may not list it says so.
+//! The result is computed from the live objects and shown next to the conditions that the operator
+//! has published. Resources that the user may not list are reported as not checked.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -19,10 +19,7 @@ use super::status::columns;
 use domicile_api::{ResidencyPolicy, conditions, labels};
 use domicile_rules::residency::{NodeFacts, Permissions, Whereabouts, binding, locate};
 
-/// Reads and explains; with `change`, manifests as text, what would be other if they were applied.
-///
-/// # Errors
-/// If the policy or the Regions can't be read, or the manifests not be understood.
+/// Explains a policy. If `manifests` (YAML) is given, shows the effect of applying them instead.
 pub async fn run(
     client: Client,
     name: &str,
@@ -46,7 +43,7 @@ pub async fn run(
     }
 }
 
-/// The explanation as text.
+/// Renders the explanation as text.
 #[must_use]
 pub fn render(world: &Geography, policy: &ResidencyPolicy) -> String {
     let permissions = Permissions::resolve(policy, &world.regions);
@@ -56,7 +53,6 @@ pub fn render(world: &Geography, policy: &ResidencyPolicy) -> String {
         binding::basis(policy)
     );
     for line in said(world, policy) {
-        // Writing to a String can't fail.
         let _ = writeln!(out, "  {line}");
     }
     out.push('\n');
@@ -81,7 +77,8 @@ pub fn render(world: &Geography, policy: &ResidencyPolicy) -> String {
     out
 }
 
-/// The explanation as JSON. `nodes` and each `nodeCount` are null if the user may not list nodes.
+/// Returns the explanation as JSON. `nodes` and each `nodeCount` are null if the user may not list
+/// nodes.
 #[must_use]
 pub fn to_json(world: &Geography, policy: &ResidencyPolicy) -> Value {
     let permissions = Permissions::resolve(policy, &world.regions);
@@ -155,7 +152,7 @@ fn reported_conditions(policy: &ResidencyPolicy) -> Vec<&Condition> {
     .collect()
 }
 
-/// The namespaces whose residency label names this policy.
+/// Returns the namespaces whose residency label names this policy.
 fn limited_namespaces<'a>(world: &'a Geography, policy: &ResidencyPolicy) -> Vec<&'a str> {
     let name = policy.name_any();
     let limited = world.ceilings.iter().flatten().filter(|(_, p)| **p == name);
@@ -171,7 +168,8 @@ fn node_count(world: &Geography, regions: &[&str]) -> Option<usize> {
     Some(world.nodes.as_ref()?.iter().filter(is_inside).count())
 }
 
-/// A node's Region, and either the kinds of data that it may hold or the reason why it may hold none.
+/// Returns a node's Region, and either the kinds of data that it may hold or the reason why it may
+/// hold none.
 fn eligibility(
     world: &Geography,
     permissions: &Permissions,
@@ -202,7 +200,7 @@ fn eligibility(
     }
 }
 
-/// What the operator says of it, and who uses it.
+/// Returns lines for the policy's conditions and the namespaces that it applies to.
 fn said(world: &Geography, policy: &ResidencyPolicy) -> Vec<String> {
     let mut lines = Vec::new();
     if !is_reconciled(policy) {

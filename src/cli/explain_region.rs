@@ -1,7 +1,8 @@
-//! `kubectl domicile explain region NAME`: which nodes are in a Region and by what, and whose copies are there; with
-//! `--if FILE`, what would be other if the file were applied.
+//! `kubectl domicile explain region NAME`: shows which nodes belong to a Region, and which stores
+//! have instances on them.
 //!
-//! Owns the words, also those of the same question about a policy. Writes nothing.
+//! This module also renders the `--if FILE` dry run for both `explain region` and `explain policy`.
+//! It modifies nothing in the cluster.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -16,10 +17,7 @@ use super::status::columns;
 use domicile_api::{Region, conditions};
 use domicile_rules::residency::{NodeFacts, Whereabouts, accounts, locate};
 
-/// Reads and explains; with `change`, manifests as text, what would be other if they were applied.
-///
-/// # Errors
-/// If the Region or the policies can't be read, or the manifests not be understood.
+/// Explains a Region. If `manifests` (YAML) is given, shows the effect of applying them instead.
 pub async fn run(
     client: Client,
     name: &str,
@@ -28,7 +26,7 @@ pub async fn run(
 ) -> anyhow::Result<String> {
     let world = Geography::read(&client, None).await?;
     if let Some(change) = change {
-        // The Region may be new.
+        // The Region does not have to exist yet.
         let changed = world.with(change)?;
         return Ok(format.render(
             || what_if(&world, &changed),
@@ -42,7 +40,7 @@ pub async fn run(
     Ok(format.render(|| render(&world, region), || to_json(&world, region)))
 }
 
-/// The explanation as text.
+/// Renders the explanation as text.
 #[must_use]
 pub fn render(world: &Geography, region: &Region) -> String {
     let name = region.name_any();
@@ -53,7 +51,6 @@ pub fn render(world: &Geography, region: &Region) -> String {
     out.push('\n');
     let ready = region.status.iter().flat_map(|s| &s.conditions);
     for c in ready.filter(|c| c.type_ == conditions::READY) {
-        // Writing to a String can't fail.
         let _ = writeln!(out, "  {:<10} {:<7} {}", c.type_, c.status, c.message);
     }
     out.push('\n');
@@ -75,7 +72,8 @@ pub fn render(world: &Geography, region: &Region) -> String {
     out
 }
 
-/// The explanation as JSON. `nodes`, and each node's `stores`, are null if the user may not list them.
+/// Returns the explanation as JSON. `nodes`, and each node's `stores`, are null if the user may not
+/// list them.
 #[must_use]
 pub fn to_json(world: &Geography, region: &Region) -> Value {
     let all = region.status.iter().flat_map(|s| &s.conditions);
@@ -109,7 +107,7 @@ fn matching_nodes<'a>(world: &'a Geography, region: &Region) -> Option<Vec<Match
     let mut matching = Vec::new();
     for node in sorted {
         let accounts = accounts(&region.spec, node);
-        // Nodes of which nothing speaks for this Region are none of its business.
+        // Skip nodes that match none of the Region's location signals.
         if !accounts.iter().any(|a| a.agrees) {
             continue;
         }
@@ -148,7 +146,8 @@ fn stores_by_node(world: &Geography) -> BTreeMap<&str, Vec<String>> {
     all
 }
 
-/// What would be other with other rules: nodes that would count elsewhere, and what would be outside, or no longer.
+/// Renders the differences between two topologies: nodes that change Region, and new and resolved
+/// violations.
 #[must_use]
 pub fn what_if(now: &Geography, then: &Geography) -> String {
     let mut out = "EFFECT OF APPLYING THE FILE (DRY RUN)\n".to_owned();
@@ -195,7 +194,7 @@ pub fn what_if(now: &Geography, then: &Geography) -> String {
     out
 }
 
-/// The result of [`what_if`] as JSON.
+/// Returns the result of [`render_dry_run`] as JSON.
 #[must_use]
 pub fn what_if_json(now: &Geography, then: &Geography) -> Value {
     let there = stores_by_node(now);
@@ -213,7 +212,8 @@ pub fn what_if_json(now: &Geography, then: &Geography) -> Value {
     json!({ "nodeChanges": nodes, "newViolations": &after - &before, "resolvedViolations": &before - &after, "notChecked": now.unread() })
 }
 
-/// The nodes whose location differs under the new Regions, each with its old and new location.
+/// Returns the nodes whose location differs under the proposed Regions, each with its old and new
+/// location.
 fn moved_nodes<'a>(
     now: &'a Geography,
     then: &Geography,

@@ -1,8 +1,8 @@
-//! `kubectl domicile explain workflow NAME`: how many workers each region has and why, whether every legal deadline holds,
-//! and what a person is to do.
+//! `kubectl domicile explain workflow NAME`: shows the workers of each region, whether the
+//! statutory deadlines will be met, and recommended actions.
 //!
-//! Owns the words. Reads the workflow and its Deployments; without the right to read those, how many workers are asked for
-//! isn't shown, and everything else is.
+//! The command reads the workflow and its worker Deployments. If the user may not list Deployments,
+//! only the replica counts are missing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,19 +23,15 @@ use domicile_api::rights_workflow::{RightsWorkflowStatus, Scaling};
 use domicile_api::{RightsWorkflow, labels};
 use domicile_operator::workflow::scaling::pools::{self, FoundPool};
 
-/// What was read.
+/// A workflow and its worker Deployments.
 #[derive(Clone, Debug)]
 pub struct Picture {
-    /// The workflow.
     pub workflow: RightsWorkflow,
-    /// The Deployments of its workers; `None`: may not be read.
+    /// `None` if the Deployments could not be listed.
     pub deployments: Option<Vec<Arc<Deployment>>>,
 }
 
-/// Reads and explains.
-///
-/// # Errors
-/// If the workflow can't be read.
+/// Fetches a workflow and renders its explanation.
 pub async fn run(
     client: Client,
     namespace: &str,
@@ -57,7 +53,7 @@ pub async fn run(
     Ok(format.render(|| render(&picture, Timestamp::now()), || to_json(&picture)))
 }
 
-/// The explanation as text.
+/// Renders the explanation as text.
 #[must_use]
 pub fn render(picture: &Picture, now: Timestamp) -> String {
     let workflow = &picture.workflow;
@@ -105,7 +101,7 @@ pub fn render(picture: &Picture, now: Timestamp) -> String {
     page.text()
 }
 
-/// The explanation as JSON. Unknown numbers are null.
+/// Returns the explanation as JSON. Unknown numbers are null.
 #[must_use]
 pub fn to_json(picture: &Picture) -> Value {
     let workflow = &picture.workflow;
@@ -151,7 +147,7 @@ pub fn to_json(picture: &Picture) -> Value {
     })
 }
 
-/// A projection from before the ledger became unreachable may be out of date.
+/// Returns `false` if the deadline projection may be stale because the ledger is unreachable.
 fn is_projection_current(status: &RightsWorkflowStatus) -> bool {
     condition(status, conditions::DEADLINES_FEASIBLE)
         .is_some_and(|(_, state, _)| state != "Unknown")
@@ -178,7 +174,7 @@ fn backlog(status: &RightsWorkflowStatus, now: Timestamp) -> String {
     )
 }
 
-/// Reason, status and message.
+/// Returns the reason, status and message of a condition.
 fn condition<'a>(
     status: &'a RightsWorkflowStatus,
     kind: &str,
@@ -216,7 +212,7 @@ fn table(
     rows
 }
 
-/// What the operator says of the deadlines, the workers and the ledger; of the rest only that it isn't ready.
+/// Returns the conditions on deadlines, scaling and the ledger, and `Ready` if it is not true.
 fn reported_conditions(status: &RightsWorkflowStatus) -> Vec<&Condition> {
     let kinds = [
         conditions::DEADLINES_FEASIBLE,
@@ -243,7 +239,7 @@ fn said(status: &RightsWorkflowStatus) -> Vec<String> {
     lines
 }
 
-/// What a person is to do, the most urgent first, with commands where there are any.
+/// Returns the recommended actions, most urgent first, with commands where possible.
 fn to_do(
     workflow: &RightsWorkflow,
     status: &RightsWorkflowStatus,

@@ -1,8 +1,10 @@
-//! `kubectl domicile file TABLE --workflow WORKFLOW`: a privacy request for each row of a table.
+//! `kubectl domicile file TABLE --workflow WORKFLOW`: submits a privacy request for each row of a
+//! spreadsheet.
 //!
-//! Owns the order of things: the table is shown as it is understood, a person agrees, the requests are filed, and the table is written
-//! again with what became of each row. What a table says is understood by `domicile-table`.
-//! Never: files anything while something is in doubt; prints values of a row in an unattended run.
+//! The command parses the spreadsheet with `domicile-table`, prints a preview, asks for
+//! confirmation, submits the requests, and writes a copy of the spreadsheet with the result of each
+//! row. It submits nothing while an ambiguity is unresolved, and prints no row values in an
+//! unattended run.
 
 pub mod filing;
 mod json;
@@ -30,7 +32,7 @@ use domicile_table::open::too_large;
 use domicile_table::settings::{self, DateOrder, Digits, Facts, RowAction, Settings};
 use domicile_table::{NoTable, results, understand};
 
-/// How the program ends if some rows weren't filed.
+/// Exit status if some rows were not submitted.
 const SOME_LEFT: u8 = 3;
 
 /// What to file, and how the table is to be understood.
@@ -124,7 +126,8 @@ impl FileArgs {
     }
 }
 
-/// What a workflow's tables are understood by.
+/// Returns the workflow's identifiers, laws and target requirements, which the spreadsheet parser
+/// validates rows against.
 #[must_use]
 pub fn facts(workflow: &RightsWorkflow, now: Timestamp) -> Facts {
     let targets = &workflow.spec.targets;
@@ -141,10 +144,7 @@ pub fn facts(workflow: &RightsWorkflow, now: Timestamp) -> Facts {
     }
 }
 
-/// Shows a table, and files it if a person agrees.
-///
-/// # Errors
-/// If the table can't be understood, a right is missing, or no gateway answers.
+/// Previews a spreadsheet, and submits its requests after confirmation.
 pub async fn run(
     client: Client,
     namespace: &str,
@@ -247,7 +247,8 @@ fn read(table: &Path) -> anyhow::Result<Vec<u8>> {
         too_large(Some(size))
     );
     let mut bytes = Vec::new();
-    // One more than is taken, so that a larger one is refused, and not cut.
+    // Read one byte past the limit, so that an oversized file is rejected and not silently
+    // truncated.
     let most = BYTES_MAX as u64 + 1;
     file.take(most)
         .read_to_end(&mut bytes)
@@ -264,7 +265,8 @@ fn agreed(requests: usize) -> anyhow::Result<bool> {
     Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
 }
 
-/// Where results go. Never over a file that isn't an earlier run's.
+/// Returns the path of the results file. Fails if that would overwrite anything but the results of
+/// an earlier run.
 fn results_file(table: &Path, wanted: Option<&Path>) -> anyhow::Result<PathBuf> {
     let place = wanted.map_or_else(
         || {
@@ -287,7 +289,7 @@ fn results_file(table: &Path, wanted: Option<&Path>) -> anyhow::Result<PathBuf> 
     Ok(place)
 }
 
-/// Writes a file that only who runs this can read, whole or not at all.
+/// Atomically writes a file that only the current user can read.
 fn write(place: &Path, text: &[u8]) -> anyhow::Result<()> {
     use std::os::unix::fs::OpenOptionsExt as _;
     let context = || format!("failed to write {}", place.display());

@@ -1,7 +1,8 @@
-//! A way from this terminal to a workflow's gateway or desk, as a ServiceAccount that may use it.
+//! Connects the CLI to a workflow's gateway or desk, authenticated as a ServiceAccount.
 //!
-//! `kubectl port-forward` carries the connection, since both are reached from inside the cluster; the token is made for their
-//! audience and for ten minutes. Never: shows the token, or writes it anywhere.
+//! Both are reachable only inside the cluster, so the connection runs through
+//! `kubectl port-forward`. The token is bound to their audience and expires after ten minutes. It
+//! is never printed or written to disk.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -20,31 +21,31 @@ use super::{ClusterArgs, errors};
 use domicile_api::names::rights;
 use domicile_shared::postgres::client_config;
 
-/// What tokens for gateways are made for, unless a gateway is told otherwise.
+/// The token audience that gateways expect by default.
 const AUDIENCE: &str = "domicile";
-/// The shortest that Kubernetes makes them for.
+/// Token lifetime. This is the minimum that Kubernetes allows.
 pub(super) const TOKEN_SECONDS: i64 = 600;
-/// How long kubectl has to find a pod, and that to answer.
+/// Timeout for starting the port-forward, for connecting through it, and for each read.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// An open way to a gateway. Ends with the value.
+/// An authenticated connection to a gateway. Dropping it closes the port-forward.
 #[derive(Debug)]
 pub struct GatewaySession {
     way: Way,
     token: String,
 }
 
-/// An open way to a pod of a workflow's Service. Ends with the value.
+/// An HTTPS client for one pod of a Service, connected through a port-forward that is closed on
+/// drop.
 #[derive(Debug)]
 pub(super) struct Way {
     pub(super) client: reqwest::Client,
-    /// What an address there begins with.
     pub(super) place: String,
     _forward: Forward,
 }
 
 impl Way {
-    /// Opens one. `authority`: that signs the certificate there.
+    /// Starts a port-forward to `service`. The server certificate must be signed by `ca_pem`.
     pub(super) async fn open(
         namespace: &str,
         service: &str,
@@ -72,10 +73,7 @@ impl Way {
 }
 
 impl GatewaySession {
-    /// Opens one.
-    ///
-    /// # Errors
-    /// If a right is missing, there is no such workflow or account, or no gateway runs.
+    /// Connects to the gateway of `workflow` with a new token for the ServiceAccount `account`.
     pub async fn open(
         client: &Client,
         namespace: &str,
@@ -90,10 +88,8 @@ impl GatewaySession {
         Ok(Self { way, token })
     }
 
-    /// Asks a path of the API. An answer that isn't 2xx is an error, in the gateway's words.
-    ///
-    /// # Errors
-    /// If the gateway rejected the request, or doesn't answer.
+    /// Sends a request without a body. A non-2xx response becomes an error with the gateway's
+    /// message.
     pub async fn ask(&self, method: Method, path: &str) -> anyhow::Result<Response> {
         let answer = self.send(self.request(method, path)).await?;
         if answer.status().is_success() {
@@ -105,10 +101,7 @@ impl GatewaySession {
         bail!("the gateway rejected the request ({status}): {detail}");
     }
 
-    /// Posts JSON. An answer that isn't 2xx is one, too.
-    ///
-    /// # Errors
-    /// If the gateway doesn't answer.
+    /// Posts a JSON body. Unlike [`Self::call`], this also returns non-2xx responses.
     pub async fn post(&self, path: &str, body: &Value) -> anyhow::Result<Response> {
         self.send(self.request(Method::POST, path).json(body)).await
     }
@@ -120,13 +113,14 @@ impl GatewaySession {
     }
 
     async fn send(&self, request: RequestBuilder) -> anyhow::Result<Response> {
-        // Its text would have the URL, which is only this command's own.
+        // Omit the URL from errors, because it is meaningful only inside this process.
         let answer = request.send().await.map_err(|e| e.without_url());
         answer.context("failed to reach the gateway")
     }
 }
 
-/// The authority that signs the certificates of a workflow's gateway and desk.
+/// Returns the PEM certificate of the CA that signs the certificates of a workflow's gateway and
+/// desk.
 pub(super) async fn authority(
     client: &Client,
     namespace: &str,
@@ -144,7 +138,7 @@ pub(super) async fn authority(
     })
 }
 
-/// A token for [`TOKEN_SECONDS`].
+/// Requests a ServiceAccount token that is valid for [`TOKEN_TTL_SECONDS`].
 pub(super) async fn token(
     client: &Client,
     namespace: &str,
@@ -172,14 +166,15 @@ pub(super) async fn token(
         .context("the API server returned no ServiceAccount token")
 }
 
-/// The process that carries the connection. It goes on talking, and would end if nobody could hear it.
+/// A running `kubectl port-forward`. Its standard output stays open, because kubectl keeps logging
+/// to it and would exit on a closed pipe.
 #[derive(Debug)]
 struct Forward {
     _process: Child,
     _said: Lines<BufReader<ChildStdout>>,
 }
 
-/// Begins to carry connections; with the port on this machine.
+/// Starts `kubectl port-forward`, and returns it with the local port.
 async fn forward(
     namespace: &str,
     service: &str,
@@ -190,7 +185,7 @@ async fn forward(
         .args(cluster.of_kubectl())
         .args(["--namespace", namespace, "port-forward"])
         .arg(format!("service/{service}"))
-        // A desk's is the same.
+        // The desk listens on the same port.
         .arg(format!(":{}", rights::GATEWAY_PORT))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -209,7 +204,7 @@ async fn forward(
             PATIENCE.as_secs()
         )
     })??;
-    // What was wrong kubectl has said itself.
+    // kubectl has already printed the cause to standard error.
     ensure!(
         line.is_some(),
         "failed to start a port-forward to Service {service}; check that it has a running pod"
@@ -224,7 +219,7 @@ async fn forward(
     Ok((forward, port))
 }
 
-/// Of a line such as `Forwarding from 127.0.0.1:40123 -> 8443`.
+/// Parses the local port from a line such as `Forwarding from 127.0.0.1:40123 -> 8443`.
 fn port_of(line: &str) -> Option<u16> {
     let (from, _) = line.split_once(" -> ")?;
     from.rsplit_once(':')?.1.parse().ok()

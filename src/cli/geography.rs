@@ -1,8 +1,9 @@
-//! What `explain policy` and `explain region` read, and what of it is where it may not be.
+//! Loads the objects that `explain policy` and `explain region` need, and finds residency
+//! violations among them.
 //!
-//! Owns the reading, the comparison with the policies, and the question what would be with other rules. What is permitted
-//! and where a node is, is `residency`'s to say, computed afresh from what the API server has.
-//! Shows what it may read: what the reader may not list is `None`, and said.
+//! Permissions and node locations are computed from the live objects with the residency rules, not
+//! taken from the operator's status. Resources that the user may not list are `None` and are
+//! reported as not checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,35 +18,29 @@ use domicile_operator::common::context::node_facts;
 use domicile_rules::residency::binding::{self, Bound, POD_KINDS, STORE_KINDS};
 use domicile_rules::residency::{NodeFacts, Permissions, accounts, forbidden};
 
-/// A pod on a node.
+/// A pod that is bound to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placed {
-    /// Its namespace.
     pub namespace: String,
-    /// Its name.
     pub name: String,
-    /// Its node.
     pub node: String,
-    /// It has a store's label.
+    /// Whether the pod has the store label.
     pub of_store: bool,
 }
 
-/// The rules, the nodes, and what is on them.
+/// The cluster's policies, Regions, nodes and workloads. An optional field is `None` if the user
+/// may not list that resource.
 #[derive(Clone, Debug, Default)]
 pub struct Geography {
-    /// Every policy.
     pub policies: Vec<ResidencyPolicy>,
-    /// Every Region.
     pub regions: Vec<Region>,
-    /// Every node; `None`: may not be read.
     pub nodes: Option<Vec<NodeFacts>>,
-    /// Every store; `None`: may not be read.
     pub stores: Option<Vec<PrivacyDataStore>>,
-    /// Every workflow; `None`: may not be read.
     pub workflows: Option<Vec<RightsWorkflow>>,
-    /// Namespaces with a ceiling: name, policy; `None`: may not be read.
+    /// For each namespace with the residency label, the name of the policy that limits it.
     pub ceilings: Option<BTreeMap<String, String>>,
-    /// The pods of the namespaces with a ceiling that was asked about; `None`: some may not be read.
+    /// The pods in the limited namespaces selected by [`Self::load`]. `None` if any of them could
+    /// not be listed.
     pub pods: Option<Vec<Placed>>,
 }
 
@@ -58,7 +53,7 @@ where
     Ok(api.list(&ListParams::default()).await?.items)
 }
 
-/// `None` if the reader may not.
+/// Maps a Forbidden error to `None`.
 fn allowed<T>(found: kube::Result<T>) -> anyhow::Result<Option<T>> {
     match found {
         Ok(found) => Ok(Some(found)),
@@ -67,7 +62,7 @@ fn allowed<T>(found: kube::Result<T>) -> anyhow::Result<Option<T>> {
     }
 }
 
-/// A pod that runs, or will, on a node.
+/// Returns `None` for a pod that is unscheduled or has terminated.
 fn placed(pod: &Pod) -> Option<Placed> {
     let ended = pod
         .status
@@ -84,10 +79,10 @@ fn placed(pod: &Pod) -> Option<Placed> {
 }
 
 impl Geography {
-    /// Reads everything; pods only of namespaces whose ceiling is `policy`, or of all with one.
+    /// Lists all resources. Pods are listed only in the namespaces limited by `policy`, or by any
+    /// policy if it is `None`.
     ///
-    /// # Errors
-    /// If policies or Regions can't be read.
+    /// Fails if the user may not list policies or Regions.
     pub async fn read(client: &Client, policy: Option<&str>) -> anyhow::Result<Self> {
         let policies = list(client).await?;
         let regions = list(client).await?;
@@ -123,11 +118,10 @@ impl Geography {
         })
     }
 
-    /// The same with the Regions and policies of a YAML stream in the place of those of the same names. Other objects in it
-    /// are passed over.
+    /// Returns a copy with the Regions and policies of a YAML stream added or replaced by name.
+    /// Other kinds are ignored.
     ///
-    /// # Errors
-    /// If the stream isn't understood, or has neither.
+    /// Fails if the stream is invalid or contains neither kind.
     pub fn with(&self, manifests: &str) -> anyhow::Result<Self> {
         let mut changed = self.clone();
         let mut found = false;
@@ -145,7 +139,7 @@ impl Geography {
         Ok(changed)
     }
 
-    /// What is where a policy doesn't permit it, sorted.
+    /// Returns the sorted violations of `policy`.
     #[must_use]
     pub fn outside(&self, policy: &ResidencyPolicy) -> Vec<String> {
         let name = policy.name_any();
@@ -196,7 +190,8 @@ impl Geography {
         else {
             return Vec::new();
         };
-        // By what is true now, not by what was published: a pod that was bound before the policy was narrowed.
+        // Check against the current rules, not the published status, to catch pods that were bound
+        // before the policy was narrowed.
         let now = fresh(policy, permissions, &self.regions, nodes);
         let name = policy.name_any();
         let held = pods
@@ -221,7 +216,8 @@ impl Geography {
         .collect()
     }
 
-    /// What is outside of any policy, sorted. By the rules alone: what stores say of themselves is said of the present ones.
+    /// Returns the violations of all policies. Store conditions are ignored, because they reflect
+    /// the deployed rules and would be wrong in a dry run.
     #[must_use]
     pub fn all_outside(&self) -> BTreeSet<String> {
         let mut plain = self.clone();
@@ -234,7 +230,8 @@ impl Geography {
         policies.flat_map(|p| plain.outside(p)).collect()
     }
 
-    /// Why no Region claims a node: of the Regions for which something speaks, what speaks against them.
+    /// Explains why a node is in no Region by listing the mismatched signals of each partially
+    /// matching Region.
     #[must_use]
     pub fn why_nowhere(&self, node: &NodeFacts) -> String {
         let mut nearest: Vec<String> = Vec::new();
@@ -267,7 +264,7 @@ impl Geography {
         }
     }
 
-    /// What couldn't be looked at.
+    /// Returns the resources that the user may not list.
     #[must_use]
     pub fn unread(&self) -> Vec<&'static str> {
         let unread = [
@@ -282,7 +279,7 @@ impl Geography {
     }
 }
 
-/// Puts an object in the place of the one of its name, or beside the others.
+/// Deserializes `object` and adds it to `objects`, replacing any object of the same name.
 fn replace<K: Resource + DeserializeOwned>(
     all: &mut Vec<K>,
     object: serde_json::Value,
@@ -300,7 +297,7 @@ fn replace<K: Resource + DeserializeOwned>(
     Ok(())
 }
 
-/// The policy with the status that it would have if the operator looked now.
+/// Returns the policy with the status that the operator would publish now.
 fn fresh(
     policy: &ResidencyPolicy,
     permissions: &Permissions,

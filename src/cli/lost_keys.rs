@@ -1,8 +1,9 @@
-//! `kubectl domicile accept-lost-keys WORKFLOW`: goes on without keys that nobody can bring back.
+//! `kubectl domicile accept-lost-keys WORKFLOW`: lets a workflow continue after its encryption keys
+//! are permanently lost.
 //!
-//! Owns the words about what is lost, and the waiting for what comes of it. Asks only: the operator makes new keys, and
-//! workers end what can't be read.
-//! Never: without `--yes`, and never for another loss than the one that it has shown.
+//! The command only sets an annotation and waits. The operator generates new keys, and workers
+//! close the requests that can no longer be decrypted. The command requires `--yes`, and the
+//! annotation applies only to the key loss that the command has shown.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use domicile_api::conditions;
 use domicile_api::{RightsWorkflow, labels};
 use domicile_operator::workflow::lost_keys::word;
 
-/// How long the operator is waited for: gateways finish what they have taken in, and new keys are made then.
+/// Time allowed for the gateways to drain and for the operator to generate new keys.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// What `accept-lost-keys` is told.
@@ -28,10 +29,7 @@ pub struct Accept {
     pub yes: bool,
 }
 
-/// Says what is lost; with `--yes` has the operator make new keys, and waits for them.
-///
-/// # Errors
-/// In words: nothing is lost, nobody has said `--yes`, a missing right, an operator that doesn't answer.
+/// Describes the key loss. With `--yes`, also requests new keys and waits for the operator.
 pub async fn accept(
     client: Client,
     namespace: &str,
@@ -76,7 +74,8 @@ pub async fn accept(
     ))
 }
 
-/// The word by which the present loss is accepted, and what it means.
+/// Returns the annotation value that accepts the current key loss, and a description of the
+/// consequences.
 fn losses(workflow: &RightsWorkflow) -> anyhow::Result<(String, String)> {
     let status = workflow.status.clone().unwrap_or_default();
     let condition = of_keys(&status.conditions);

@@ -1,9 +1,9 @@
-//! `kubectl domicile …`: what people ask of a store from their terminal.
+//! The subcommands of the `kubectl domicile` plugin.
 //!
-//! Owns the questions, and how the answers are laid out. Each answer is made by a pure function from what
-//! was read, so that it can be tested without a cluster.
-//! Reading needs no more rights than reading the store and its pods; asking needs to change the store. Says which
-//! are missing if they are.
+//! Commands read their inputs first and render them with pure functions, so that the output can be
+//! tested without a cluster. Inspecting a store requires only read access to the store and its
+//! pods, and requesting an action requires permission to update the store. Errors name the missing
+//! permission.
 
 pub mod ask_postgres;
 pub mod attest;
@@ -54,7 +54,8 @@ pub struct ClusterArgs {
 }
 
 impl ClusterArgs {
-    /// The same for kubectl, where it does a part of the work. The namespace is said apart, since it may be the context's.
+    /// Returns the equivalent flags for a kubectl subprocess. Callers pass the namespace
+    /// separately, because it may come from the context.
     #[must_use]
     pub fn of_kubectl(&self) -> Vec<String> {
         let context = self.context.iter().map(|c| format!("--context={c}"));
@@ -63,10 +64,7 @@ impl ClusterArgs {
         context.chain(path).collect()
     }
 
-    /// A client and the namespace to look in.
-    ///
-    /// # Errors
-    /// If the kubeconfig can't be read or names no reachable cluster.
+    /// Returns a client and the namespace to use.
     pub async fn connect(&self) -> anyhow::Result<(Client, String)> {
         let options = KubeConfigOptions {
             context: self.context.clone(),
@@ -79,7 +77,7 @@ impl ClusterArgs {
             None if self.context.is_some() => kube::Config::from_kubeconfig(&options).await?,
             None => kube::Config::infer().await?,
         };
-        // A person waits: an answer or an error, not minutes of silent retries.
+        // The CLI is interactive: fail fast instead of retrying silently for minutes.
         config.default_retry = false;
         config.connect_timeout = Some(std::time::Duration::from_secs(5));
         config.read_timeout = Some(watch::READ_TIMEOUT);

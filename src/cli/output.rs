@@ -1,4 +1,4 @@
-//! Output formats (`-o`) shared by the commands that report on something.
+//! Output formats (`-o`) shared by the reporting commands.
 
 use std::io::{ErrorKind, Write as _};
 
@@ -52,15 +52,12 @@ pub(super) fn json_text(value: &serde_json::Value) -> String {
     format!("{value:#}\n")
 }
 
-/// The fields of a status condition that commands report.
+/// Returns the fields of a status condition that commands report.
 pub(super) fn condition_json(condition: &Condition) -> serde_json::Value {
     serde_json::json!({ "type": condition.type_, "status": condition.status, "reason": condition.reason, "message": condition.message })
 }
 
 /// Writes `text` to standard output. A closed pipe (`| head`) is not an error.
-///
-/// # Errors
-/// If standard output cannot be written.
 pub fn print_text(text: &str) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
@@ -72,9 +69,6 @@ pub fn print_text(text: &str) -> anyhow::Result<()> {
 }
 
 /// Writes `value` to standard output as one indented JSON document.
-///
-/// # Errors
-/// If `value` cannot be serialized, or standard output cannot be written.
 pub fn print_json(value: &impl serde::Serialize) -> anyhow::Result<()> {
     let json =
         serde_json::to_string_pretty(value).context("failed to serialize the output as JSON")?;

@@ -1,8 +1,9 @@
-//! `kubectl domicile promote`, `fence`, `unfence`: what a person asks of a store.
+//! `kubectl domicile promote`, `fence` and `unfence`: request a switchover, a forced promotion or
+//! fencing.
 //!
-//! Owns the annotations' words and the waiting for what comes of them. Asks only: the instances act, by their own
-//! rules, and refuse what isn't safe.
-//! Never accepts the loss of data without having named it, and never without `--yes`.
+//! Each command sets an annotation on the store and waits for the result. The instances perform the
+//! action and reject it if it is unsafe. A forced promotion requires `--yes` and reports the WAL
+//! that would be lost.
 
 use std::collections::BTreeSet;
 use std::fmt::{Debug, Write as _};
@@ -24,11 +25,10 @@ use domicile_operator::store::annotations::fenced;
 use domicile_operator::store::successor::{best, missing_slots, obstacle};
 use domicile_operator::store::{elsewhere, primary};
 
-/// How long a request is waited for.
+/// How long a command waits for the requested change.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Somebody else may change the object in between this often.
+/// Maximum number of attempts to patch an object that is being updated concurrently.
 const ATTEMPTS: usize = 4;
-/// Who sets the annotations.
 const MANAGER: &str = "kubectl-domicile";
 
 /// What `promote` is told.
@@ -62,7 +62,8 @@ async fn annotate<K>(
 where
     K: Resource + Clone + DeserializeOwned + Debug,
 {
-    // Guarded: neither a namesake nor what somebody else asked for meanwhile is overwritten.
+    // The UID and `resourceVersion` keep the patch from applying to a recreated object or
+    // overwriting a concurrent request.
     let patch = json!({ "metadata": {
         "uid": object.uid(), "resourceVersion": object.resource_version(), "annotations": { annotation: value },
     } });
@@ -74,7 +75,8 @@ where
         .await
 }
 
-/// Sets an annotation to what `value` makes of the object; again if that has changed in between.
+/// Sets an annotation to `value(object)`, or removes it if that is `None`. On a conflict, fetches
+/// the object again and retries.
 pub(super) async fn set<K>(
     api: &Api<K>,
     mut object: K,
@@ -100,10 +102,8 @@ where
     )
 }
 
-/// Asks for a switchover, or to go on by hand, and says what came of it.
-///
-/// # Errors
-/// If it can't be asked for, was refused, or hasn't come to pass in time.
+/// Requests a switchover, or a forced promotion with `--accept-data-loss`, and waits for the
+/// result.
 pub async fn promote(
     client: Client,
     namespace: &str,
@@ -183,7 +183,7 @@ pub async fn promote(
     }
 }
 
-/// What a switchover was.
+/// Renders the result of a switchover, including how long writes were paused.
 fn switched(store: &PrivacyDataStore, term: i64, target: &str, before: Option<&str>) -> String {
     let mut out = format!("{target} is now the primary (term {term})");
     if let Some(before) = before {
@@ -200,14 +200,14 @@ fn switched(store: &PrivacyDataStore, term: i64, target: &str, before: Option<&s
     out
 }
 
-/// A position such as "16/B374D848".
+/// Parses an LSN such as "16/B374D848".
 fn position(text: &str) -> Option<u64> {
     let (high, low) = text.split_once('/')?;
     let part = |s: &str| u32::from_str_radix(s, 16).ok().map(u64::from);
     Some((part(high)? << 32) | part(low)?)
 }
 
-/// What every copy says of itself, and what one would leave behind.
+/// Lists the LSN of each instance and the WAL that promoting `target` would discard.
 fn losses(seen: &[(String, Result<Status, String>)], target: &str) -> String {
     let at = |status: &Status| status.position.as_deref().and_then(position);
     let own = seen
@@ -239,7 +239,8 @@ fn losses(seen: &[(String, Result<Status, String>)], target: &str) -> String {
     out
 }
 
-/// The instance that has most, of those that can be asked and may be primary.
+/// Returns the instance with the highest LSN among those that responded, are eligible as primary
+/// and are not fenced.
 fn furthest(store: &PrivacyDataStore, seen: &[(String, Result<Status, String>)]) -> Option<String> {
     seen.iter()
         .filter(|(name, _)| {
@@ -348,7 +349,8 @@ async fn accept_loss(
     }
 }
 
-/// The annotation with an instance put on or taken off.
+/// Returns the value of the fence annotation with `instance` added or removed, or `None` if it
+/// becomes empty.
 fn fences(present: Option<&str>, instance: &str, on: bool) -> Option<String> {
     let mut names: BTreeSet<&str> = present
         .unwrap_or_default()
@@ -365,10 +367,7 @@ fn fences(present: Option<&str>, instance: &str, on: bool) -> Option<String> {
     (!all.is_empty()).then(|| all.join(","))
 }
 
-/// Fences an instance, or lifts the fence.
-///
-/// # Errors
-/// If the store can't be read or changed, or has no such instance.
+/// Fences or unfences an instance, and waits until the store's status confirms it.
 pub async fn fence(
     client: Client,
     namespace: &str,
@@ -442,7 +441,8 @@ mod tests {
         .unwrap()
     }
 
-    /// An API server that stores annotations, but whose instances never confirm them. It rejects lists unless `can_list` is set.
+    /// Returns a mock API server that accepts annotations, but whose instances never confirm them.
+    /// It rejects lists unless `can_list` is set.
     fn unconfirming_server(can_list: bool) -> Client {
         let service = tower::service_fn(
             move |request: axum::http::Request<kube::client::Body>| async move {
@@ -512,7 +512,7 @@ mod tests {
         assert_eq!(
             furthest(&store(), &seen).as_deref(),
             Some("s-1"),
-            "s-4 may not be"
+            "s-4 is not eligible as primary"
         );
         let said = losses(&seen, "s-3");
         assert!(

@@ -1,8 +1,9 @@
-//! `kubectl domicile psql STORE`: a session with a store's database.
+//! `kubectl domicile psql STORE`: opens a psql session on an instance.
 //!
-//! Owns the choice of the instance and the arguments; [`super::ask_postgres`] takes the same way. `kubectl exec` carries the session: it has the terminal, and the API
-//! server asks whether one may. In the pod it is the Unix socket, where PostgreSQL knows its administrator by the process.
-//! Never: leaves what was typed in a file of the pod.
+//! The session runs through `kubectl exec`, which provides the terminal and leaves authorization to
+//! the API server. Inside the pod, psql connects over the Unix socket with peer authentication.
+//! psql history is disabled, so that no input is stored in the pod. [`super::postgres_query`]
+//! connects in the same way.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
@@ -35,10 +36,7 @@ pub struct Psql {
     pub arguments: Vec<String>,
 }
 
-/// Becomes `kubectl exec`, and returns only if it can't.
-///
-/// # Errors
-/// If the store can't be read, has no primary, or there is no kubectl.
+/// Replaces this process with `kubectl exec`. Returns only on failure.
 pub async fn run(
     client: Client,
     namespace: &str,
@@ -53,7 +51,7 @@ pub async fn run(
     Err(error).context("failed to run `kubectl exec`; check that kubectl is on your PATH")
 }
 
-/// Whom to ask: the instance that is named, or the primary.
+/// Returns the instance to connect to: `requested` if it is given, otherwise the primary.
 pub(super) fn instance(store: &PrivacyDataStore, named: Option<&str>) -> anyhow::Result<String> {
     let primary = primary::of(store).map(|l| l.name);
     if let (None, Some(far)) = (
@@ -70,8 +68,8 @@ pub(super) fn instance(store: &PrivacyDataStore, named: Option<&str>) -> anyhow:
     )
 }
 
-/// What has psql find PostgreSQL's administrator in the pod. As variables, which its own arguments may replace one by one: -d changes the
-/// database and nothing else.
+/// Returns an `env` command that points psql at the local socket as the superuser. Using
+/// environment variables lets psql flags override single settings: `-d` changes only the database.
 pub(super) fn environment(database: &str) -> [String; 4] {
     [
         "env".to_owned(),
@@ -81,7 +79,6 @@ pub(super) fn environment(database: &str) -> [String; 4] {
     ]
 }
 
-/// The arguments of kubectl.
 fn arguments(
     store: &PrivacyDataStore,
     namespace: &str,
@@ -101,7 +98,7 @@ fn arguments(
     all.extend([pod, "--container=postgres".to_owned(), "--".to_owned()]);
     all.extend(environment(wanted));
     if !args.admin {
-        // Names of roles have letters, digits and '_' only.
+        // Role names contain only letters, digits and `_`, so no quoting is needed.
         let mut declared = store.spec.databases.iter();
         let owner = declared
             .find(|d| d.name == *wanted)
@@ -109,7 +106,7 @@ fn arguments(
         let owner = owner.unwrap_or(&database.owner);
         all.push(format!("PGOPTIONS=-c role={owner}"));
     }
-    // What is typed may be about a person, and psql's history would stay on the volume.
+    // Statements can contain personal data, and psql would keep its history on the volume.
     all.extend(["psql", "--set=HISTFILE=/dev/null"].map(str::to_owned));
     all.extend(args.arguments.iter().cloned());
     Ok(all)

@@ -1,6 +1,6 @@
-//! The record of what people did with a workflow's requests, for `kubectl domicile verify`: whether a file of it holds, and what that rests on.
+//! Verifies an exported audit log for `kubectl domicile verify`.
 //!
-//! Reads a line at a time: the record grows for years.
+//! The file is read line by line, because an audit log grows for years.
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -17,20 +17,14 @@ use domicile_rules::record::check::{Check, CheckedRecord};
 use domicile_rules::record::file::FORMAT;
 use domicile_rules::residency::attestation::chain::{Broken, KnownElsewhere};
 
-/// Whether a file is one of the record, by how it begins.
-///
-/// # Errors
-/// If it can't be read.
+/// Returns whether the start of the file identifies it as an audit log.
 pub(super) fn is_one(file: &Path) -> std::io::Result<bool> {
     let mut begin = Vec::new();
     File::open(file)?.take(100).read_to_end(&mut begin)?;
     Ok(String::from_utf8_lossy(&begin).contains(FORMAT))
 }
 
-/// Checks a file of the record.
-///
-/// # Errors
-/// The first thing that doesn't hold.
+/// Verifies an audit log and renders the result. Fails at the first check that does not pass.
 pub(super) fn verify(
     file: &Path,
     known: &KnownElsewhere,
@@ -56,11 +50,10 @@ fn check(file: &Path, known: &KnownElsewhere, now: Timestamp) -> anyhow::Result<
     Ok(check.end(now)?)
 }
 
-/// What holds, and what that rests on.
+/// Renders the result of a successful verification, including the key and hash that it relies on.
 fn summary(file: &Path, checked: &CheckedRecord, known: &KnownElsewhere) -> String {
     let mut out = String::new();
     let signed = &checked.signed;
-    // Writing to a String can't fail.
     let _ = writeln!(
         out,
         "{}: verified the audit log of workflow {}/{}",

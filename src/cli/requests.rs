@@ -1,9 +1,10 @@
-//! `kubectl domicile requests [WORKFLOW [REQUEST]]`: how many requests are where, how near their deadlines are, and why they don't
-//! end; and the proof of one.
+//! `kubectl domicile requests [WORKFLOW [REQUEST]]`: shows privacy requests by state, target and
+//! deadline, or the evidence for one request.
 //!
-//! Owns the picture: `one` of a workflow, a `table` of all, the `proof` of a request; and the `copy` of what is a file. Numbers come
-//! from a gateway, through the API server's pod proxy; without the right to use it, from the workflow's status, which is up to half a
-//! minute old. What belongs to one request is read at the gateway's API, as an account that may. Never shows an identity.
+//! Counts come from a gateway through the API server's pod proxy. If the user may not use the
+//! proxy, they come from the workflow's status, which can be 30 seconds old. Single requests,
+//! exports and the audit log are read from the gateway's API as a ServiceAccount. The output never
+//! shows a data subject's identifiers.
 
 mod copy;
 mod evidence;
@@ -33,24 +34,20 @@ use domicile_rights::gateway::answers::{Request, Tally};
 pub(super) use one::deadline;
 pub use one::render;
 
-/// How long a gateway has to answer.
+/// Timeout for fetching the counts from one gateway pod.
 const ASK: Duration = Duration::from_secs(3);
-/// Workflows whose gateways are asked at a time.
+/// Maximum number of workflows whose gateways are queried concurrently.
 const AT_ONCE: usize = 8;
 
-/// What was read.
+/// A workflow and its request counts.
 #[derive(Debug)]
 pub struct Picture {
-    /// The workflow.
     pub workflow: RightsWorkflow,
-    /// What a gateway says, or why none can be asked.
+    /// The counts from a gateway, or the error if no gateway responded.
     pub counts: Result<Tally, String>,
 }
 
-/// Reads and prints one workflow.
-///
-/// # Errors
-/// If the workflow can't be read.
+/// Fetches one workflow and renders its request counts.
 pub async fn run(
     client: Client,
     namespace: &str,
@@ -66,10 +63,8 @@ pub async fn run(
     ))
 }
 
-/// Reads and prints one request, as a ServiceAccount of the namespace that may read it; or saves the copy that it asked for.
-///
-/// # Errors
-/// If a gateway can't be reached, or refuses.
+/// Fetches one request and renders its evidence. With `save`, downloads the request's export to
+/// that file instead.
 pub async fn prove(
     gateway: &GatewaySession,
     request: Uuid,
@@ -109,10 +104,8 @@ pub async fn prove(
     Ok(format.render(text, || json::saved_export(file, bytes, &request)))
 }
 
-/// Saves the record of what people did with a workflow's requests, as a ServiceAccount of the namespace that may audit it.
-///
-/// # Errors
-/// If a gateway can't be reached, or refuses, or the file can't be written.
+/// Downloads the workflow's audit log to `file`. The session's ServiceAccount must be allowed to
+/// read the audit log.
 pub async fn save_record(
     gateway: &GatewaySession,
     file: &Path,
@@ -126,7 +119,7 @@ pub async fn save_record(
     ))
 }
 
-/// The workflow.
+/// Fetches a workflow. If it does not exist, the error explains how to list workflows.
 pub(super) async fn get(
     client: &Client,
     namespace: &str,
@@ -141,10 +134,7 @@ pub(super) async fn get(
     Ok(workflow)
 }
 
-/// Reads and prints all workflows of a namespace, or of all.
-///
-/// # Errors
-/// If the workflows can't be read.
+/// Renders a summary of all workflows in `namespace`, or in all namespaces if it is `None`.
 pub async fn list(
     client: Client,
     namespace: Option<&str>,
@@ -173,6 +163,7 @@ pub async fn list(
     ))
 }
 
+/// Returns the counts from the first gateway pod that responds, or the last error.
 async fn count(client: &Client, namespace: &str, workflow: &str) -> Result<Tally, String> {
     let selector = format!(
         "{}={workflow},{}=gateway",
@@ -212,8 +203,8 @@ async fn ask(client: &Client, namespace: &str, pod: &str) -> Result<Tally, Strin
     }
 }
 
-/// Conditions of a workflow that aren't as they should be, the most telling first: type, status, message. None says what another
-/// has said.
+/// Returns the type, status and message of each unhealthy condition, most important first and
+/// without duplicate messages.
 fn troubles(workflow: &RightsWorkflow) -> Vec<(&str, &str, &str)> {
     let all = workflow.status.as_ref().map_or(&[][..], |s| &s.conditions);
     let first = [
@@ -227,14 +218,14 @@ fn troubles(workflow: &RightsWorkflow) -> Vec<(&str, &str, &str)> {
     let place = |kind: &str| first.iter().position(|f| *f == kind).unwrap_or(first.len());
     let mut bad: Vec<_> = all
         .iter()
-        // While something is being done, that it isn't ready says so.
+        // `Ready` already reports that reconciliation is in progress.
         .filter(|c| c.type_ != conditions::RECONCILING)
         .filter(|c| (c.status == "True") == (c.type_ == conditions::STALLED))
         .collect();
     bad.sort_by_key(|c| place(&c.type_));
     let mut said: Vec<(&str, &str, &str)> = Vec::new();
     for found in bad {
-        // What keeps a target from being ready may be why the workflow isn't.
+        // `Ready` can repeat the message of `TargetsReady`.
         if !said.iter().any(|(_, _, message)| *message == found.message) {
             said.push((&found.type_, &found.status, &found.message));
         }
@@ -242,7 +233,7 @@ fn troubles(workflow: &RightsWorkflow) -> Vec<(&str, &str, &str)> {
     said
 }
 
-/// How long that is, in one unit.
+/// Formats the absolute value of a duration in a single unit.
 fn far(duration: SignedDuration) -> String {
     let (hours, minutes) = (duration.as_hours().abs(), duration.as_mins().abs());
     if hours >= 48 {

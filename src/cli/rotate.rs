@@ -1,7 +1,8 @@
-//! `kubectl domicile rotate-authority`: another certificate authority for a store.
+//! `kubectl domicile rotate-authority` (alias `rotate-ca`): starts a rotation of a store's CA.
 //!
-//! Owns the asking, and the words about what follows. Asks only: the operator goes on as fast as instances and clients
-//! allow. Never: has one begun while another is under way.
+//! The command only sets an annotation. The operator then performs the rotation as fast as the
+//! instances and the client grace period allow. The command fails if a rotation is already in
+//! progress.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use domicile_api::conditions::{self, reasons};
 use domicile_api::{PrivacyDataStore, labels};
 use domicile_operator::store::rotation::clients_have;
 
-/// How long the operator is waited for.
+/// How long to wait for the operator to start the rotation.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// What `rotate-authority` is told.
@@ -27,10 +28,7 @@ pub struct Rotate {
     pub clients_have: String,
 }
 
-/// Asks, and waits until the operator has begun.
-///
-/// # Errors
-/// In words: a time that is none, a rotation that is under way, a missing right, an operator that doesn't answer.
+/// Requests a CA rotation and waits until the operator has started it.
 pub async fn rotate(
     client: Client,
     namespace: &str,
@@ -51,7 +49,8 @@ pub async fn rotate(
     .await?;
     let over = |store: Option<&PrivacyDataStore>| {
         store.is_none_or(|s| {
-            // Taken once it's under way. What is said then needn't be that: an end that is near is said first.
+            // The operator removes the annotation when the rotation starts. The reason can still be
+            // `EndsSoon`, which takes precedence over `Rotating`.
             let taken = !kube::ResourceExt::annotations(s).contains_key(labels::ROTATE_AUTHORITY);
             let said = certified(s);
             let news = said.as_ref().is_some_and(|(reason, _)| {
@@ -78,7 +77,7 @@ pub async fn rotate(
     }
 }
 
-/// Reason and message of the condition Certified.
+/// Returns the reason and message of the `Certified` condition.
 fn certified(store: &PrivacyDataStore) -> Option<(String, String)> {
     let conditions = &store.status.as_ref()?.conditions;
     let found = conditions

@@ -1,6 +1,8 @@
-//! `kubectl domicile shared-secret`: what the clusters of one store have in common, as a Secret to bring into each.
+//! `kubectl domicile shared-secret`: prints the Secret that a multi-cluster store needs in every
+//! Kubernetes cluster.
 //!
-//! Owns what it takes from a store that is there already. Changes nothing. Never: makes another authority for a store that has one.
+//! The command modifies nothing. For an existing store it reuses the CA and the passwords, so that
+//! clients keep working.
 
 use anyhow::Context as _;
 use jiff::Timestamp;
@@ -14,10 +16,8 @@ use domicile_operator::common::certificates::{self, keys};
 use domicile_operator::store::app_secret;
 use domicile_operator::store::shared_secret::{PASSWORD, SEED, key_of, new_seed};
 
-/// The Secret, as YAML. Of a store that is there it has the authority and the passwords that clients know.
-///
-/// # Errors
-/// If something of that can't be read.
+/// Returns the Secret as YAML. If the store already references a shared Secret that exists, its
+/// contents are returned unchanged.
 pub async fn shared_secret(client: Client, namespace: &str, name: &str) -> anyhow::Result<String> {
     let stores: Api<PrivacyDataStore> = Api::namespaced(client.clone(), namespace);
     let secrets: Api<Secret> = Api::namespaced(client, namespace);

@@ -1,6 +1,7 @@
-//! `kubectl domicile slow STORE`: the statements that took PostgreSQL the longest.
+//! `kubectl domicile slow STORE`: shows the statements with the highest total execution time, from
+//! `pg_stat_statements`.
 //!
-//! Owns the question and the table. Never: shows a constant or a comment of a statement.
+//! Literals and comments are removed from every statement before it is shown.
 
 use std::fmt::Write as _;
 
@@ -17,15 +18,16 @@ use super::output::OutputFormat;
 use super::statement_text;
 use super::status::{columns, get};
 
-/// The database in which instances let the administrator ask.
+/// The database in which the instance manager exposes the statistics functions.
 pub const DATABASE: &str = "postgres";
 
-/// Whether statements are counted, and whether the counts can be asked for.
+/// Checks that `pg_stat_statements` is loaded and that its functions are installed.
 pub const STATE: &str = "SELECT json_build_object( \
     'counted', current_setting('shared_preload_libraries') LIKE '%pg_stat_statements%', \
     'askable', to_regprocedure('domicile.pg_stat_statements(boolean)') IS NOT NULL)";
 
-/// The ten that took longest, of all databases. Of a long text the beginning is enough.
+/// Selects the ten statements with the highest total execution time across all databases. Their
+/// text is cut to 2000 characters.
 pub const QUERY: &str = "WITH counted AS MATERIALIZED (SELECT * FROM domicile.pg_stat_statements(true)), \
     slowest AS (SELECT pg_get_userbyid(c.userid) AS role, d.datname AS database, c.calls, c.rows, c.total_exec_time AS milliseconds, \
         left(c.query, 2000) AS text \
@@ -36,20 +38,21 @@ pub const QUERY: &str = "WITH counted AS MATERIALIZED (SELECT * FROM domicile.pg
       'milliseconds', (SELECT coalesce(sum(total_exec_time), 0) FROM counted), \
       'slowest', (SELECT coalesce(json_agg(s ORDER BY s.milliseconds DESC), '[]') FROM slowest s))";
 
-/// So much of a statement is shown, in characters.
 const SHOWN: usize = 120;
 
-/// Whether there is an answer.
+/// The result of [`STATS_AVAILABILITY_SQL`].
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub struct Counting {
     counted: bool,
     askable: bool,
 }
 
-/// What PostgreSQL counted.
+/// The result of [`TOP_STATEMENTS_SQL`].
 #[derive(Clone, Debug, Deserialize)]
 pub struct Counts {
+    /// Time of the last statistics reset.
     since: String,
+    /// Total execution time of all statements, including those not in `slowest`.
     milliseconds: f64,
     slowest: Vec<Statement>,
 }
@@ -64,10 +67,7 @@ struct Statement {
     text: Option<String>,
 }
 
-/// Asks and prints.
-///
-/// # Errors
-/// If the store or its PostgreSQL can't be asked, or counts no statements.
+/// Queries the statement statistics of a store and renders them.
 pub async fn run(
     client: Client,
     namespace: &str,
@@ -84,8 +84,7 @@ pub async fn run(
     Ok(format.render(|| render(name, &counts), || to_json(name, &counts)))
 }
 
-/// # Errors
-/// If nothing is counted: what to do.
+/// Fails with a remedy if statement statistics are not available.
 pub fn check(store: &str, counting: Counting) -> anyhow::Result<()> {
     if !counting.counted {
         bail!(
@@ -102,7 +101,7 @@ pub fn check(store: &str, counting: Counting) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The counts as text.
+/// Renders the statistics as text.
 #[must_use]
 pub fn render(store: &str, counts: &Counts) -> String {
     let since = &counts.since;
@@ -111,7 +110,6 @@ pub fn render(store: &str, counts: &Counts) -> String {
     }
     let all = lasted(counts.milliseconds);
     let mut out = String::new();
-    // Writing to a String can't fail.
     let _ = writeln!(
         out,
         "top statements in store {store} by execution time; all statements took a total of {all} since {since}\n"
@@ -144,7 +142,8 @@ pub fn render(store: &str, counts: &Counts) -> String {
     out
 }
 
-/// The statistics as JSON. Statements are redacted and truncated exactly as in the text output.
+/// Returns the statistics as JSON. Statements are redacted and truncated exactly as in the text
+/// output.
 #[must_use]
 pub fn to_json(store: &str, counts: &Counts) -> Value {
     let statements = counts.slowest.iter().map(|s| {

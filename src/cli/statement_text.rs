@@ -1,12 +1,14 @@
-//! The text of a statement, as it may be shown.
+//! Removes literals and comments from SQL text, because both can contain personal data.
 //!
-//! PostgreSQL keeps texts with `$1` in place of constants, but leaves comments, and now and then the constants, too. Owns that neither is
-//! shown. Goes by PostgreSQL's rules for tokens, and knows nothing of their meaning. Pure.
+//! `pg_stat_statements` replaces most constants with parameters such as `$1`, but it keeps comments
+//! and sometimes constants. This module follows PostgreSQL's lexical rules and does not parse the
+//! statement.
 
-/// What stands for a constant, and for what was cut off.
+/// Replaces a literal, and marks truncation.
 const LEFT_OUT: char = '…';
 
-/// A text on one line, without comments and constants, and no longer than `most` characters.
+/// Returns the statement on one line, without comments and literals, truncated after `max_chars`
+/// characters.
 #[must_use]
 pub fn shown(text: &str, most: usize) -> String {
     let text = without_values(text);
@@ -56,7 +58,7 @@ fn without_values(text: &str) -> String {
     out.trim_end().to_owned()
 }
 
-/// Whether a name goes on with it, or the number of a parameter.
+/// Returns whether `c` can continue an identifier or a parameter number.
 fn is_of_name(c: char) -> bool {
     c.is_alphanumeric() || c == '_' || c == '$'
 }
@@ -67,13 +69,14 @@ fn space(out: &mut String) {
     }
 }
 
-/// Whether the quote that follows is of the kind `E'…'`.
+/// Returns whether a string literal that follows `before` is an escape string (`E'…'`).
 fn has_escapes(before: &str) -> bool {
     let before = before.strip_suffix(['e', 'E']);
     before.is_some_and(|before| !before.ends_with(is_of_name))
 }
 
-/// What follows the quote that ends it; nothing, if the text was cut before. A quote that is doubled is a part of it.
+/// Returns the text after the closing quote, or an empty string if there is none. A doubled quote
+/// does not close the token.
 fn after_quotes(text: &str, quote: char, escapes: bool) -> &str {
     let mut chars = text.char_indices().peekable();
     while let Some((_, c)) = chars.next() {
@@ -90,7 +93,7 @@ fn after_quotes(text: &str, quote: char, escapes: bool) -> &str {
     ""
 }
 
-/// What follows a comment, which may have others in it.
+/// Returns the text after a block comment, which can contain nested comments.
 fn after_comment(text: &str) -> &str {
     let (mut open, mut rest) = (1_u32, text);
     while open > 0 {
@@ -109,7 +112,8 @@ fn after_comment(text: &str) -> &str {
     rest
 }
 
-/// What follows `$tag$…$tag$`, if the text begins with it.
+/// Returns the text after a dollar-quoted string (`$tag$…$tag$`), or `None` if `text` does not
+/// start with one.
 fn after_dollars(text: &str) -> Option<&str> {
     let (tag, inside) = text.strip_prefix('$')?.split_once('$')?;
     let named = tag.chars().all(|c| is_of_name(c) && c != '$');
@@ -158,7 +162,7 @@ mod tests {
             let escaped = format!("E'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"));
             let text = format!("SELECT {quoted}, {escaped} FROM loan");
             prop_assert_eq!(shown(&text, 100), "SELECT …, E… FROM loan");
-            // What is read of a text may end anywhere.
+            // The query can truncate a statement at any character.
             let part: String = text.chars().take(cut).collect();
             let whole = "SELECT …, E… FROM loan";
             prop_assert!(whole.starts_with(shown(&part, 100).trim_end_matches('…')));

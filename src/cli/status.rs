@@ -1,7 +1,7 @@
-//! `kubectl domicile status STORE`: regions, zones, roles and lag at one glance.
+//! `kubectl domicile status STORE`: shows the placement, role and replication lag of each instance.
 //!
-//! Owns the picture. Lag comes from the primary itself, through the API server's pod proxy; without the
-//! right to use it, everything else is still shown.
+//! Lag is read from the primary through the API server's pod proxy. If the user may not use the
+//! proxy, everything else is still shown. This module also holds helpers that other commands share.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{Api, Client, ResourceExt};
@@ -20,24 +20,21 @@ use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, names};
 use domicile_operator::store::elsewhere;
 use domicile_rules::residency::Permissions;
 
-/// How long the primary has to answer.
+/// Timeout for a status request to a pod.
 const ASK: Duration = Duration::from_secs(3);
 
-/// What was read.
+/// A store, with its permitted regions and the live status of its primary.
 #[derive(Clone, Debug)]
 pub struct Picture {
-    /// The store.
     pub store: PrivacyDataStore,
-    /// What its policy permits; `None` if that couldn't be read.
+    /// What the store's residency policy permits. `None` if the policy or the Regions could not be
+    /// read.
     pub permissions: Option<Permissions>,
-    /// What the primary says, or why it can't be asked.
+    /// The primary's status, or the reason why it could not be fetched.
     pub primary: Result<Status, String>,
 }
 
-/// Reads and prints.
-///
-/// # Errors
-/// If the store can't be read.
+/// Fetches a store and renders its status.
 pub async fn run(
     client: Client,
     namespace: &str,
@@ -48,7 +45,7 @@ pub async fn run(
     Ok(format.render(|| render(&picture), || to_json(&picture)))
 }
 
-/// The store.
+/// Fetches a store. If it does not exist, the error suggests a similar name.
 pub(super) async fn get(
     client: &Client,
     namespace: &str,
@@ -58,7 +55,7 @@ pub(super) async fn get(
     if let Some(store) = errors::find(&stores, name).await? {
         return Ok(store);
     }
-    // Whoever may read only this one isn't told of others.
+    // A user who may not list stores gets no suggestion.
     let others = stores.list(&Default::default()).await;
     let others = others.map_or_else(|_| Vec::new(), |all| all.items);
     let others: Vec<String> = others.iter().map(ResourceExt::name_any).collect();
@@ -94,7 +91,8 @@ async fn read_picture(client: Client, namespace: &str, name: &str) -> anyhow::Re
     })
 }
 
-/// Whether there is a primary that serves: also one whose commits wait for standbys.
+/// Returns whether the store has a serving primary, even one whose commits are waiting for
+/// standbys.
 pub(super) fn serves(status: &PrivacyDataStoreStatus) -> bool {
     let serves = |c: &Condition| {
         c.type_ == conditions::AVAILABLE
@@ -103,7 +101,7 @@ pub(super) fn serves(status: &PrivacyDataStoreStatus) -> bool {
     status.conditions.iter().any(serves)
 }
 
-/// What an instance, or the client of a drill, says of itself.
+/// Fetches `/status` from an instance or a drill's client pod through the API server's pod proxy.
 pub(super) async fn ask<S: DeserializeOwned>(
     client: &Client,
     namespace: &str,
@@ -129,14 +127,13 @@ pub(super) async fn ask<S: DeserializeOwned>(
     }
 }
 
-/// The picture as text.
+/// Renders the status as text.
 #[must_use]
 pub fn render(picture: &Picture) -> String {
     let store = &picture.store;
     let status = store.status.clone().unwrap_or_default();
     let mut out = String::new();
     let or = |value: Option<&str>| value.unwrap_or("-").to_owned();
-    // Writing to a String can't fail.
     let _ = writeln!(
         out,
         "{}/{}  {} instances ready",
@@ -192,7 +189,8 @@ pub fn render(picture: &Picture) -> String {
     out
 }
 
-/// The status as JSON. `commitQuorum` and each instance's `replication` are null if the primary could not be queried.
+/// Returns the status as JSON. `commitQuorum` and each instance's `replication` are null if the
+/// primary could not be queried.
 #[must_use]
 pub fn to_json(picture: &Picture) -> Value {
     let store = &picture.store;
@@ -280,7 +278,8 @@ fn line(condition: &Condition) -> String {
     )
 }
 
-/// The role, and what sets an instance apart: fenced, going, or with another term than its store's.
+/// Formats an instance's role, and notes whether it is fenced, being removed, or in a different
+/// term than the store.
 fn role(instance: &InstanceStatus, store_term: Option<i64>) -> String {
     let mut words = instance
         .role
@@ -297,8 +296,8 @@ fn role(instance: &InstanceStatus, store_term: Option<i64>) -> String {
     words
 }
 
-/// Whether an entry shows an earlier state: its cluster has stopped reporting, or it claims to serve in a term that has ended. An
-/// unreachable instance cannot correct its own entry.
+/// Returns whether a status entry is out of date: its cluster has stopped reporting, or it claims
+/// to be ready in an earlier term. An unreachable instance cannot correct its own entry.
 fn is_stale(store: &PrivacyDataStore, instance: &InstanceStatus) -> bool {
     let store_term = store.status.as_ref().and_then(|status| status.term);
     match instance.ready {
@@ -355,7 +354,8 @@ fn table(picture: &Picture, instances: &[InstanceStatus]) -> String {
         last = Some(region);
     }
     let mut out = columns(&rows);
-    // Also of those that serve: a parameter that was left out keeps nobody from it.
+    // Show messages of ready instances too: an ignored parameter, for example, does not affect
+    // readiness.
     for instance in &instances {
         if is_stale(&picture.store, instance) {
             let last = match instance.role {
@@ -383,7 +383,7 @@ fn lag(replica: &Replica) -> String {
     }
 }
 
-/// Rows as columns of equal width.
+/// Formats rows as an indented table with aligned columns.
 pub(super) fn columns<const N: usize>(rows: &[[String; N]]) -> String {
     let widths: Vec<usize> = (0..N)
         .map(|i| rows.iter().map(|r| r[i].chars().count()).max().unwrap_or(0))
@@ -499,7 +499,8 @@ records/consumers  1/2 instances ready
         assert_eq!(shown, expected);
     }
 
-    /// The instance table of a store whose primary is `s-101` in term 3, with single spaces between columns.
+    /// Returns the instance table of a store whose primary is `s-101` in term 3, with single spaces
+    /// between columns.
     fn table_lines(local: &Value, remote: &Value) -> Vec<String> {
         let primary = json!({ "name": "s-101", "region": "east", "role": "Primary", "ready": true, "term": 3 });
         let mut instances = vec![primary];

@@ -23,7 +23,8 @@ where
     retry_after_timeout(|| wait::await_condition(api.clone(), name, &condition)).await
 }
 
-/// An attempt that fails sooner was refused, for example by RBAC, and is not repeated.
+/// Repeats `attempt` whenever it fails after [`READ_TIMEOUT`]. An earlier failure is a real error,
+/// such as an RBAC denial, and is returned.
 async fn retry_after_timeout<T, E, F>(attempt: impl Fn() -> F) -> Result<T, E>
 where
     F: Future<Output = Result<T, E>>,

@@ -8,7 +8,7 @@ use super::{key_origin, signers};
 use domicile_rules::residency::attestation::AttestedStanding;
 use domicile_rules::residency::attestation::chain::{Checked, KnownElsewhere};
 
-/// One summary per attestation.
+/// Returns one summary per attestation.
 pub(super) fn list(checked: &[Checked]) -> Value {
     let items = checked.iter().map(|entry| {
         json!({
@@ -20,7 +20,8 @@ pub(super) fn list(checked: &[Checked]) -> Value {
     json!({ "items": items })
 }
 
-/// The latest attestation. `findings` and `unobserved` have the form in which they were signed.
+/// Returns the latest attestation. `findings` and `unobserved` have the form in which they were
+/// signed.
 pub(super) fn latest(checked: &[Checked]) -> Value {
     let (Some(first), Some(last)) = (checked.first(), checked.last()) else {
         return Value::Null;
@@ -59,7 +60,7 @@ pub(super) fn latest(checked: &[Checked]) -> Value {
     })
 }
 
-/// The result of verifying an exported chain.
+/// Returns the result of verifying an exported chain.
 pub(super) fn verification(file: &Path, checked: &[Checked], known: &KnownElsewhere) -> Value {
     let (Some(first), Some(last)) = (checked.first(), checked.last()) else {
         return Value::Null;

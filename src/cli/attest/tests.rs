@@ -1,3 +1,5 @@
+//! Tests for rendering and verifying residency attestations.
+
 use super::*;
 use domicile_api::residency_policy::{Basis, Data};
 use domicile_rules::residency::attestation::chain::{ChainTail, Maker, next};
@@ -8,7 +10,7 @@ use domicile_rules::residency::attestation::{
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-/// The same key for the same seed, in PKCS #8 as RFC 8410 has it.
+/// Returns a deterministic Ed25519 key for `seed`, encoded as PKCS #8 (RFC 8410).
 pub(in crate::cli) fn key_of_seed(seed: u8) -> SigningKey {
     let mut der = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20".to_vec();
     der.extend([seed; 32]);
@@ -88,7 +90,8 @@ fn content(verdict: AttestedStanding) -> Content {
     }
 }
 
-/// Three entries; the second introduces another key, and something is outside in the third.
+/// Returns a chain of three entries. The second rotates the signing key, and the third reports a
+/// residency violation.
 fn export() -> Export {
     let (old, new) = (key_of_seed(1), key_of_seed(2));
     let steps = [
@@ -129,7 +132,8 @@ pub(in crate::cli) fn squeeze(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// Hashes and ids vary with every word of the document; these are the ones that it has now.
+/// Replaces entry hashes and key IDs with placeholders, because any change to the signed content
+/// changes them.
 fn named(text: &str, checked: &[Checked]) -> String {
     let mut text = text.to_owned();
     for (i, entry) in checked.iter().enumerate() {
@@ -282,7 +286,7 @@ fn what_does_not_hold_is_refused_with_the_entry_and_the_reason() {
     );
     assert!(of(&[&pem.display().to_string()], None).contains("not a valid Ed25519 public key"));
 
-    // The last character of the second entry's signature's first group.
+    // Corrupt the first character of the second entry's signature.
     let mut changed = export();
     let sig = &mut changed.entries[1].signatures[0].sig;
     let other = if sig.starts_with('A') { "B" } else { "A" };
@@ -304,7 +308,7 @@ fn what_does_not_hold_is_refused_with_the_entry_and_the_reason() {
     assert!(why.contains("or it was modified"), "{why}");
 }
 
-/// As the first release wrote it: what auditors have fetched stays readable.
+/// Exports that auditors saved from the first release must remain verifiable.
 #[test]
 fn what_an_older_release_attested_is_still_read() {
     let text = include_str!("../testdata/attestations-0.1.0.json");

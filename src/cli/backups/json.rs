@@ -7,7 +7,7 @@ use super::has_unescrowed_keys;
 use domicile_api::store_backup::RestoreRecord;
 use domicile_api::{PrivacyDataStore, conditions, names};
 
-/// One summary per store.
+/// Returns one summary per store.
 pub(super) fn list(stores: &[PrivacyDataStore]) -> Value {
     let items = stores.iter().map(|store| {
         let known = store.status.as_ref().and_then(|status| status.backup.as_ref());
@@ -26,7 +26,7 @@ pub(super) fn list(stores: &[PrivacyDataStore]) -> Value {
     json!({ "items": items })
 }
 
-/// The backups of one store.
+/// Returns the backups of one store.
 pub(super) fn details(store: &PrivacyDataStore) -> Value {
     let status = store.status.clone().unwrap_or_default();
     let known = status.backup.unwrap_or_default();
@@ -78,7 +78,8 @@ pub(super) fn details(store: &PrivacyDataStore) -> Value {
     })
 }
 
-/// Whether the store is backed up (`None` until the operator reports it), and the condition's message if it is not.
+/// Returns whether the store is backed up (`None` until the operator reports it), and the
+/// condition's message if it is not.
 fn backup_state(store: &PrivacyDataStore) -> (Option<bool>, Option<&str>) {
     if store.spec.backup.is_none() {
         return (Some(false), None);

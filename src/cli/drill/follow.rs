@@ -1,7 +1,7 @@
-//! Looks on while a drill runs, and has it end when the command is interrupted.
+//! Monitors a running drill, and stops it when the user presses Ctrl-C.
 //!
-//! Owns the waiting: for what the API server tells of drill and store, for the answers of the drill's client, and for Ctrl-C.
-//! Never does a step of the drill itself: if this process dies, nothing changes for the store.
+//! The monitor watches the FailoverDrill and the store, and polls the drill's client pod. It runs
+//! no step of the drill itself, so the store is unaffected if this process dies.
 
 use std::time::Duration;
 
@@ -24,26 +24,26 @@ use domicile_api::failover_drill::DrillVerdict;
 use domicile_api::{FailoverDrill, PrivacyDataStore};
 use domicile_operator::store::primary;
 
-/// How often the drill's client is asked.
+/// Interval between progress requests to the drill's client pod.
 const PAUSE: Duration = Duration::from_millis(500);
-/// An operator that leads has looked at a new drill by then.
+/// Time within which a running operator is expected to reconcile a new drill.
 const TAKEN_UP: Duration = Duration::from_secs(10);
 
-/// How the looking on ended.
+/// The reason why monitoring ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// The drill is over, and nothing of it is left.
+    /// The drill has ended and its resources are removed.
     Ended(DrillVerdict),
-    /// It was interrupted before it had begun, and is deleted.
+    /// The user interrupted the drill before it started, and the FailoverDrill was deleted.
     NeverBegun,
-    /// It was interrupted twice, and ends by itself.
+    /// The user interrupted twice. The operator stops the drill in the background.
     Left,
 }
 
-/// What the drill's client says, or why it can't be asked.
+/// The result of the latest poll of the drill's client pod, or `None` before the first poll.
 type Answer = Option<Result<Progress, String>>;
 
-/// Looks on.
+/// Displays the progress of one drill.
 pub(super) struct Follower {
     client: Client,
     namespace: String,
@@ -54,7 +54,7 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    /// One that looks at a drill that was just made.
+    /// Creates a monitor for a newly created drill.
     pub(super) fn new(
         client: Client,
         namespace: &str,
@@ -79,7 +79,7 @@ impl Follower {
         }
     }
 
-    /// Shows it until it is over.
+    /// Updates the screen until the drill ends or the user interrupts it.
     pub(super) async fn follow(mut self, mut interrupts: Signal) -> anyhow::Result<Outcome> {
         self.screen
             .conclude(&format!("{}\n", title(&self.scene.drill)));
@@ -87,7 +87,7 @@ impl Follower {
         let mut drills = changes(&self.drills, &self.scene.drill.name_any());
         let mut stores = changes(&self.stores, &store);
         let (answers, mut answered) = watch::channel(Answer::None);
-        // Taken by the task that asks, once it is known whom.
+        // Moved into the polling task once the name of the client pod is known.
         let mut answers = Some(answers);
         let taken_up = tokio::time::sleep_until(Instant::now() + TAKEN_UP);
         tokio::pin!(taken_up);
@@ -127,7 +127,7 @@ impl Follower {
         }
     }
 
-    /// The pod of the drill's client, while it may answer.
+    /// Returns the name of the drill's client pod, once the drill has started.
     fn client_to_ask(&self) -> Option<String> {
         let begun = has_begun(&self.scene.drill);
         let status = self.scene.drill.status.as_ref()?;
@@ -142,7 +142,7 @@ impl Follower {
             Some(Ok(_)) => {
                 bail!("the FailoverDrill was deleted: the operator stops the drill and cleans up")
             }
-            // It is asked again, but for what no patience mends.
+            // The watcher retries transient errors by itself.
             Some(Err(why)) => {
                 if let Some(refusal) = refusal(why) {
                     return Err(refusal)
@@ -166,13 +166,14 @@ impl Follower {
                 self.scene.client = Some(progress);
                 self.scene.trouble = None;
             }
-            // While it starts, and once it is removed, there is nobody to ask.
+            // Errors are expected after the client pod is removed, so keep one only if no progress
+            // has arrived yet.
             Some(Err(why)) if self.scene.client.is_none() => self.scene.trouble = Some(why),
             _ => {}
         }
     }
 
-    /// Has the drill end: `Some` if nothing is left to wait for.
+    /// Handles Ctrl-C by deleting or suspending the drill. Returns `Some` if monitoring should end.
     async fn interrupted(&mut self) -> anyhow::Result<Option<Outcome>> {
         let name = self.scene.drill.name_any();
         if self.scene.ending {
@@ -196,7 +197,8 @@ impl Follower {
         Ok(None)
     }
 
-    /// Deletes the drill if it hasn't begun. One that begins meanwhile is another version of the object, and stays.
+    /// Deletes the drill unless it has started, and returns whether it was deleted. The
+    /// `resourceVersion` precondition protects a drill that starts concurrently.
     async fn deleted_unbegun(&mut self) -> anyhow::Result<bool> {
         let name = self.scene.drill.name_any();
         while !has_begun(&self.scene.drill) {
@@ -209,7 +211,7 @@ impl Follower {
                 Err(Error::Api(status)) if status.is_conflict() => {
                     self.scene.drill = self.drills.get(&name).await?;
                 }
-                // Whoever may not delete it may still ask it to end.
+                // A user who cannot delete the drill may still be allowed to suspend it.
                 Err(_) => return Ok(false),
             }
         }
@@ -217,10 +219,10 @@ impl Follower {
     }
 }
 
-/// What a watch tells: the object, that it is gone, or why it can't be watched.
+/// An item of a watch stream: the object, `Ok(None)` if it was deleted, or the watch error.
 type Change<K> = Option<Result<Option<K>, watcher::Error>>;
 
-/// The object now, and each time it changes.
+/// Streams the current state of an object and every later change.
 fn changes<K>(
     api: &Api<K>,
     name: &str,
@@ -233,7 +235,7 @@ where
         .boxed()
 }
 
-/// The API server's refusal, if it is one that stays.
+/// Returns the underlying API error if retrying cannot help (401, 403 or 404).
 fn refusal(why: watcher::Error) -> Option<Error> {
     let error = match why {
         watcher::Error::InitialListFailed(error)
@@ -244,7 +246,7 @@ fn refusal(why: watcher::Error) -> Option<Error> {
     matches!(&error, Error::Api(status) if [401, 403, 404].contains(&status.code)).then_some(error)
 }
 
-/// Asks a drill's client again and again, until nobody listens any more.
+/// Polls the drill's client pod until the receiver is dropped.
 async fn keep_asking(
     client: Client,
     namespace: String,

@@ -1,8 +1,7 @@
-//! `kubectl domicile drill STORE`: breaks a store on purpose, and shows it live until it is over.
+//! `kubectl domicile drill STORE`: runs a failover drill and shows its progress until it ends.
 //!
-//! Owns what is asked before, and the code with which the command ends. Makes a `FailoverDrill` and looks on: the operator carries it
-//! out, and cleans up whatever becomes of this command.
-//! Never begins without a yes.
+//! The command asks for confirmation (or requires `--yes`), creates a `FailoverDrill` and watches
+//! it. The operator runs the drill and cleans up, even if this process exits.
 
 mod follow;
 mod question;
@@ -89,7 +88,7 @@ impl From<FaultName> for FaultKind {
 }
 
 impl DrillArgs {
-    /// The fault, as the kind has it.
+    /// Returns the `spec.fault` that the flags describe.
     fn fault(&self) -> DrillFault {
         DrillFault {
             kind: self.fault.into(),
@@ -99,13 +98,10 @@ impl DrillArgs {
     }
 }
 
-/// How the command ends when the drill has failed.
+/// Exit status for a drill with the verdict `Failed`.
 const FAILED: u8 = 3;
 
-/// Asks, makes the drill, and shows it until it is over.
-///
-/// # Errors
-/// In words: an unknown store, a missing right or definition, no yes, a drill that is gone.
+/// Asks for confirmation, creates the drill and monitors it until it ends.
 pub async fn run(
     client: Client,
     namespace: &str,
@@ -128,7 +124,7 @@ pub async fn run(
             return Ok(ExitCode::FAILURE);
         }
     }
-    // From now on whoever interrupts is heard: the drill is to end with the command.
+    // Handle SIGINT from here on, so that interrupting the command also stops the drill.
     let interrupts = signal(SignalKind::interrupt())?;
     let drills: Api<FailoverDrill> = Api::namespaced(client.clone(), namespace);
     let made = drills
@@ -144,7 +140,7 @@ pub async fn run(
     Ok(code(outcome))
 }
 
-/// 0 only if it has passed.
+/// Maps the outcome to an exit status, which is 0 only if the drill passed.
 fn code(outcome: Outcome) -> ExitCode {
     match outcome {
         Outcome::Ended(DrillVerdict::Passed) => ExitCode::SUCCESS,
@@ -153,10 +149,10 @@ fn code(outcome: Outcome) -> ExitCode {
     }
 }
 
-/// Why a drill couldn't be made.
+/// Adds a remedy to the errors that creating a FailoverDrill commonly returns.
 fn not_made(why: Error, name: Option<&str>) -> anyhow::Error {
     match &why {
-        // The store's kind is known here, so that it can't be the wrong cluster.
+        // The store was just read, so this is the right cluster and only this CRD is missing.
         Error::Api(status) if status.code == 404 && status.reason != "NotFound" => anyhow!(
             "the FailoverDrill CRD is not installed in this cluster: upgrade Domicile, including its CRDs"
         ),

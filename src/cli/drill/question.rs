@@ -1,4 +1,5 @@
-//! What a drill costs, said before it begins; and the drill that is asked for.
+//! Describes the impact of a drill, asks the user for confirmation, and builds the `FailoverDrill`
+//! from the flags.
 
 use anyhow::Context as _;
 use kube::ResourceExt as _;
@@ -10,7 +11,7 @@ use domicile_api::{FailoverDrill, PrivacyDataStore};
 use domicile_operator::store::primary;
 use domicile_rules::drill::forecast;
 
-/// What is done to whom, what it costs, and what is to be expected.
+/// Describes the fault, its impact on clients and the expected result.
 pub(super) fn costs(store: &PrivacyDataStore, args: &DrillArgs) -> String {
     let name = format!(
         "{}/{}",
@@ -58,7 +59,7 @@ pub(super) fn costs(store: &PrivacyDataStore, args: &DrillArgs) -> String {
     )
 }
 
-/// Whether whoever sits at the terminal says yes.
+/// Prompts on the terminal and returns whether the user confirmed.
 pub(super) fn agreed() -> anyhow::Result<bool> {
     eprint!("Start the drill? [y/N] ");
     let mut answer = String::new();
@@ -71,9 +72,9 @@ fn is_yes(answer: &str) -> bool {
     ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
 }
 
-/// The drill that is asked for.
+/// Builds the `FailoverDrill` that the flags describe.
 pub(super) fn drill(store: &str, args: &DrillArgs) -> anyhow::Result<FailoverDrill> {
-    // From JSON, so that everything else is as the kind has it.
+    // Deserialize from JSON, so that all other fields get their defaults.
     let mut spec = json!({
         "storeRef": { "name": store },
         "purpose": args.purpose,
@@ -137,7 +138,7 @@ mod tests {
                 "The drill does not read or write your data.",
             ]
         );
-        // Its instances have agreed on nothing that would let another one take over.
+        // The store has no quorum configuration, so no standby could be promoted.
         assert!(
             lines[4].starts_with(
                 "In the store's current state, the drill would fail without injecting the fault: "

@@ -1,10 +1,10 @@
-//! Where a drill is shown: a terminal has a few lines that are drawn again, a pipe gets a line for each change.
+//! Displays drill progress. A terminal is redrawn in place, and a pipe gets one line per change.
 
 use std::io::Write as _;
 
 use super::view::Fact;
 
-/// Moves up so many lines, and clears what is below.
+/// Returns the ANSI sequence that erases the previous `lines` lines.
 fn up(lines: usize) -> String {
     match lines {
         0 => String::new(),
@@ -12,24 +12,23 @@ fn up(lines: usize) -> String {
     }
 }
 
-/// Keeps the terminal from breaking long lines, which would no longer be as many as were drawn.
+/// Disables line wrapping, which would make the number of lines to erase differ from the number
+/// drawn.
 const CUT: &str = "\x1b[?7l";
-/// Lets it break them again.
 const WRAP: &str = "\x1b[?7h";
 
-/// The place.
+/// The destination of the progress output.
 #[derive(Debug)]
 pub(super) enum Screen {
-    /// As many lines as were drawn last.
+    /// A terminal, with the number of lines in the last frame.
     Terminal(usize),
-    /// What was said already.
+    /// A pipe or file, with the last line printed for each label.
     Pipe(Vec<Fact>),
     /// Like `Pipe`, but on standard error, because standard output is reserved for JSON.
     Stderr(Vec<Fact>),
 }
 
 impl Screen {
-    /// A terminal, or not.
     pub(super) fn new(terminal: bool) -> Self {
         if terminal {
             Self::Terminal(0)
@@ -38,13 +37,13 @@ impl Screen {
         }
     }
 
-    /// Shows what is known now.
+    /// Displays the current status lines.
     pub(super) fn show(&mut self, facts: &[Fact]) {
         let text = self.drawn(facts);
         self.print(&text);
     }
 
-    /// Shows a text for good, in place of what was drawn.
+    /// Erases the current frame and prints `text` permanently.
     pub(super) fn conclude(&mut self, text: &str) {
         if let Self::Terminal(lines) = self {
             write(&up(std::mem::take(lines)));
@@ -71,7 +70,8 @@ impl Screen {
             Self::Pipe(said) | Self::Stderr(said) => {
                 let news = facts.iter().filter(|f| f.stays && !said.contains(f));
                 let news: Vec<Fact> = news.cloned().collect();
-                // Only the last of each kind counts: what comes back is said again.
+                // Remember only the last line per label, so that a status that recurs is printed
+                // again.
                 said.retain(|old| news.iter().all(|new| new.label != old.label));
                 said.extend(news.iter().cloned());
                 news.iter().map(line).collect()
@@ -80,7 +80,8 @@ impl Screen {
     }
 }
 
-/// Whoever has stopped reading has what they want; the drill goes on, and the exit code tells how it went.
+/// Ignores write errors: if the reader closes the pipe, the drill continues and the exit status
+/// still reports the result.
 fn write(text: &str) {
     let mut out = std::io::stdout().lock();
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());

@@ -1,6 +1,7 @@
-//! What a person reads of a drill: a few lines while it runs, and the verdict.
+//! Formats the live status and the final result of a drill. Performs no I/O.
 //!
-//! Pure. Each line is a [`Fact`]; a terminal shows all of them, a pipe those that stay true.
+//! The output consists of [`StatusLine`]s. A terminal shows all of them, and a pipe only the
+//! persistent ones.
 
 use std::fmt::Write as _;
 
@@ -11,31 +12,29 @@ use domicile_api::FailoverDrill;
 use domicile_api::drill_progress::{Progress, Second};
 use domicile_api::failover_drill::{DrillMeasured, DrillPhase, DrillVerdict, FaultKind};
 
-/// What is known of a drill at a moment.
+/// The latest observed state of a drill.
 #[derive(Clone, Debug)]
 pub(super) struct Scene {
-    /// The drill.
     pub(super) drill: FailoverDrill,
-    /// Who is the store's primary.
+    /// Name of the store's current primary.
     pub(super) primary: Option<String>,
-    /// The last answer of the drill's client.
+    /// The latest progress report from the drill's client pod.
     pub(super) client: Option<Progress>,
-    /// Why the commits can't be shown.
+    /// The error from polling the client pod, if no progress has been received.
     pub(super) trouble: Option<String>,
-    /// Whether it was asked to end.
+    /// Whether the user has asked to stop the drill.
     pub(super) ending: bool,
-    /// Whether an operator should have taken it up by now.
+    /// Whether the operator should have reconciled the drill by now.
     pub(super) overdue: bool,
 }
 
-/// One thing that is known.
+/// One labeled line of output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Fact {
-    /// What it is about; empty: the same as before.
+    /// An empty label continues the previous line.
     pub(super) label: &'static str,
-    /// What is so.
     pub(super) text: String,
-    /// Whether it stays so, and is worth a line in a log.
+    /// Whether the line is worth logging. Live measurements are not.
     pub(super) stays: bool,
 }
 
@@ -55,13 +54,12 @@ impl Fact {
         }
     }
 
-    /// The fact as a line.
     pub(super) fn line(&self) -> String {
         format!("  {:<9} {}", self.label, self.text)
     }
 }
 
-/// How a drill is called.
+/// Returns the heading, which names the store and the drill.
 pub(super) fn title(drill: &FailoverDrill) -> String {
     format!(
         "{}/{}: drill {}",
@@ -71,7 +69,7 @@ pub(super) fn title(drill: &FailoverDrill) -> String {
     )
 }
 
-/// The verdict, once there is nothing left of the drill.
+/// Returns the verdict once the drill has ended and its resources are removed.
 pub(super) fn ended(drill: &FailoverDrill) -> Option<DrillVerdict> {
     let status = drill.status.as_ref()?;
     (status.phase == Some(DrillPhase::Ended))
@@ -79,13 +77,13 @@ pub(super) fn ended(drill: &FailoverDrill) -> Option<DrillVerdict> {
         .flatten()
 }
 
-/// Whether it has made something, or is about to.
+/// Returns whether the operator has created resources for the drill, or is about to.
 pub(super) fn has_begun(drill: &FailoverDrill) -> bool {
     let phase = drill.status.as_ref().and_then(|s| s.phase);
     phase.is_some_and(|p| p > DrillPhase::Waiting)
 }
 
-/// Everything worth a line while it runs.
+/// Returns the lines to display while the drill runs.
 pub(super) fn facts(scene: &Scene) -> Vec<Fact> {
     let mut facts = vec![under_way(scene)];
     if scene.ending {
@@ -97,7 +95,7 @@ pub(super) fn facts(scene: &Scene) -> Vec<Fact> {
         let asked = scene.drill.spec.load.commits_per_second;
         facts.extend(load(client, asked));
     }
-    // Before, the client is about to start; afterwards it is removed.
+    // The client pod is not running yet in earlier phases, and is being removed in later ones.
     let phase = scene.drill.status.as_ref().and_then(|s| s.phase);
     let answers = phase.is_some_and(|p| (DrillPhase::Loading..=DrillPhase::Checking).contains(&p));
     if let Some(why) = scene.trouble.as_ref().filter(|_| answers) {
@@ -133,7 +131,7 @@ fn under_way(scene: &Scene) -> Fact {
     Fact::new("status", text)
 }
 
-/// What was to be expected, what was done, and who has taken over.
+/// Returns the lines for the expected result, the injected fault and the new primary.
 fn history(scene: &Scene) -> Vec<Fact> {
     let Some(status) = &scene.drill.status else {
         return Vec::new();
@@ -167,7 +165,7 @@ fn history(scene: &Scene) -> Vec<Fact> {
     facts
 }
 
-/// The commits of each second.
+/// Returns the live lines for throughput, downtime and synthetic requests.
 fn load(client: &Progress, asked: i32) -> Vec<Fact> {
     let Some(last) = client.seconds.last() else {
         return Vec::new();
@@ -196,7 +194,7 @@ fn load(client: &Progress, asked: i32) -> Vec<Fact> {
     facts
 }
 
-/// A bar for each second: full if as many were acknowledged as asked for, `_` if none.
+/// Draws one bar per second: full height at `target_rate` acknowledged commits, and `_` for none.
 fn bars(seconds: &[Second], asked: i32) -> String {
     const HEIGHTS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
     let asked = u64::from(asked.unsigned_abs()).max(1);
@@ -211,12 +209,12 @@ fn bars(seconds: &[Second], asked: i32) -> String {
     seconds.iter().map(bar).collect()
 }
 
-/// Milliseconds as people say them.
+/// Formats milliseconds as seconds with two decimals.
 fn seconds(millis: i64) -> String {
     format!("{}.{:02} s", millis / 1000, millis % 1000 / 10)
 }
 
-/// How it went: the verdict and its reason first.
+/// Renders the final result, starting with the verdict and its reason.
 pub(super) fn conclusion(scene: &Scene, verdict: DrillVerdict) -> String {
     let status = scene.drill.status.clone().unwrap_or_default();
     let why = status.message.filter(|m| !m.is_empty());
@@ -252,7 +250,7 @@ pub(super) fn conclusion(scene: &Scene, verdict: DrillVerdict) -> String {
     out
 }
 
-/// The result of a finished drill, for `-o json`.
+/// Returns the result of a finished drill, for `-o json`.
 pub(super) fn result_json(drill: &FailoverDrill) -> Value {
     json!({ "namespace": drill.namespace(), "name": drill.name_any(), "spec": drill.spec, "status": drill.status })
 }

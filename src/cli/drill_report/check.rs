@@ -1,4 +1,4 @@
-//! Whether a file of reports, or a page, is what the operator signed. Offline.
+//! Verifies exported drill reports (JSON or HTML) offline.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -14,15 +14,14 @@ use domicile_operator::drills::status;
 use domicile_rules::drill::reports::{self, CheckedReport, FORMAT, ReportFile};
 use domicile_rules::residency::attestation::chain::KnownElsewhere;
 
-/// Whether the text is a page, or a file of reports: not what `attest` writes.
+/// Returns whether `text` looks like an HTML or JSON drill report, as opposed to an attestation
+/// export.
 pub(in crate::cli) fn is_of_drills(text: &str) -> bool {
     text.trim_start().starts_with('<') || text.contains(FORMAT)
 }
 
-/// Checks a page or a file of reports.
-///
-/// # Errors
-/// The first thing that doesn't hold.
+/// Verifies an HTML or JSON drill report and returns a text summary. Fails at the first check that
+/// does not pass.
 pub(in crate::cli) fn verify(
     file: &Path,
     text: &str,
@@ -32,9 +31,6 @@ pub(in crate::cli) fn verify(
 }
 
 /// Like [`verify`], with the result as JSON.
-///
-/// # Errors
-/// The first check that fails.
 pub(in crate::cli) fn verify_json(
     file: &Path,
     text: &str,
@@ -83,6 +79,8 @@ fn of_file(text: &str, known: &KnownElsewhere) -> anyhow::Result<Vec<CheckedRepo
     Ok(reports::verify(&file, known)?)
 }
 
+/// Verifies the embedded records, then renders the page from them again and compares it byte for
+/// byte.
 fn of_page(text: &str, known: &KnownElsewhere) -> anyhow::Result<Vec<CheckedReport>> {
     let Some((file, maker)) = page::read(text) else {
         bail!(
@@ -109,7 +107,8 @@ fn of_page(text: &str, known: &KnownElsewhere) -> anyhow::Result<Vec<CheckedRepo
     )
 }
 
-/// What holds, and what that rests on.
+/// Renders the result of a successful verification, including the keys and hashes that it relies
+/// on.
 fn summary(file: &Path, checked: &[CheckedReport], known: &KnownElsewhere) -> String {
     let mut out = String::new();
     let (Some(first), Some(last)) = (checked.first(), checked.last()) else {
@@ -121,7 +120,6 @@ fn summary(file: &Path, checked: &[CheckedReport], known: &KnownElsewhere) -> St
     } else {
         format!("reports {from} to {to}")
     };
-    // Writing to a String can't fail.
     let _ = writeln!(
         out,
         "{}: verified {which} of drill {}/{}",

@@ -1,27 +1,26 @@
-//! The seconds around a fault as a picture: blocks in a terminal, a drawing on a page.
-//!
-//! Pure.
+//! Charts the per-second throughput and latency of a drill, as sparklines for the terminal and as
+//! SVG paths for HTML.
 
 use std::fmt::Write as _;
 
 use domicile_api::drill_progress::Second;
 use domicile_api::drill_record::DrillRecord;
 
-/// The seconds of a drill.
+/// The per-second samples of one drill run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Course<'a> {
     seconds: &'a [Second],
-    /// How many seconds after the first one the store was broken.
+    /// Seconds from the first sample to the fault, if the fault lies within the samples.
     pub(super) fault: Option<f64>,
 }
 
-/// Blocks from low to high.
+/// Sparkline characters, from lowest to highest.
 const BLOCKS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-/// The height of a drawing, in its own units.
+/// Height of a chart, in SVG user units.
 const HEIGHT: f64 = 100.0;
 
 impl<'a> Course<'a> {
-    /// Of a report, if seconds were kept.
+    /// Returns `None` if the record has no samples.
     pub(super) fn of(record: &'a DrillRecord) -> Option<Self> {
         let begin = record.seconds_from.as_ref();
         let fault = record.broken_at.as_ref().zip(begin);
@@ -33,12 +32,11 @@ impl<'a> Course<'a> {
         })
     }
 
-    /// How many seconds there are.
     pub(super) fn length(&self) -> f64 {
         self.seconds.iter().map(|_| 1.0).sum()
     }
 
-    /// The most commits begun in a second.
+    /// Returns the highest number of commits attempted in one second, and at least 1.
     pub(super) fn most(&self) -> u32 {
         let all = self
             .seconds
@@ -47,13 +45,13 @@ impl<'a> Course<'a> {
         all.max().unwrap_or(0).max(1)
     }
 
-    /// The slowest commit of all, in milliseconds.
     pub(super) fn slowest(&self) -> u32 {
         let all = self.seconds.iter().map(|s| s.slowest_millis);
         all.max().unwrap_or(0)
     }
 
-    /// The time that the top of the slowest commits stands for, in milliseconds: 100, or the next power of ten that is enough.
+    /// Returns the top of the latency axis in milliseconds: the smallest power of ten from 100 to
+    /// 1,000,000 that covers all samples.
     pub(super) fn top(&self) -> u32 {
         let mut top = 100_u32;
         while top < self.slowest() && top < 1_000_000 {
@@ -62,23 +60,24 @@ impl<'a> Course<'a> {
         top
     }
 
-    /// How high a time stands, from 0 to 1. Each power of ten takes as much: milliseconds before a failover and seconds in it are both seen.
+    /// Maps a latency to a height from 0 to 1. The scale is logarithmic, so that both normal
+    /// latencies and those during a failover are visible.
     pub(super) fn height(&self, millis: u32) -> f64 {
         let height = f64::from(millis.max(1)).log10() / f64::from(self.top()).log10();
         height.min(1.0)
     }
 
-    /// Commits a second, in so many blocks at most.
+    /// Returns the commit rate as a sparkline of at most `width` characters.
     pub(super) fn rate_in_blocks(&self, width: usize) -> String {
         let most = f64::from(self.most());
-        // Of several seconds in one block the worst counts, so that a gap of one is seen.
+        // Use the worst second of each column, so that a one-second outage stays visible.
         self.blocks(width, |part| {
             let least = part.iter().map(|s| s.acknowledged).min().unwrap_or(0);
             f64::from(least) / most
         })
     }
 
-    /// The slowest commit of each second, in so many blocks at most.
+    /// Returns the maximum latency as a sparkline of at most `width` characters.
     pub(super) fn slowest_in_blocks(&self, width: usize) -> String {
         self.blocks(width, |part| {
             let slowest = part.iter().map(|s| s.slowest_millis).max().unwrap_or(0);
@@ -90,7 +89,7 @@ impl<'a> Course<'a> {
         })
     }
 
-    /// In which block the store was broken.
+    /// Returns the sparkline column in which the fault was injected.
     pub(super) fn fault_in_blocks(&self, width: usize) -> Option<usize> {
         let each = self.each(width);
         let fault = self.fault?;
@@ -113,18 +112,19 @@ impl<'a> Course<'a> {
         self.seconds.chunks(self.each(width)).map(block).collect()
     }
 
-    /// The rate that the top of the drawing stands for: a little more than there ever was, so that a steady one is seen as a line.
+    /// Returns the top of the rate axis. It lies above the peak, so that a steady rate appears as a
+    /// line and does not fill the chart.
     fn full(&self) -> f64 {
         f64::from(self.most()) * 1.15
     }
 
-    /// What was acknowledged in each second, as an SVG path.
+    /// Returns the SVG path for acknowledged commits per second.
     pub(super) fn acknowledged_path(&self) -> String {
         let most = self.full();
         self.path(|s| (0.0, f64::from(s.acknowledged) / most))
     }
 
-    /// What failed in each second, above what was acknowledged.
+    /// Returns the SVG path for failed commits per second, stacked on the acknowledged ones.
     pub(super) fn failed_path(&self) -> String {
         let most = self.full();
         self.path(|s| {
@@ -133,7 +133,7 @@ impl<'a> Course<'a> {
         })
     }
 
-    /// The slowest commit of each second.
+    /// Returns the SVG path for the maximum latency per second.
     pub(super) fn slowest_path(&self) -> String {
         self.path(|s| {
             (
@@ -147,7 +147,8 @@ impl<'a> Course<'a> {
         })
     }
 
-    /// A bar for each second, from one height to another. Bars of the same height that touch are one.
+    /// Builds an SVG path with one bar per second. `bar` returns the bottom and top of a bar, from
+    /// 0 to 1. Adjacent equal bars are merged.
     fn path(&self, bar: impl Fn(&Second) -> (f64, f64)) -> String {
         let mut out = String::new();
         let mut at = 0_u32;
@@ -156,7 +157,6 @@ impl<'a> Course<'a> {
             let (from, to) = same.first().map_or((0.0, 0.0), &bar);
             if to > from {
                 let (top, bottom) = (HEIGHT * (1.0 - to), HEIGHT * (1.0 - from));
-                // Writing to a String can't fail.
                 let _ = write!(out, "M{at} {bottom:.1}V{top:.1}h{width}V{bottom:.1}z");
             }
             at += width;

@@ -1,9 +1,10 @@
-//! A report as a page: one file, without scripts, that loads nothing.
+//! Renders a drill report as a self-contained HTML page with no scripts or external resources.
 //!
-//! Owns its layout, and how the signed record lies in it. The same records give the same page to the byte, so that `verify` can tell
-//! whether it says what they say. Never: lets anything that a person wrote be more than text.
+//! The page embeds its signed records. Rendering is deterministic, so that `verify` can render the
+//! records again and compare the result byte for byte. All user-supplied text is escaped.
 //!
-//! Markup, style sheet and number formats are shared by all layouts, so changing them makes existing pages fail verification.
+//! Markup, style sheet and number formats are shared by all layouts, so changing them makes
+//! existing pages fail verification.
 
 use std::fmt::Write as _;
 
@@ -17,7 +18,7 @@ use super::story::{self, Expectation, Milestone, Story, grouped};
 use super::text::after;
 use super::wording::{CURRENT, Wording, fill};
 
-/// Before everything. Nothing may be loaded, and no script run.
+/// The start of every page. Its Content Security Policy forbids scripts and external resources.
 const HEAD: &str = r#"<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
@@ -28,12 +29,13 @@ const GENERATOR: (&str, &str) = ("<meta name=\"generator\" content=\"", "\">\n")
 const RECORD: (&str, &str) = ("<pre id=\"record\">", "</pre>");
 const STYLE: &str = include_str!("page.css");
 
-/// Whose pages these are: the program and its version. Another one may lay them out in another way.
+/// The generator tag of new pages: program, version and layout. Other versions may render a page
+/// differently.
 pub(super) const MAKER: &str = concat!("domicile ", env!("CARGO_PKG_VERSION"), " (layout 2)");
 /// The generator of released pages in layout 1.
 pub(super) const LAYOUT_1_GENERATOR: &str = "domicile 0.1.0";
 
-/// The wording of a page with this generator tag.
+/// Returns the wording of a page with this generator tag.
 fn wording_of(generator: &str) -> &'static Wording {
     if generator.ends_with(" (layout 2)") {
         &CURRENT
@@ -42,7 +44,7 @@ fn wording_of(generator: &str) -> &'static Wording {
     }
 }
 
-/// The page of the last of these reports, which are those of the file.
+/// Renders the page for the last of `reports`, which must be the verified contents of `file`.
 pub(super) fn page(
     file: &ReportFile,
     reports: &[CheckedReport],
@@ -56,7 +58,6 @@ pub(super) fn page(
     let record = &story.report.record;
     let verdict = status::reason(record.verdict);
     let title = format!("{verdict}: drill {} of {}", record.drill, record.store);
-    // Writing to a String can't fail, here and below.
     let _ = write!(
         out,
         "{}{}{}<title>{}</title>\n<style>\n{STYLE}</style>\n",
@@ -80,7 +81,8 @@ pub(super) fn page(
     Ok(out)
 }
 
-/// The signed records in a page, and who says to have made it. `None`: it is no page of ours.
+/// Extracts the signed records and the generator tag from a page. Returns `None` if either is
+/// missing.
 pub(super) fn read(page: &str) -> Option<(anyhow::Result<ReportFile>, &str)> {
     let between = |(begin, end): (&str, &str)| {
         let (_, rest) = page.split_once(begin)?;
@@ -100,7 +102,7 @@ fn head(out: &mut String, story: &Story<'_>, verdict: &str) {
         let _ = writeln!(out, "<p>{}</p>", escaped(reason));
     }
     if let Some(purpose) = &story.report.record.purpose {
-        // Apart, so that letters that run from right to left turn nothing else around.
+        // `<bdi>` keeps right-to-left text from reordering its surroundings.
         let _ = writeln!(
             out,
             "<p class=\"purpose\"><bdi>{}</bdi></p>",
@@ -149,7 +151,7 @@ fn expectations(out: &mut String, story: &Story<'_>) {
     out.push_str("</table>\n");
 }
 
-/// The failover as steps, each with a bar from the one before to its end.
+/// Writes the failover timeline. Each milestone has a bar that starts at the previous milestone.
 fn steps(out: &mut String, milestones: &[Milestone], wording: &Wording) {
     let Some(end) = milestones.last().map(|m| m.after.as_secs_f64()) else {
         return;
@@ -163,7 +165,7 @@ fn steps(out: &mut String, milestones: &[Milestone], wording: &Wording) {
         } else {
             0.0
         };
-        // A moment is a bar, too.
+        // Enforce a minimum width, so that instantaneous steps are visible.
         let width = f64::max(to - from, 4.0);
         let begin = f64::min(from, 1000.0 - width);
         let _ = writeln!(
@@ -177,7 +179,7 @@ fn steps(out: &mut String, milestones: &[Milestone], wording: &Wording) {
     out.push_str("</ol>\n");
 }
 
-/// Both drawings of the seconds, with one axis of time.
+/// Writes the throughput and latency charts, which share a time axis.
 fn seconds(out: &mut String, course: &Course<'_>, wording: &Wording) {
     let Wording {
         charts_heading,
@@ -241,7 +243,7 @@ fn axis(course: &Course<'_>) -> String {
     };
     let place = fault / length * 100.0;
     let mut out = String::from("<div class=\"axis\">");
-    // Where the labels would meet, the one of the fault stays.
+    // Omit an end label that would overlap the fault label.
     if place > 20.0 {
         let _ = write!(out, "<span>−{fault:.0} s</span>");
     }
@@ -294,7 +296,7 @@ fn settings(out: &mut String, story: &Story<'_>) {
     out.push_str("</dl>\n</section>\n");
 }
 
-/// Lines for whoever reviews it, on paper.
+/// Writes blank sign-off lines for a reviewer to fill in on paper.
 fn hand(out: &mut String, wording: &Wording) {
     let actions = wording.actions_label;
     let _ = writeln!(
@@ -304,7 +306,7 @@ fn hand(out: &mut String, wording: &Wording) {
 }
 
 fn signed(out: &mut String, story: &Story<'_>, file: &ReportFile) -> anyhow::Result<()> {
-    // Whatever is in it, no letter of JSON text can end the element.
+    // Use JSON escapes for HTML metacharacters, so that no value can close the `<pre>` element.
     let text = serde_json::to_string(file)?;
     let text = text
         .replace('&', "\\u0026")

@@ -1,6 +1,7 @@
-//! What a report says, in words: the same in a terminal and on a page.
+//! The contents of a drill report, shared by the text and HTML renderers.
 //!
-//! Pure. Says only what the signed record has: what wasn't compared isn't called whole.
+//! Everything is derived from the signed record. An objective that the drill did not check is
+//! reported as not measured, never as met.
 
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -11,41 +12,42 @@ use domicile_rules::drill::reports::CheckedReport;
 
 use super::wording::{Wording, fill};
 
-/// A report, beside the one that it is compared with.
+/// A verified report, with the earlier run that it is compared to.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Story<'a> {
-    /// The report.
     pub(super) report: &'a CheckedReport,
-    /// The last one before it that measured the same.
+    /// The latest earlier report with the same settings.
     pub(super) before: Option<&'a CheckedReport>,
     /// The wording of the layout that is rendered.
     pub(super) wording: &'static Wording,
 }
 
-/// Something that was expected.
+/// One objective of the drill, with its result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Expectation {
     pub(super) expected: String,
     pub(super) measured: String,
-    /// What was measured last time; empty if there was none.
+    /// The result of the baseline run, or empty if there is none.
     pub(super) before: String,
-    /// Whether it held, if that is known.
+    /// Whether the objective was met, or `None` if it was not measured.
     pub(super) held: Option<bool>,
 }
 
-/// What happened after the fault, and when.
+/// An event in the failover timeline.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Milestone {
+    /// Time since the fault was injected.
     pub(super) after: SignedDuration,
     pub(super) what: String,
 }
 
-/// The reports of which the last is told: from the latest before it that can be compared with it on.
+/// Returns the suffix of `reports` that is needed to render the last one. It starts at the latest
+/// comparable earlier report, if there is one.
 pub(super) fn told(reports: &[CheckedReport]) -> &[CheckedReport] {
     let Some((last, before)) = reports.split_last() else {
         return reports;
     };
-    // One file is to hold by one key, so that whoever gets it needs no other.
+    // Do not go back past a key rotation, so that a single key verifies the exported file.
     let same_key = before.iter().rev().take_while(|b| b.key == last.key);
     let back = same_key
         .enumerate()
@@ -54,7 +56,8 @@ pub(super) fn told(reports: &[CheckedReport]) -> &[CheckedReport] {
     reports.get(from..).unwrap_or_default()
 }
 
-/// Whether a report measured what another did: after a change of settings, figures say nothing about each other.
+/// Returns whether `earlier` has measurements that can be compared with `current`, which requires
+/// identical settings.
 fn comparable(before: &DrillRecord, now: &DrillRecord) -> bool {
     let settings = |r: &DrillRecord| {
         let (fault, load, expect) = (r.fault.clone(), r.load.clone(), r.expect.clone());
@@ -64,7 +67,7 @@ fn comparable(before: &DrillRecord, now: &DrillRecord) -> bool {
 }
 
 impl<'a> Story<'a> {
-    /// Of the last of these, as [`told`] returns them.
+    /// Creates the model for the last of `reports`, a slice as returned by [`comparison_window`].
     pub(super) fn of(reports: &'a [CheckedReport], wording: &'static Wording) -> Option<Self> {
         let (report, before) = reports.split_last()?;
         let before = before.first();
@@ -79,7 +82,7 @@ impl<'a> Story<'a> {
         &self.report.record
     }
 
-    /// The verdict as a sentence.
+    /// Returns the verdict as a sentence.
     pub(super) fn headline(&self) -> String {
         let record = self.record();
         let why = record
@@ -116,12 +119,12 @@ impl<'a> Story<'a> {
         }
     }
 
-    /// The reasons that the headline doesn't have.
+    /// Returns the reasons after the first, which the headline does not include.
     pub(super) fn more_reasons(&self) -> &'a [String] {
         self.record().reasons.get(1..).unwrap_or_default()
     }
 
-    /// When it was, and of what.
+    /// Returns the line with the time, store, report number and drill name.
     pub(super) fn occasion(&self) -> String {
         let record = self.record();
         let at = record.broken_at.as_ref().unwrap_or(&record.ended_at);
@@ -135,14 +138,14 @@ impl<'a> Story<'a> {
         )
     }
 
-    /// When the one before was.
+    /// Returns the date of the baseline run.
     pub(super) fn last_time(&self) -> Option<String> {
         let before = &self.before?.record;
         let at = before.broken_at.as_ref().unwrap_or(&before.ended_at);
         Some(day(at))
     }
 
-    /// What was expected beside what was measured. Empty if nothing was broken.
+    /// Returns each objective with its result. The list is empty if no fault was injected.
     pub(super) fn expectations(&self) -> Vec<Expectation> {
         let record = self.record();
         if record.broken.is_none() {
@@ -179,7 +182,7 @@ impl<'a> Story<'a> {
         all
     }
 
-    /// The failover, step by step, from the fault on.
+    /// Returns the failover timeline, starting with the fault.
     pub(super) fn milestones(&self) -> Vec<Milestone> {
         let record = self.record();
         let Some(begin) = &record.broken_at else {
@@ -211,7 +214,7 @@ impl<'a> Story<'a> {
         all
     }
 
-    /// With what it was done.
+    /// Returns the run's settings and statistics as label and value pairs.
     pub(super) fn settings(&self) -> Vec<(&'static str, String)> {
         let record = self.record();
         let wording = self.wording;
@@ -259,6 +262,8 @@ impl<'a> Story<'a> {
     }
 }
 
+// The `evaluate_*` functions return the text of a result and whether the objective was met, or
+// `None` if it was not measured.
 fn successor(record: &DrillRecord) -> Option<(String, bool)> {
     let followed = record.failover.as_ref().map(|f| f.primary.clone());
     let primary = followed.or(record.measured.as_ref()?.primary.clone())?;
@@ -272,7 +277,8 @@ fn gap(record: &DrillRecord) -> Option<(String, bool)> {
     Some((format!("after {}", seconds(gap)), gap <= most))
 }
 
-/// What was measured, if all that was acknowledged was compared with what is there: only then is the primary named.
+/// Returns the measurements only if the acknowledged commits were checked against the database.
+/// `primary` is set only in that case.
 fn compared(record: &DrillRecord) -> Option<&DrillMeasured> {
     record.measured.as_ref().filter(|m| m.primary.is_some())
 }
@@ -316,7 +322,7 @@ fn copies(record: &DrillRecord) -> Option<(String, bool)> {
     (all > 0).then(|| (format!("{ready} of {all}"), ready == all))
 }
 
-/// As a person says it: 0.34 s, 3.4 s, 34 s.
+/// Formats milliseconds as seconds, with fewer decimals for larger values: 0.34 s, 3.4 s, 34 s.
 pub(super) fn seconds(millis: i64) -> String {
     let (whole, rest) = (millis / 1000, millis % 1000);
     match millis {
@@ -330,7 +336,7 @@ fn seconds_of_micros(micros: i64) -> String {
     format!("{}.{} ms", micros / 1000, micros % 1000 / 100)
 }
 
-/// With commas: 129,400.
+/// Formats a number with thousands separators: 129,400.
 pub(super) fn grouped(number: i64) -> String {
     let digits = number.unsigned_abs().to_string();
     let mut out = String::from(if number < 0 { "-" } else { "" });

@@ -1,3 +1,5 @@
+//! Tests for rendering, exporting and verifying drill reports.
+
 use super::*;
 use crate::cli::attest::tests::{key_of_seed, squeeze};
 use crate::cli::attest::{Verify, verify as verify_file};
@@ -5,7 +7,7 @@ use domicile_api::drill_record::DrillRecord;
 use domicile_rules::drill::reports::PAYLOAD_TYPE;
 use serde_json::{Value, json};
 
-/// A hundred seconds at 200 commits a second; the fault comes in the 40th, and costs three and a half.
+/// Returns 100 samples at 200 commits per second, with an outage of 3.5 s that starts at second 40.
 fn seconds() -> Value {
     let second = |n: u32| match n {
         40 => json!([10, 4, 190]),
@@ -25,7 +27,7 @@ fn failover(second: &str) -> Value {
     })
 }
 
-/// A drill that passed, with these changes.
+/// Returns the record of a passed drill, with `overrides` merged in.
 fn record(changes: &Value) -> DrillRecord {
     let mut record = json!({
         "namespace": "records", "drill": "monthly", "store": "consumers", "storeUid": "u-1",
@@ -48,7 +50,7 @@ fn record(changes: &Value) -> DrillRecord {
     serde_json::from_value(record).unwrap()
 }
 
-/// As the operator keeps them.
+/// A signed report chain, as the operator stores it in the ConfigMap.
 struct Kept {
     envelopes: Vec<Envelope>,
     keys: BTreeMap<String, PublicKey>,
@@ -78,7 +80,7 @@ impl Kept {
         answer(map, &self.envelopes, &self.keys, number, out).map_err(|e| format!("{e:#}"))
     }
 
-    /// The file of this name that is written.
+    /// Exports to a temporary file with this name and returns its contents.
     fn written(&self, name: &str, number: Option<u64>) -> String {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join(name);
@@ -87,7 +89,8 @@ impl Kept {
     }
 }
 
-/// Hashes vary with every word of the record.
+/// Replaces hashes and the key ID with placeholders, because any change to a record changes its
+/// hash.
 fn named(text: &str, kept: &Kept) -> String {
     let mut text = text.replace(&key_of_seed(1).public().id(), "KEY");
     for (n, envelope) in (1..).zip(&kept.envelopes) {
@@ -99,7 +102,7 @@ fn named(text: &str, kept: &Kept) -> String {
     text
 }
 
-/// November's drill, a skipped one, and December's.
+/// Returns three reports: a passed run in November, a skipped run, and a passed run in December.
 fn three() -> Kept {
     let november = json!({
         "dueAt": "2026-11-01T03:00:00.000000Z", "brokenAt": "2026-11-01T03:04:10.000000Z",
@@ -113,7 +116,7 @@ fn three() -> Kept {
     Kept::of(&[november, skipped, json!({})])
 }
 
-/// What a person reads on a page: no markup, no style, no record.
+/// Returns the visible text of a page, without markup, style sheet and embedded record.
 fn read(page: &str) -> Vec<String> {
     let cut = |text: &str, begin: &str, end: &str| {
         let (before, rest) = text.split_once(begin).unwrap();
@@ -143,7 +146,7 @@ fn invented_people_have_rows_of_their_own() {
     let said = kept.answer(None, None).unwrap();
     assert!(
         !said.contains("PREVIOUS RUN"),
-        "without people it was another drill: {said}"
+        "a run without synthetic requests is not comparable: {said}"
     );
     for part in [
         "in a run with 600 synthetic erasure requests",
@@ -233,7 +236,7 @@ fn what_people_wrote_stays_text_everywhere() {
     assert!(!said.contains(['\u{1b}', '\u{202e}']), "{said:?}");
 }
 
-/// What `verify` says of a file with this text.
+/// Runs `verify` on a file with this name and contents.
 fn check_text(name: &str, text: &str) -> Result<String, String> {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join(name);
@@ -295,7 +298,7 @@ fn a_changed_page_is_found_out() {
         ),
         "{said}"
     );
-    // As if another version had made it, which may lay it out in another way.
+    // Simulate a page from another version, which may render differently.
     let elder = page.replacen(page::MAKER, "domicile 0.0.1 (layout 2)", 1);
     assert!(check_text("page.html", &elder).is_ok());
     let said = check_text(
@@ -347,7 +350,7 @@ fn only_what_was_measured_alike_is_last_time() {
     let other = json!({ "load": { "commitsPerSecond": 20 } });
     let page = Kept::of(&[other, json!({})]).written("page.html", None);
     assert!(!page.contains("Previous run"));
-    // Only one report is in it: it needs no other.
+    // Without a baseline, the page embeds only its own report.
     assert!(
         check_text("page.html", &page)
             .unwrap()

@@ -1,4 +1,4 @@
-//! A report in a terminal.
+//! Renders drill reports as plain text.
 
 use jiff::SignedDuration;
 
@@ -12,12 +12,12 @@ use domicile_api::failover_drill::{DrillVerdict, FaultKind};
 use domicile_operator::drills::status;
 use domicile_rules::drill::reports::CheckedReport;
 
-/// Columns that sentences take.
+/// Column at which sentences are wrapped.
 const WIDTH: usize = 88;
-/// Columns that the seconds of a drill take.
+/// Maximum width of a sparkline, in columns.
 const COURSE: usize = 60;
 
-/// The report.
+/// Renders one report.
 pub(super) fn text(story: &Story<'_>) -> String {
     let record = &story.report.record;
     let mut page = Page::default();
@@ -60,7 +60,7 @@ pub(super) fn text(story: &Story<'_>) -> String {
     page.text()
 }
 
-/// All reports that are kept, the newest first.
+/// Renders a table of all retained reports, newest first.
 pub(super) fn kept(reports: &[CheckedReport]) -> String {
     let mut rows = vec![["REPORT", "SCHEDULED", "VERDICT", "RTO", "REASON"].map(str::to_owned)];
     for report in reports.iter().rev() {
@@ -157,12 +157,12 @@ fn lines<const N: usize>(rows: &[[String; N]]) -> String {
     page.text()
 }
 
-/// The time since the fault.
+/// Formats the time since the fault.
 pub(super) fn after(time: SignedDuration) -> String {
     format!("{:.2} s", time.as_secs_f64())
 }
 
-/// A sentence in lines.
+/// Wraps text at [`WRAP_WIDTH`].
 fn wrapped(text: &str) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split_whitespace() {

@@ -1,7 +1,8 @@
 //! The wording of drill reports.
 //!
-//! `verify` renders an HTML report again and compares it byte for byte, so the wording of a released layout can never change. To reword
-//! a report, freeze a copy of [`CURRENT`] as [`super::legacy_text`] does, and give new pages the next layout number in [`super::page`].
+//! `verify` renders an HTML report again and compares it byte for byte, so the wording of a
+//! released layout can never change. To reword a report, freeze a copy of [`CURRENT`] as
+//! [`super::legacy_text`] does, and give new pages the next layout number in [`super::html`].
 
 use domicile_api::failover_drill::FaultKind;
 
@@ -74,7 +75,7 @@ pub(super) struct Wording {
     pub(super) signed_note: &'static str,
 }
 
-/// Layout 2, and the text report.
+/// The wording of HTML layout 2 and of the text report.
 pub(super) static CURRENT: Wording = Wording {
     pod_killed: "the primary pod was killed",
     switchover: "a switchover was requested",
@@ -129,7 +130,7 @@ pub(super) static CURRENT: Wording = Wording {
 };
 
 impl Wording {
-    /// The fault, as a clause.
+    /// Returns a clause that describes the fault.
     pub(super) fn fault(&self, fault: FaultKind) -> &'static str {
         match fault {
             FaultKind::PodKilled => self.pod_killed,

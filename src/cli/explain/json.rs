@@ -13,7 +13,8 @@ use domicile_failover::Configuration;
 use domicile_operator::store::primary::{self, instance_of};
 use domicile_rules::whatif::{Commits, Forecast, Voter, configuration};
 
-/// The explanation of a store. `quorum` is null and `scenarios` is empty until the instances have formed a quorum.
+/// Returns the explanation of a store. `quorum` is null and `scenarios` is empty until the
+/// instances have formed a quorum.
 pub(super) fn explanation(store: &PrivacyDataStore) -> Value {
     let store = &store.seen_everywhere();
     let status = store.status.clone().unwrap_or_default();

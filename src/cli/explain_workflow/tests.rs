@@ -1,3 +1,5 @@
+//! Tests for the output of `explain workflow`.
+
 use super::*;
 
 fn now() -> Timestamp {
@@ -21,7 +23,7 @@ fn workflow(status: &Value) -> Value {
     })
 }
 
-/// A region's Deployment whose number was set by `manager`.
+/// Returns a worker Deployment whose `replicas` field is owned by the field manager `manager`.
 fn deployment(region: &str, replicas: i32, ready: i32, manager: &str) -> Arc<Deployment> {
     let found = json!({
         "metadata": {
@@ -109,7 +111,7 @@ fn who_else_sets_the_number_can_be_found_and_the_number_given_back() {
         text.contains("us-east  0       0        none yet "),
         "{text}"
     );
-    // Without the right to read Deployments the person fills in the region.
+    // If Deployments cannot be listed, the command has a placeholder for the region.
     let text = render(&picture(workflow, None), now());
     assert!(
         text.contains("domicile.dev/take-replicas=REGION\n"),

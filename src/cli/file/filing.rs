@@ -1,6 +1,7 @@
-//! Files the requests of a table at a gateway, many at once, and again where no answer comes.
+//! Submits the requests of a spreadsheet to a gateway in batches, with retries.
 //!
-//! Owns that an interrupted run can go on: each request has the key of its row, by which the gateway knows it.
+//! Each request has an idempotency key derived from its row, so an interrupted import can be run
+//! again without creating duplicates.
 
 use std::time::Duration;
 
@@ -16,48 +17,47 @@ use domicile_rights::gateway::api::BULK_MAX;
 use domicile_table::requests::Request;
 use domicile_table::results::{Outcome, Submissions};
 
-/// The most bytes of a bulk; a gateway takes 4 MiB.
+/// Maximum size of a batch. The gateway accepts bodies of up to 4 MiB.
 const BULK_BYTES: usize = 3 << 20;
-/// How long a gateway may be away, or have too much to do.
+/// How long a batch is retried while the gateway is unreachable or overloaded.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// How long one waits before asking again, if the gateway doesn't say it.
+/// Delay before a retry if the response has no `Retry-After` header.
 const PAUSE: Duration = Duration::from_secs(1);
-/// From this age on, the way to a gateway is opened anew, since its token ends.
+/// Age at which the gateway session is reopened, before its token expires.
 const RENEWED: Duration = Duration::from_secs(TOKEN_SECONDS.unsigned_abs() / 2);
 
 /// The reason in the results of a submitted row that another user must approve.
 pub const AWAITING_APPROVAL: &str = "awaiting approval";
 
-/// An answer of a gateway.
+/// The gateway's response to a batch.
 #[derive(Debug)]
 pub struct Answer {
-    /// Its status.
+    /// HTTP status code.
     pub status: u16,
-    /// After how many seconds to ask again.
+    /// The `Retry-After` header, in seconds.
     pub retry_after: Option<u64>,
-    /// What it says.
     pub body: Value,
 }
 
-/// What is the same for all requests.
+/// Settings that apply to all requests of an import.
 #[derive(Clone, Copy, Debug)]
 pub struct Terms<'t> {
-    /// How they came.
+    /// The channel through which the requests were received.
     pub channel: &'t str,
-    /// The workflow's laws.
+    /// The workflow's privacy laws.
     pub laws: &'t [Regime],
 }
 
-/// What became of the requests.
+/// The result of submitting a spreadsheet.
 #[derive(Debug, Default)]
 pub struct Filed {
     /// The gateway's response to each request that was sent.
     pub outcomes: Submissions,
-    /// Why it ended before all were filed.
+    /// The error that ended the import before all requests were sent.
     pub stopped: Option<String>,
 }
 
-/// Files them, by `send`.
+/// Submits `requests` in batches through `send`, and stops at the first batch that fails.
 pub async fn file(
     requests: &[(u32, &Request)],
     terms: &Terms<'_>,
@@ -93,7 +93,8 @@ pub async fn file(
     filed
 }
 
-/// As many requests as a bulk takes.
+/// Builds the body for as many of the remaining requests as fit in a batch, and returns it with
+/// their number.
 fn bulk(left: &[(u32, &Request)], terms: &Terms<'_>) -> (Value, usize) {
     let now = jiff::Timestamp::now();
     let (mut all, mut bytes) = (Vec::new(), 0);
@@ -112,7 +113,8 @@ fn bulk(left: &[(u32, &Request)], terms: &Terms<'_>) -> (Value, usize) {
     (json!({ "requests": all }), count)
 }
 
-/// Sends a bulk until it is answered. What was filed already is filed once.
+/// Sends a batch and retries transient failures for up to [`RETRY_TIMEOUT`]. The idempotency keys
+/// make retries safe.
 async fn patiently(
     body: &Value,
     send: &impl AsyncFn(&Value) -> anyhow::Result<Answer>,
@@ -151,7 +153,7 @@ async fn patiently(
     }
 }
 
-/// What a gateway says of one request.
+/// Converts the gateway's result for one request into the row's entry in the results file.
 fn outcome(result: &Value) -> Outcome {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let reference = text(&result["id"]);
@@ -183,14 +185,14 @@ fn outcome(result: &Value) -> Outcome {
     }
 }
 
-/// The way to a gateway, opened anew when it breaks or its token ends.
+/// A gateway session that is reopened after a failure and before its token expires.
 pub struct RenewedSession<O> {
     open: O,
     present: Mutex<Option<(GatewaySession, Instant)>>,
 }
 
 impl<O: AsyncFn() -> anyhow::Result<GatewaySession>> RenewedSession<O> {
-    /// A way that is opened by `open` when it is needed.
+    /// Creates a session that calls `open` when it needs a connection.
     pub fn new(open: O) -> Self {
         Self {
             open,
@@ -198,10 +200,7 @@ impl<O: AsyncFn() -> anyhow::Result<GatewaySession>> RenewedSession<O> {
         }
     }
 
-    /// Files a bulk.
-    ///
-    /// # Errors
-    /// If no way can be opened, or no answer comes.
+    /// Posts one batch. Fails only if the session cannot be opened or the gateway does not respond.
     pub async fn send(&self, body: &Value) -> anyhow::Result<Answer> {
         let mut present = self.present.lock().await;
         let session = match present.take() {
@@ -209,7 +208,8 @@ impl<O: AsyncFn() -> anyhow::Result<GatewaySession>> RenewedSession<O> {
             _ => ((self.open)().await?, Instant::now()),
         };
         let answer = session.0.post("/v1/requests/bulk", body).await?;
-        // One that failed isn't kept: its pod may have gone.
+        // Cache the session only after a success, because a failure may mean that its pod has
+        // terminated.
         *present = Some(session);
         let after = answer.headers().get("retry-after");
         let retry_after = after.and_then(|after| after.to_str().ok()?.parse().ok());

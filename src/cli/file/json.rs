@@ -9,7 +9,7 @@ use super::preview::Totals;
 use domicile_table::Understood;
 use domicile_table::columns::{Column, Meaning};
 
-/// The preview and, after a submission, its totals and the path of the results file.
+/// Returns the preview and, after a submission, its totals and the path of the results file.
 pub(super) fn document(
     file: &str,
     understood: &Understood,

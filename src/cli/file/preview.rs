@@ -10,17 +10,17 @@ use domicile_table::rows::Fate;
 use domicile_table::settings::Doubt;
 use domicile_table::summary::Summary;
 
-/// How many reasons are said; the results have all.
+/// Maximum number of distinct errors in the preview. The results file lists all of them.
 const REASONS: usize = 20;
 
-/// A doubt, and the options that settle it.
+/// Formats an ambiguity with the flags that resolve it.
 pub fn doubt(doubt: &Doubt) -> String {
     let quoted = |value: &str| {
         let plain = |b: u8| b.is_ascii_alphanumeric() || b"-_=.:".contains(&b);
         if value.bytes().all(plain) {
             value.to_owned()
         } else {
-            // As shells take it, whatever a sheet is called.
+            // Sheet names and cell values can contain any character, so quote them for the shell.
             format!("'{}'", value.replace('\'', "'\\''"))
         }
     };
@@ -35,7 +35,7 @@ pub fn doubt(doubt: &Doubt) -> String {
     }
 }
 
-/// A table as it is understood.
+/// Renders the preview: the column mapping, row counts, samples and ambiguities.
 pub fn render(file: &str, understood: &Understood, with_samples: bool) -> String {
     let summary = understood.summary();
     let mut page = Page::default();
@@ -112,7 +112,7 @@ pub fn render(file: &str, understood: &Understood, with_samples: bool) -> String
     page.text()
 }
 
-/// Rows that aren't filed, those together that have the same fault.
+/// Lists the invalid rows, grouped by error.
 fn refused(page: &mut Page, summary: &Summary<'_>) {
     let all = summary.not_filed();
     if all == 0 {
@@ -176,7 +176,7 @@ impl Totals {
     }
 }
 
-/// How it went, and whether all rows were filed.
+/// Returns the summary of a submission, and whether all rows were submitted.
 pub fn ended(understood: &Understood, filed: &Filed, place: &Path) -> (String, bool) {
     let totals = Totals::of(understood, filed);
     let mut text = format!("\n{} submitted", totals.submitted);

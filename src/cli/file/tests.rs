@@ -1,3 +1,5 @@
+//! Tests for the spreadsheet import: flags, preview, submission and results file.
+
 use std::cell::RefCell;
 
 use clap::Parser as _;

@@ -1,31 +1,29 @@
-//! What of a store may be shown to somebody else.
+//! Redacts objects, logs and metrics for the support report.
 //!
-//! Owns what is taken out of objects, logs and metrics. Pure. In doubt something is left out: the report says so, and whoever has the
-//! store can look there.
+//! Anything that might be sensitive is omitted. The report marks the omission, and the store's
+//! owner can still look up the original.
 
 use std::collections::BTreeSet;
 
 use domicile_api::PrivacyDataStore;
 use serde_json::{Value, json};
 
-/// What stands in place of something.
 const LEFT_OUT: &str = "(redacted)";
 
-/// How PostgreSQL begins what may quote a statement or a value.
+/// Prefixes of the PostgreSQL log fields that can quote a statement or a value.
 const QUOTES: [&str; 4] = ["STATEMENT:", "DETAIL:", "CONTEXT:", "QUERY:"];
 
-/// Units of PostgreSQL's parameters; the first: none.
+/// Units of PostgreSQL parameters. The empty string matches a number without a unit.
 const UNITS: [&str; 12] = [
     "", "B", "kB", "MB", "GB", "TB", "us", "ms", "s", "min", "h", "d",
 ];
 
-/// Shorter ones, and numbers, are in many other words, too: they are found only in quotes.
+/// Minimum length at which a value is redacted wherever it occurs. Shorter values, and numbers,
+/// would match unrelated text, so they are redacted only in quotes.
 const TELLING: usize = 6;
 
-/// Specification and status as YAML. Annotations and labels of others are left out, and parameters that are text.
-///
-/// # Errors
-/// If it can't be put into words.
+/// Renders the spec and status as YAML, without labels, third-party annotations, text-valued
+/// parameters and external addresses.
 pub fn object(store: &PrivacyDataStore) -> anyhow::Result<String> {
     let meta = &store.metadata;
     let annotations = meta.annotations.iter().flatten();
@@ -52,7 +50,8 @@ pub fn object(store: &PrivacyDataStore) -> anyhow::Result<String> {
     Ok(serde_yaml::to_string(&shown)?)
 }
 
-/// Leaves out how a cluster's instances are reached from outside: names, addresses and accounts.
+/// Redacts a cluster's external address, Service annotations and source ranges, which can reveal
+/// host names, addresses and accounts.
 fn hide_network(cluster: &mut Value) {
     for field in [
         "/address",
@@ -65,8 +64,8 @@ fn hide_network(cluster: &mut Value) {
     }
 }
 
-/// Whether a parameter's value is a number or a switch. Those with a dot in their name are an extension's or the application's, whose
-/// numbers may be secrets.
+/// Returns whether a parameter value is safe to show: a number or a boolean. Parameters with a dot
+/// in their name belong to an extension or the application, and even their numbers can be secrets.
 fn is_plain(name: &str, value: &str) -> bool {
     let value = value.trim();
     let unit = value.trim_start_matches(|c: char| c.is_ascii_digit() || matches!(c, '.' | '-'));
@@ -75,23 +74,24 @@ fn is_plain(name: &str, value: &str) -> bool {
     !name.contains('.') && (number || switch.contains(&value.to_lowercase().as_str()))
 }
 
-/// Values of parameters that may be shown nowhere.
+/// Returns the parameter values that must not appear anywhere in the report.
 #[must_use]
 pub fn hidden_values(store: &PrivacyDataStore) -> Vec<String> {
     let all = store.spec.postgres.parameters.iter();
     let hidden = all.filter(|(name, value)| !value.trim().is_empty() && !is_plain(name, value));
     let mut values: Vec<String> = hidden.map(|(_, value)| value.clone()).collect();
-    // One may be a part of another.
+    // Longest first, because one value can contain another.
     values.sort_by_key(|value| std::cmp::Reverse(value.len()));
     values
 }
 
-/// A text without these values. PostgreSQL quotes one that it refuses, and so do statuses and logs.
+/// Redacts `values` in `text`. PostgreSQL quotes a value that it rejects, so it can appear in
+/// statuses and logs.
 #[must_use]
 pub fn without(text: &str, values: &[String]) -> String {
     let mut text = text.to_owned();
     for value in values {
-        // As it is, as JSON has it, and as YAML.
+        // Match the raw value and its JSON and YAML escapes.
         let json = json!(value).to_string();
         let json = json
             .strip_prefix('"')
@@ -111,7 +111,8 @@ pub fn without(text: &str, values: &[String]) -> String {
     text
 }
 
-/// Names of declared roles and databases: some are people's. The application's own are the same nearly everywhere.
+/// Returns the names of declared roles and databases, which can be names of people. The application
+/// database and its owner are exempt, because they are nearly always generic.
 #[must_use]
 pub fn hidden_names(store: &PrivacyDataStore) -> BTreeSet<&str> {
     let (spec, own) = (&store.spec, &store.spec.database);
@@ -127,7 +128,8 @@ pub fn hidden_names(store: &PrivacyDataStore) -> BTreeSet<&str> {
         .collect()
 }
 
-/// A text without these names, where they stand as words, but for a field's own name. Secrets of roles have theirs with '-' for '_'.
+/// Redacts `names` where they occur as whole words, except as a YAML key. Also redacts them in the
+/// names of role Secrets, where `_` becomes `-`.
 #[must_use]
 pub fn without_names(text: &str, names: &BTreeSet<&str>) -> String {
     let mut text = text.to_owned();
@@ -157,7 +159,7 @@ fn line_without(line: &str, names: &BTreeSet<&str>) -> String {
     out + rest
 }
 
-/// The lines of an instance's log that quote nothing, and how many others there were.
+/// Returns the log lines that are safe to share, followed by the number of omitted lines.
 #[must_use]
 pub fn log(text: &str) -> String {
     let (kept, others): (Vec<&str>, Vec<&str>) = text.lines().partition(|line| is_harmless(line));
@@ -166,8 +168,11 @@ pub fn log(text: &str) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Whether the instance manager has written a line, as one that is always written, and PostgreSQL quotes nothing in it. What is
-/// written only to find faults may have more, and what is about a role has its name, perhaps one that isn't declared any more.
+/// Returns whether a line is a JSON log record of the instance manager, at level INFO or above,
+/// that quotes no statement or value.
+///
+/// Debug records can contain more data. Records about a role are excluded because they can name a
+/// role that is no longer declared, which [`redact_names`] would miss.
 fn is_harmless(line: &str) -> bool {
     let Ok(Value::Object(fields)) = serde_json::from_str(line) else {
         return false;
@@ -179,7 +184,7 @@ fn is_harmless(line: &str) -> bool {
     always && !of_role && !QUOTES.iter().any(|word| line.contains(word))
 }
 
-/// Metrics without what explains them.
+/// Removes the comment lines (`# HELP`, `# TYPE`) from a metrics exposition.
 #[must_use]
 pub fn metrics(text: &str) -> String {
     let lines = text.lines().filter(|line| !line.starts_with('#'));
@@ -253,7 +258,7 @@ mod tests {
             "  storage:\n    size: 1Gi\n- name: (redacted)\n  owner: '(redacted)'\n\
              of app: books-role-(redacted), \"(redacted)\", jo_smithson"
         );
-        // One that has left the specification is still in the status.
+        // A database that was removed from the spec is still listed in the status.
         let left = json!({ "instances": [{ "name": "books-1", "leftDatabases": ["millers"] }] });
         store.status = serde_json::from_value(left).unwrap();
         assert!(hidden_names(&store).contains("millers"));

@@ -1,11 +1,11 @@
-//! `kubectl domicile report STORE`: how a store is, in one text that can be given to somebody else.
+//! `kubectl domicile report STORE`: collects a support report that is safe to share.
 //!
-//! - `parts`: reads what there is; what can't be read is said in its place
-//! - [`postgres`]: the question to each PostgreSQL
-//! - [`harmless`]: what may stand in the text
+//! - `sections` collects the contents. A section that cannot be collected is listed with its error.
+//! - [`postgres`] holds the query that runs on each instance.
+//! - [`redaction`] removes sensitive data.
 //!
-//! Owns how the text is laid out, and the file. Never: has a Secret, a row, a statement, a password, or a name that only the
-//! application knows.
+//! The report never contains Secrets, table rows, SQL statements, passwords or application-defined
+//! names.
 
 pub mod harmless;
 mod parts;
@@ -34,10 +34,10 @@ pub struct ReportArgs {
     pub output: Option<PathBuf>,
 }
 
-/// Reads all there is, and prints or writes it.
+/// Collects the report, and returns it or writes it to a file.
 ///
-/// # Errors
-/// If the store can't be read, or the file not be written. Whatever else can't be read is said in the report.
+/// Fails only if the store cannot be read or the file cannot be written. Other errors are listed in
+/// the report.
 pub async fn run(
     client: Client,
     namespace: &str,
@@ -46,7 +46,7 @@ pub async fn run(
     cluster: &ClusterArgs,
 ) -> anyhow::Result<String> {
     let store = get(&client, namespace, name).await?;
-    // Nobody waits for a report that has no place.
+    // Fail before the slow collection if the file already exists.
     if let Some(file) = args.output.as_ref().filter(|file| file.exists()) {
         bail!("{}", no_place(file));
     }
@@ -68,7 +68,7 @@ fn no_place(file: &Path) -> String {
     format!("failed to create {file}; specify a writable path that does not exist yet")
 }
 
-/// Writes a new file that only who runs this can read.
+/// Creates a file that only the current user can read. Fails if the file exists.
 fn write(file: &Path, text: &str) -> anyhow::Result<()> {
     let mut options = std::fs::OpenOptions::new();
     let new = options.write(true).create_new(true).mode(0o600).open(file);
@@ -77,10 +77,9 @@ fn write(file: &Path, text: &str) -> anyhow::Result<()> {
     written.with_context(|| format!("failed to write {}", file.display()))
 }
 
-/// The report as text.
+/// Renders the sections, errors first, and redacts the result.
 fn render(store: &PrivacyDataStore, parts: &[Part], now: Timestamp) -> String {
     let mut out = String::new();
-    // Writing to a String can't fail.
     let _ = writeln!(
         out,
         "Support report for store {}/{}, generated at {now:.0} by domicile {}\n",

@@ -1,6 +1,7 @@
-//! Reading the parts of a report.
+//! Collects the sections of a support report from the API server and, through it, from each
+//! instance.
 //!
-//! Owns what is read, and from where: the API server, and through it each instance. Never: lets a part that can't be read end the others.
+//! A failure in one section never prevents the others from being collected.
 
 use std::fmt::Display;
 
@@ -17,14 +18,13 @@ use crate::cli::status::{self, columns};
 use crate::cli::{ClusterArgs, errors, explain};
 use domicile_api::{PrivacyDataStore, labels, names};
 
-/// How many lines of a log.
+/// Number of log lines to fetch from the end of each log.
 const LINES: i64 = 500;
 
-/// A part of a report.
+/// One titled section of the report.
 pub(super) struct Part {
-    /// What it is.
     pub(super) title: String,
-    /// What was read, or why it couldn't be.
+    /// The text of the section, or the error that prevented collecting it.
     pub(super) content: Result<String, String>,
 }
 
@@ -37,7 +37,6 @@ impl Part {
     }
 }
 
-/// Reads all parts.
 pub(super) async fn read(
     client: &Client,
     namespace: &str,
@@ -87,7 +86,7 @@ async fn of_instance(
     parts
 }
 
-/// What the API server has from an instance.
+/// Collects the metrics and logs of an instance through the API server.
 async fn told(client: &Client, namespace: &str, instance: &str) -> Vec<Part> {
     let metrics = metrics(client, namespace, instance).await;
     let last = log(client, namespace, instance, false).await;
@@ -95,7 +94,7 @@ async fn told(client: &Client, namespace: &str, instance: &str) -> Vec<Part> {
         Part::new(format!("metrics of {instance}"), metrics),
         Part::new(format!("logs of {instance}"), last),
     ];
-    // There is one only if the container has ended before.
+    // A previous log exists only if the container has restarted.
     if let Ok(before) = log(client, namespace, instance, true).await {
         let title = format!("logs of {instance} before its last restart");
         parts.push(Part::new(title, Ok(before)));
@@ -180,7 +179,7 @@ async fn volumes(client: &Client, namespace: &str, store: &str) -> anyhow::Resul
     Ok(columns(&rows))
 }
 
-/// Those of the store and of its instances.
+/// Renders the events of the store and its instances, oldest first.
 async fn events(client: &Client, namespace: &str, store: &str) -> anyhow::Result<String> {
     let api: Api<Event> = Api::namespaced(client.clone(), namespace);
     let mut all = api.list(&ListParams::default()).await?.items;
@@ -223,7 +222,8 @@ mod tests {
     use serde_json::json;
     use std::convert::Infallible;
 
-    /// An API server that lets `jo` ask books-1 and read its log, but no events.
+    /// Returns a mock API server that serves the metrics and log of `books-1`, but forbids listing
+    /// events.
     fn server() -> Client {
         let refusal = |code: u16, reason: &str, message: &str| {
             let status = json!({ "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",

@@ -1,10 +1,12 @@
-//! What a report says of an instance's PostgreSQL: settings, sizes, what sessions are busy with.
+//! The query that collects an instance's PostgreSQL settings, sizes and session activity for the
+//! support report.
 //!
-//! Owns the question. Never: asks for a statement, a client, a text that somebody has set, or a name that only the application knows. Tables
-//! have their numbers: `select 16391::regclass` says which one it is to whoever has the store.
+//! It selects no statement text, client details, user-defined string settings or
+//! application-defined names. Tables appear by OID, which the store's owner can resolve with
+//! `select 16391::regclass`.
 
-/// What is asked of the application's database. Of settings that are text only two are Domicile's own for certain;
-/// those of this session itself aren't shown.
+/// Runs in the application database. Only two string settings are included, because only those are
+/// certain to be set by Domicile. Settings of the querying session are excluded.
 pub const QUERY: &str = "SELECT json_build_object( \
     'version', current_setting('server_version'), \
     'started', pg_postmaster_start_time()::timestamp(0), \

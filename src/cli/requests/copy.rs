@@ -1,6 +1,7 @@
-//! What a gateway gives as a file: the copy that an access request asked for, and the record.
+//! Downloads the export of an access request, or the audit log, from a gateway.
 //!
-//! Owns that the file is whole, or isn't there; and that only who runs this can read it. Never: writes over another.
+//! The file is readable only by the current user and is removed if the download fails. An existing
+//! file is never overwritten.
 
 use std::path::Path;
 
@@ -11,13 +12,10 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::cli::gateway_session::GatewaySession;
 
-/// Fetches what is at a path of the API. How many bytes.
-///
-/// # Errors
-/// If the gateway refuses, the file is there already or can't be written, or the download breaks off.
+/// Downloads the API path `path` to a new file, and returns the number of bytes.
 pub async fn fetch(gateway: &GatewaySession, path: &str, file: &Path) -> anyhow::Result<u64> {
     let place = file.display();
-    // Before the gateway is asked: it gives an archive once.
+    // Create the file first, because the gateway serves an export only once.
     let mut out = OpenOptions::new()
         .write(true)
         .create_new(true)
@@ -49,7 +47,7 @@ async fn save(mut answer: Response, out: &mut tokio::fs::File) -> anyhow::Result
             .context("failed to write the output file")?;
         bytes += some.len() as u64;
     }
-    // The gateway deletes what it sent as soon as the connection ends.
+    // Sync now, because the gateway deletes the export as soon as the connection closes.
     out.sync_all()
         .await
         .context("failed to write the output file")?;

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{Picture, table, troubles};
 use domicile_rights::gateway::answers::{Request, Step, Tally, TargetTally};
 
-/// One summary per workflow.
+/// Returns one summary per workflow.
 pub(super) fn list(pictures: &[Picture]) -> Value {
     let items = pictures.iter().map(|picture| {
         let [open, in_review, failing, late] = table::numbers(picture);
@@ -23,7 +23,8 @@ pub(super) fn list(pictures: &[Picture]) -> Value {
     json!({ "items": items })
 }
 
-/// The requests of one workflow. If no gateway responds, `counts` is null and `backlog` has the numbers from the workflow's status.
+/// Returns the requests of one workflow. If no gateway responds, `counts` is null and `backlog` has
+/// the numbers from the workflow's status.
 pub(super) fn workflow(picture: &Picture) -> Value {
     let workflow = &picture.workflow;
     let backlog = workflow
@@ -89,7 +90,7 @@ fn target(target: &TargetTally) -> Value {
     })
 }
 
-/// One request, with its evidence as the connectors recorded it.
+/// Returns one request, with its evidence as the connectors recorded it.
 pub(super) fn request(request: &Request) -> Value {
     let decision = request.decision.as_ref();
     let decision = decision.map(
@@ -127,12 +128,12 @@ fn step(step: &Step) -> Value {
     })
 }
 
-/// A downloaded audit log.
+/// Describes a downloaded audit log.
 pub(super) fn saved_file(file: &Path, bytes: u64) -> Value {
     json!({ "file": file.to_string_lossy(), "bytes": bytes })
 }
 
-/// A downloaded export. `possibleSecrets` is null if the request could not be read.
+/// Describes a downloaded export. `possibleSecrets` is null if the request could not be read.
 pub(super) fn saved_export(file: &Path, bytes: u64, request: &anyhow::Result<Request>) -> Value {
     let secrets = request.as_ref().ok().map(|request| {
         let steps = request

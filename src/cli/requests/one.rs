@@ -1,4 +1,5 @@
-//! One workflow: its requests by state and by target, and for each target that fails what is wrong.
+//! Renders the requests of one workflow by state and by target, with the cause for each failing
+//! target.
 
 use jiff::Timestamp;
 use kube::ResourceExt;
@@ -9,7 +10,7 @@ use super::{Picture, far, troubles};
 use domicile_api::names;
 use domicile_rights::gateway::answers::{HeldUp, Tally, TargetTally};
 
-/// The picture as text.
+/// Renders the snapshot as text. Falls back to the workflow's status if no gateway responded.
 #[must_use]
 pub fn render(picture: &Picture, now: Timestamp) -> String {
     let workflow = &picture.workflow;
@@ -105,13 +106,13 @@ fn numbers(page: &mut Page, tally: &Tally, now: Timestamp) {
     }
 }
 
-/// A target's name; exports from it are counted apart.
+/// Returns the target's name, with a suffix for its export steps, which are counted separately.
 fn label(target: &TargetTally) -> String {
     let exports = if target.exports { " (exports)" } else { "" };
     format!("{}{exports}", target.target)
 }
 
-/// What is wrong with a target, in lines.
+/// Describes why a target is failing. Returns no lines for a healthy target.
 fn wrong(target: &TargetTally, picture: &Picture, now: Timestamp) -> Vec<String> {
     let name = &label(target);
     if target.retired {
@@ -146,7 +147,8 @@ fn wrong(target: &TargetTally, picture: &Picture, now: Timestamp) -> Vec<String>
     )]
 }
 
-/// What ends the wait for a target. None if its name isn't one that a workflow can have: people paste this into a shell.
+/// Returns the curl command that retires a target. Users paste it into a shell, so it is `None`
+/// unless the name contains only characters that are valid in a target name.
 fn retire_command(target: &str, picture: &Picture) -> Option<String> {
     let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     let service = names::rights::gateway_service(&picture.workflow.name_any());
@@ -160,7 +162,7 @@ fn retire_command(target: &str, picture: &Picture) -> Option<String> {
     })
 }
 
-/// What waits for a person.
+/// Lists the requests that need manual action, with instructions.
 fn waiting(page: &mut Page, tally: &Tally) {
     for (n, title, what) in [
         (
@@ -217,7 +219,7 @@ fn findings(page: &mut Page, tally: &Tally) {
     }
 }
 
-/// When, and how far away that is.
+/// Formats a deadline with the time that remains or has passed.
 pub fn deadline(at: Option<Timestamp>, now: Timestamp) -> String {
     let Some(at) = at else {
         return "none".to_owned();

@@ -1,12 +1,12 @@
-//! Lines for a terminal.
+//! Builds terminal output from untrusted text.
 
-/// Lines, each of which stays one line of text whatever others have put into it: control characters would move the cursor,
-/// and some of Unicode's turn the order of letters around.
+/// A buffer of sanitized lines. Control characters and Unicode bidirectional marks are replaced, so
+/// that untrusted text cannot add lines, move the cursor or reorder characters.
 #[derive(Debug, Default)]
 pub struct Page(String);
 
 impl Page {
-    /// Adds a line.
+    /// Sanitizes `text` and appends it as one line, without trailing spaces.
     pub fn line(&mut self, text: impl AsRef<str>) {
         let plain = text.as_ref().chars().map(|c| match c {
             '\n' | '\r' | '\t' | '\u{2028}' | '\u{2029}' => ' ',
@@ -21,7 +21,6 @@ impl Page {
         self.0.push('\n');
     }
 
-    /// All of them.
     pub fn text(self) -> String {
         self.0
     }

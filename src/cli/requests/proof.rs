@@ -1,6 +1,6 @@
-//! One request: where it stands at each target, and what proves it.
+//! Renders one privacy request with its state and evidence for each target.
 //!
-//! Shows what a gateway says of it, which is nothing of the person.
+//! The gateway's response contains no personal data of the data subject.
 
 use jiff::Timestamp;
 
@@ -8,7 +8,7 @@ use super::page::Page;
 use super::{deadline, evidence};
 use domicile_rights::gateway::answers::{Acceptance, Omission, Request, Step};
 
-/// The request as text.
+/// Renders the request as text.
 #[must_use]
 pub fn render(request: &Request, now: Timestamp) -> String {
     let mut page = Page::default();
@@ -72,12 +72,12 @@ pub fn secret_warnings(request: &Request) -> String {
     page.text()
 }
 
-/// What the rules leave out, and why that may be.
+/// Describes data that the rules do not cover, and whether that omission is accepted.
 fn left_out(omission: &Omission) -> String {
     let about = &omission.about;
     match (&omission.accepted, &omission.detail) {
         (Some(accepted), _) => format!("{about} ({})", accepted_because(accepted)),
-        // Without a name of its own it is called by these words.
+        // An omission without a name uses its detail as `about`, so do not print it twice.
         (None, Some(detail)) if detail != about => {
             format!("{about} (omission not accepted): {detail}")
         }
@@ -85,7 +85,7 @@ fn left_out(omission: &Omission) -> String {
     }
 }
 
-/// Why something may be left out, in one word and maybe in a person's.
+/// Formats the reason code of an accepted omission, with the user's justification if there is one.
 pub(super) fn accepted_because(accepted: &Acceptance) -> String {
     match &accepted.because {
         Some(because) => format!("{}: {because}", accepted.reason),
@@ -93,7 +93,7 @@ pub(super) fn accepted_because(accepted: &Acceptance) -> String {
     }
 }
 
-/// How a step ended, or why it didn't yet.
+/// Describes the outcome of a step, or its state and last failure if it has not finished.
 fn standing(step: &Step) -> String {
     match (&step.outcome, &step.last_failure) {
         (Some(outcome), _) => {

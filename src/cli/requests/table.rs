@@ -1,4 +1,5 @@
-//! All workflows, a line each, with the first reason why requests don't end.
+//! Renders a table with one row per workflow, including the main reason why its requests are not
+//! completing.
 
 use kube::ResourceExt;
 
@@ -6,7 +7,7 @@ use super::page::Page;
 use super::{Picture, troubles};
 use domicile_rights::gateway::answers::Tally;
 
-/// The pictures as a table: of one namespace, or of all.
+/// Renders the table. If `namespace` is `None`, workflow names are prefixed with their namespace.
 #[must_use]
 pub fn render(pictures: &[Picture], namespace: Option<&str>) -> String {
     let mut page = Page::default();
@@ -47,7 +48,10 @@ pub fn render(pictures: &[Picture], namespace: Option<&str>) -> String {
     page.text()
 }
 
-/// Open, in review, failing, late; `None` if unknown.
+/// Returns the numbers of open, in-review, failing and late requests, each `None` if unknown.
+///
+/// One request can fail at several targets, so the failing count is the maximum over all targets,
+/// which is a lower bound.
 pub(super) fn numbers(picture: &Picture) -> [Option<u64>; 4] {
     let status = picture.workflow.status.as_ref();
     let backlog = status.and_then(|s| s.backlog.as_ref());
@@ -72,7 +76,7 @@ pub(super) fn numbers(picture: &Picture) -> [Option<u64>; 4] {
     }
 }
 
-/// Steps that can't go on. Of several targets, requests may be the same ones, so the most of one is what is certain.
+/// Returns the number of steps that cannot make progress at a target.
 fn failing(target: &domicile_rights::gateway::answers::TargetTally) -> u64 {
     if target.retired {
         target.undone()
@@ -81,7 +85,7 @@ fn failing(target: &domicile_rights::gateway::answers::TargetTally) -> u64 {
     }
 }
 
-/// Why requests don't end, in words; the worst first.
+/// Returns the most serious reason why requests are not completing.
 pub(super) fn first_reason(picture: &Picture) -> Option<String> {
     let troubles = troubles(&picture.workflow);
     let condition = |wanted: &[&str]| {

@@ -1,3 +1,5 @@
+//! Tests for the text and JSON output of `kubectl domicile requests`.
+
 use super::*;
 use serde_json::{Value, json};
 
@@ -30,7 +32,7 @@ fn now() -> Timestamp {
     "2027-01-28T00:00:00Z".parse().unwrap()
 }
 
-/// What a gateway of an earlier release says.
+/// Returns counts as a gateway of an earlier release reports them.
 fn earlier() -> Value {
     json!({
         "at": "2027-01-28T00:00:00Z", "open": 12, "nearestDeadline": "2027-02-01T00:00:00Z",
@@ -47,7 +49,7 @@ fn target(name: &str, more: &Value) -> Value {
     target
 }
 
-/// A workflow at which much is wrong.
+/// Returns the counts of a workflow with failing, blocked and removed targets.
 fn stuck() -> Value {
     let mut counts = earlier();
     counts["requests"].as_array_mut().unwrap().push(

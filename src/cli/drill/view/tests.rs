@@ -1,3 +1,5 @@
+//! Tests for the live status and the final result of a drill.
+
 use serde_json::{Value, json};
 
 use super::*;
@@ -23,7 +25,7 @@ fn shown(scene: &Scene) -> Vec<String> {
     facts(scene).iter().map(Fact::line).collect()
 }
 
-/// Of 20 commits a second: all, half, none, and all again.
+/// Returns five seconds at a target rate of 20 commits per second, with an outage in the middle.
 fn progress() -> Progress {
     let second = |acknowledged, slowest_millis| Second {
         acknowledged,
@@ -100,7 +102,7 @@ fn one_sees_fault_successor_gap_and_commits() {
         lines[5],
         "  commits   live data is unavailable: you may not"
     );
-    // While nothing is acknowledged, the gap grows.
+    // The downtime keeps growing while no commit is acknowledged.
     let silent = Progress {
         silent_millis: Some(2050),
         ..progress()
@@ -152,7 +154,7 @@ Skipped: consumers-3 is not ready
 HTML report: kubectl domicile drill-report first -n records --out report.html
 "
     );
-    // Until what it has made is removed, it hasn't ended.
+    // A drill has not ended until its resources are removed.
     let removing = scene(&json!({ "phase": "Removing", "verdict": "Passed" }));
     assert_eq!(ended(&removing.drill), None);
 }
