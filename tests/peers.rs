@@ -1,12 +1,14 @@
-//! Messages between instances, over real TCP and TLS on loopback addresses.
+//! Tests messaging between instance managers over real TCP and TLS on loopback addresses.
 //!
-//! A program of its own: another test that starts a process holds this one's ports for a moment, and adds to its memory.
+//! This is a separate test binary because the tests rebind ports and measure the process's memory.
+//! Another test that spawns a process would briefly hold their sockets open and add to the memory
+//! use.
 
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,
-    reason = "a test that can't go on should say so and stop"
+    reason = "tests fail by panicking"
 )]
 
 #[path = "servers/subnet.rs"]
@@ -82,7 +84,8 @@ impl Authority {
         Certificate::read(dir.path()).unwrap().unwrap()
     }
 
-    /// A client of the test's own, with the key of a certificate that it makes for this name.
+    /// Issues a certificate for `name` and returns a TLS client configuration that presents it, for
+    /// raw test connections.
     fn client(&self, name: &str) -> Arc<rustls::ClientConfig> {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
@@ -108,7 +111,7 @@ impl Authority {
     }
 }
 
-/// Addresses of its own for each test.
+/// The loopback addresses of one test.
 struct Net(Subnet);
 
 impl Net {
@@ -121,6 +124,8 @@ impl Net {
     }
 }
 
+/// The peer transport of one instance manager, with its event stream and its replaceable
+/// certificate.
 struct Node {
     peers: Peers,
     events: mpsc::Receiver<PeerEvent>,
@@ -165,7 +170,7 @@ impl Node {
     async fn event(&mut self) -> PeerEvent {
         tokio::time::timeout(PATIENCE, self.events.recv())
             .await
-            .expect("an event in time")
+            .expect("an event before the timeout")
             .unwrap()
     }
 
@@ -174,7 +179,7 @@ impl Node {
         while self.event().await != up {}
     }
 
-    /// The next message, whatever else happens before.
+    /// Returns the sender and body of the next message, skipping other events.
     async fn message(&mut self) -> (String, Vec<u8>) {
         loop {
             if let PeerEvent::Message { from, body } = self.event().await {
@@ -183,6 +188,7 @@ impl Node {
         }
     }
 
+    /// Waits until `peer` is reported down and returns the reason.
     async fn until_down(&mut self, peer: &str) -> String {
         loop {
             if let PeerEvent::Down { name, why } = self.event().await
@@ -193,7 +199,8 @@ impl Node {
         }
     }
 
-    /// The first events, however late a busy machine has them, and all that happens in this time after them.
+    /// Waits for `count` events, which may be late on a busy machine, then also collects the events
+    /// of the following `window`.
     async fn first_and_during(&mut self, count: usize, time: Duration) -> Vec<PeerEvent> {
         let mut all = Vec::new();
         while all.len() < count {
@@ -203,7 +210,7 @@ impl Node {
         all
     }
 
-    /// All that happens within this time.
+    /// Returns all events that arrive within `window`.
     async fn during(&mut self, time: Duration) -> Vec<PeerEvent> {
         let until = tokio::time::Instant::now() + time;
         let mut all = Vec::new();
@@ -214,7 +221,7 @@ impl Node {
     }
 }
 
-/// Two that know each other and are connected.
+/// Starts `s-1` and `s-2` and waits until they are connected in both directions.
 async fn pair(net: &Net, authority: &Authority) -> (Node, Node) {
     let mut a = Node::start("s-1", net.at(1), Some(authority.issue("s-1")));
     let mut b = Node::start("s-2", net.at(2), Some(authority.issue("s-2")));
@@ -250,7 +257,7 @@ async fn messages_arrive_under_the_senders_certified_name() {
     assert_eq!(b.message().await, ("s-1".into(), b"one".to_vec()));
     assert_eq!(b.message().await, ("s-1".into(), Vec::new()));
     assert_eq!(a.message().await, ("s-2".into(), vec![7; LIMIT]));
-    // The ports are free again after a shutdown, and at once.
+    // A shutdown releases the port immediately.
     a.peers.shutdown().await;
     TcpListener::bind(net.at(1)).await.unwrap();
 }
@@ -266,7 +273,7 @@ async fn without_a_certificate_it_waits() {
     assert_eq!(
         b.during(Duration::from_millis(1)).await,
         [],
-        "silence is no sign"
+        "an unresponsive peer must not be reported down"
     );
     a.certificate.send_replace(Some(authority.issue("s-1")));
     a.until_up("s-2").await;
@@ -277,33 +284,33 @@ async fn without_a_certificate_it_waits() {
 async fn only_the_stores_own_instances_are_let_in() {
     let (authority, foreign) = (Authority::new(), Authority::new());
     let strangers = [
-        ("of another authority", foreign.issue("s-2")),
+        ("other CA", foreign.issue("s-2")),
         ("expired", authority.issue_as("s-2", &["s-2"], true)),
-        ("of another name", authority.issue("s-3")),
-        ("of another store", authority.issue("other-2")),
+        ("other instance name", authority.issue("s-3")),
+        ("other store", authority.issue("other-2")),
         (
-            "of no instance",
+            "not an instance name",
             authority.issue_as("s-rw", &["s-rw"], false),
         ),
         (
-            "of two instances",
+            "two instance names",
             authority.issue_as("s-2", &["s-2", "s-3"], false),
         ),
-        ("with two names", authority.issue_as("s-3", &["s-2"], false)),
-        ("of the acceptor itself", authority.issue("s-1")),
+        ("CN differs from SAN", authority.issue_as("s-3", &["s-2"], false)),
+        ("the acceptor's own name", authority.issue("s-1")),
     ];
     let all = strangers.map(async |(what, certificate)| {
         let net = Net::new();
         let mut a = Node::start("s-1", net.at(1), Some(authority.issue("s-1")));
-        // It takes itself for s-2, and listens where a expects s-2.
+        // `b` is configured as s-2 and listens where `a` expects s-2.
         let mut b = Node::start("s-2", net.at(2), Some(certificate));
         a.knows(&[("s-2", net.at(2))]);
         b.knows(&[("s-1", net.at(1))]);
         a.peers.send("s-2", b"secret");
         b.peers.send("s-1", b"forged");
         let (to_a, to_b) = match what {
-            "of another name" => (2, 1),
-            "of two instances" | "with two names" => (1, 1),
+            "other instance name" => (2, 1),
+            "two instance names" | "CN differs from SAN" => (1, 1),
             _ => (0, 0),
         };
         let (of_a, of_b) = tokio::join!(
@@ -311,16 +318,17 @@ async fn only_the_stores_own_instances_are_let_in() {
             b.first_and_during(to_b, Duration::from_millis(1500))
         );
         match what {
-            // Both are who they say they are; only it isn't the one that a meant.
-            "of another name" => {
-                // a has learned of it, and dials it as what it is.
+            // Both certificates are valid, but `b` is s-3 and not the peer that `a` dialed.
+            "other instance name" => {
+                // `a` learns of s-3 from the incoming connection and dials it under that name.
                 let up = PeerEvent::Up { name: "s-3".into() };
                 assert!(of_a.len() == 2 && of_a.contains(&up), "{what}: {of_a:?}");
                 assert!(of_a.contains(&message("s-3", b"forged")), "{what}");
                 assert_eq!(of_b, [PeerEvent::Up { name: "s-1".into() }], "{what}");
             }
-            // Its name can be verified when it's dialled; it's refused when it dials.
-            "of two instances" | "with two names" => {
+            // The certificate is valid for s-2 when `b` is the server, but is rejected as a client
+            // certificate.
+            "two instance names" | "CN differs from SAN" => {
                 assert_eq!(of_a, [PeerEvent::Up { name: "s-2".into() }], "{what}");
                 assert_eq!(of_b, [message("s-1", b"secret")], "{what}");
             }
@@ -343,12 +351,12 @@ async fn an_end_is_seen_at_once_and_told_once_a_second_while_it_lasts() {
     b.peers.shutdown().await;
     let why = a.until_down("s-2").await;
     let took = begun.elapsed();
-    println!("seen after {took:?}: {why}");
-    assert!(took < DETECTION, "not by its silence");
+    println!("reported down after {took:?}: {why}");
+    assert!(took < DETECTION, "the shutdown must be detected before the timeout");
     let more = a.during(Duration::from_millis(3500)).await;
     println!("{more:?}");
     assert!((1..=3).contains(&downs(&more)) && more.len() == downs(&more));
-    // It comes back at the same place.
+    // The peer restarts at the same address.
     let mut b = Node::start("s-2", net.at(2), Some(authority.issue("s-2")));
     b.knows(&[("s-1", net.at(1))]);
     a.until_up("s-2").await;
@@ -357,7 +365,7 @@ async fn an_end_is_seen_at_once_and_told_once_a_second_while_it_lasts() {
     assert_eq!(b.message().await, ("s-1".into(), b"again".to_vec()));
 }
 
-/// A listener of the test's own that stands in for a peer, and counts who comes.
+/// Forwards TCP connections from `from` to `to`. Aborting the task closes all of them.
 async fn forward(from: SocketAddr, to: SocketAddr) -> tokio::task::JoinHandle<()> {
     let listener = TcpListener::bind(from).await.unwrap();
     tokio::spawn(async move {
@@ -379,8 +387,8 @@ async fn an_end_is_no_death_if_the_next_dial_succeeds() {
     let mut link = forward(net.at(9), net.at(2)).await;
     a.knows(&[("s-2", net.at(9))]);
     a.until_up("s-2").await;
-    // All its connections end, and at once there is another. Who takes longer than the dial may take is rightly called
-    // dead, on a machine that is held up as well: not three times in a row.
+    // Close all connections and replace the proxy immediately. On a stalled machine the redial can
+    // time out, and reporting the peer down is then correct, so allow three attempts.
     for left in (0..3).rev() {
         link.abort();
         let _ = link.await;
@@ -389,7 +397,7 @@ async fn an_end_is_no_death_if_the_next_dial_succeeds() {
         if events.is_empty() {
             break;
         }
-        assert!(left > 0, "neither down nor up: {events:?}");
+        assert!(left > 0, "expected no up or down events: {events:?}");
         tokio::time::sleep(DETECTION).await;
         drop(a.during(Duration::from_millis(1)).await);
     }
@@ -402,7 +410,7 @@ async fn an_end_is_no_death_if_the_next_dial_succeeds() {
 async fn refusal_is_death_and_silence_is_not() {
     let (net, authority) = (Net::new(), Authority::new());
     let mut a = Node::start("s-1", net.at(1), Some(authority.issue("s-1")));
-    // Accepts by its kernel alone, as a frozen process does.
+    // Only the kernel accepts connections on this listener, as for a frozen process.
     let frozen = TcpListener::bind(net.at(2)).await.unwrap();
     a.knows(&[("s-2", net.at(2)), ("s-3", net.at(3))]);
     let events = a.during(Duration::from_millis(2500)).await;
@@ -413,9 +421,10 @@ async fn refusal_is_death_and_silence_is_not() {
             .all(|e| matches!(e, PeerEvent::Down { name, .. } if name == "s-3"))
     );
     assert!((1..=3).contains(&events.len()));
-    // However few there were: it is told again.
+    // The report is repeated, even if only one arrived above.
     a.until_down("s-3").await;
-    // A connection that ended, and then no handshake.
+    // Finally, s-2 is also reported down if an established connection closes and the next handshake
+    // hangs.
     drop(frozen);
     a.until_down("s-2").await;
     let mut b = Node::start("s-2", net.at(2), Some(authority.issue("s-2")));
@@ -431,7 +440,7 @@ async fn refusal_is_death_and_silence_is_not() {
 async fn a_new_certificate_makes_new_connections_without_an_interruption() {
     let (net, authority) = (Net::new(), Authority::new());
     let (mut a, mut b) = pair(&net, &authority).await;
-    // Both, one after the other, to another authority: as its Secrets reach the pods.
+    // Move both peers to a new CA at different times, as Secret updates reach the pods.
     let next = Authority::new();
     let mut events = Vec::new();
     for round in 0..20u8 {
@@ -454,12 +463,12 @@ async fn a_new_certificate_makes_new_connections_without_an_interruption() {
             assert_eq!(
                 events.iter().filter(|e| **e == said).count(),
                 1,
-                "{round} of {from}"
+                "message {round} from {from}"
             );
         }
     }
-    assert_eq!(events.len(), 40, "neither up nor down: {events:?}");
-    // New connections are under the new authority only, and so, by now, are those that stood.
+    assert_eq!(events.len(), 40, "expected no up or down events: {events:?}");
+    // Only the new CA is accepted for new connections, and the old connections have been replaced.
     assert!(
         hello(&authority.client("s-3"), net.at(1), "s-1")
             .await
@@ -479,15 +488,15 @@ async fn a_new_certificate_makes_new_connections_without_an_interruption() {
             .filter(|l| l.contains(&local) && l.contains(" 01 "))
             .count()
     };
-    // Both ends of one connection each way.
+    // Expect one connection in each direction. Both of its ends are listed in `/proc/net/tcp`.
     let deadline = Instant::now() + PATIENCE;
     while (of(1), of(2)) != (2, 2) {
-        assert!(Instant::now() < deadline, "{} and {} ends", of(1), of(2));
+        assert!(Instant::now() < deadline, "{} and {} established sockets", of(1), of(2));
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Dials as a client of the test's own, and says a hello.
+/// Opens a raw TLS connection to the peer `name` and exchanges hello frames.
 async fn hello(
     client: &Arc<rustls::ClientConfig>,
     at: SocketAddr,
@@ -512,12 +521,13 @@ async fn hello(
 async fn a_new_address_is_learned_from_the_peer_itself() {
     let (net, authority) = (Net::new(), Authority::new());
     let mut a = Node::start("s-1", net.at(1), Some(authority.issue("s-1")));
-    // Nobody tells a of s-2 at all.
+    // `a` is never configured with an address for s-2.
     let mut b = Node::start("s-2", net.at(2), Some(authority.issue("s-2")));
     b.knows(&[("s-1", net.at(1))]);
     b.until_up("s-1").await;
     a.until_up("s-2").await;
-    // The pod is killed, and back elsewhere; the old address is given to something that never answers.
+    // The pod restarts at a new address, and the old address goes to a listener that never
+    // responds.
     b.peers.shutdown().await;
     let silent = TcpListener::bind(net.at(2)).await.unwrap();
     a.until_down("s-2").await;
@@ -525,13 +535,14 @@ async fn a_new_address_is_learned_from_the_peer_itself() {
     b.knows(&[("s-1", net.at(1))]);
     let begun = Instant::now();
     a.until_up("s-2").await;
-    println!("found again after {:?}", begun.elapsed());
+    println!("reconnected after {:?}", begun.elapsed());
     assert!(begun.elapsed() < Duration::from_secs(5));
     a.peers.send("s-2", b"found");
     assert_eq!(b.message().await, ("s-1".into(), b"found".to_vec()));
     drop(silent);
 
-    // Its predecessor comes back as well: what is said goes to the one heard last, and nothing is interrupted.
+    // Another process also connects as s-2. Messages go to the one that connected last, and no up
+    // or down event occurs.
     let c = Node::start("s-2", net.at(4), Some(authority.issue("s-2")));
     c.knows(&[("s-1", net.at(1))]);
     let mut c = c;
@@ -548,7 +559,8 @@ async fn a_new_address_is_learned_from_the_peer_itself() {
     assert_eq!(a.during(Duration::from_millis(300)).await, []);
 }
 
-/// Each pod that is killed leaves an address where nobody answers; the next death must not wait for an answer from there.
+/// Each killed pod leaves an address that does not respond. Detecting the next failure must not
+/// wait for those addresses.
 #[tokio::test]
 async fn a_place_where_nobody_answers_hides_no_death() {
     let (net, authority) = (Net::new(), Authority::new());
@@ -559,7 +571,8 @@ async fn a_place_where_nobody_answers_hides_no_death() {
         let b = Node::start("s-2", net.at(at), Some(authority.issue("s-2")));
         b.knows(&[("s-1", net.at(1))]);
         a.until_up("s-2").await;
-        // One that ends sooner isn't dialled again at once, whatever its end means.
+        // Keep the connection for more than a second, because a shorter one is redialed only after
+        // a backoff.
         assert_eq!(a.during(Duration::from_millis(1_100)).await, []);
         let begun = Instant::now();
         b.peers.shutdown().await;
@@ -568,7 +581,8 @@ async fn a_place_where_nobody_answers_hides_no_death() {
         silent.push(TcpListener::bind(net.at(at)).await.unwrap());
     }
     println!("{took:?}");
-    // A busy machine may delay one; if it were waited for, each but the first would take 150 ms.
+    // A busy machine may delay a single round. Waiting for a stale address would make every round
+    // but the first take 150 ms.
     let least = took.iter().skip(1).min().unwrap();
     assert!(*least < Duration::from_millis(100), "{took:?}");
 }
@@ -587,7 +601,7 @@ async fn a_frame_that_is_too_long_ends_its_connection_only() {
     let end = tokio::time::timeout(PATIENCE, stream.read_u8())
         .await
         .unwrap();
-    assert!(end.is_err(), "closed");
+    assert!(end.is_err(), "the connection must be closed");
     b.peers.send("s-1", b"unharmed");
     assert_eq!(a.message().await, ("s-2".into(), b"unharmed".to_vec()));
 }
@@ -604,9 +618,9 @@ async fn strangers_that_hang_keep_nobody_out() {
     let mut b = Node::start("s-2", net.at(2), Some(authority.issue("s-2")));
     b.knows(&[("s-1", net.at(1))]);
     b.until_up("s-1").await;
-    println!("let in after {:?}", begun.elapsed());
+    println!("connected after {:?}", begun.elapsed());
     a.until_up("s-2").await;
-    // All of them are dropped in time.
+    // The handshake timeout closes all stalled connections.
     for mut stranger in strangers {
         let end = tokio::time::timeout(Duration::from_secs(4), stranger.read_u8()).await;
         assert!(end.unwrap().is_err());
@@ -622,7 +636,7 @@ fn rss_kib() -> u64 {
 #[tokio::test]
 async fn a_peer_that_never_reads_harms_nobody() {
     let (net, authority) = (Net::new(), Authority::new());
-    // b's reader takes nothing, so that its connections fill up.
+    // The test never receives `b`'s events, so the connections to `b` fill up.
     let b = Node::start_with("s-2", net.at(2), Some(authority.issue("s-2")), 1);
     let mut c = Node::start("s-3", net.at(3), Some(authority.issue("s-3")));
     let mut a = Node::start("s-1", net.at(1), Some(authority.issue("s-1")));
@@ -643,7 +657,7 @@ async fn a_peer_that_never_reads_harms_nobody() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let grown = rss_kib().saturating_sub(before);
-    println!("190 MiB sent in vain: {grown} KiB more, ten sends take at most {longest:?}");
+    println!("190 MiB sent to the stalled peer: RSS grew by {grown} KiB, ten sends took at most {longest:?}");
     assert!(grown < 64 << 10);
     assert_eq!(downs(&a.during(Duration::from_millis(50)).await), 0);
     drop(b);
@@ -669,13 +683,13 @@ async fn a_flood_is_bounded_and_others_are_heard() {
             }
         }
     });
-    // Nobody takes the events for a while.
+    // Leave the events unconsumed for a while.
     let before = rss_kib();
     tokio::time::sleep(Duration::from_secs(1)).await;
     let grown = rss_kib().saturating_sub(before);
-    println!("{grown} KiB more while nobody takes the flood");
+    println!("RSS grew by {grown} KiB while the flood was not consumed");
     assert!(grown < 32 << 10);
-    // The slow reader gets s-2's message among the first of those that come then.
+    // Even a slow consumer receives s-2's message within a bounded number of events.
     b.peers.send("s-1", b"heard");
     let heard = message("s-2", b"heard");
     let mut taken = 0;
@@ -685,9 +699,9 @@ async fn a_flood_is_bounded_and_others_are_heard() {
         if event == heard {
             break;
         }
-        assert!(taken < 1000, "others are heard");
+        assert!(taken < 1000, "the flood starves s-2");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    println!("heard after {taken} events");
+    println!("received s-2's message after {taken} events");
     flooding.abort();
 }

@@ -1,4 +1,5 @@
-//! Servers with a run's role and database, and the client's own process.
+//! Fixtures for drill client tests: PostgreSQL servers with the role and database of a drill run,
+//! and the client process.
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -18,13 +19,14 @@ use crate::postgres_server::{PORT, Server, connect};
 use crate::servers::{Authority, bin, folder, program, until};
 use crate::subnet::Subnet;
 
+/// The name of the drill run, which is also the name of its role and its database.
 pub const RUN: &str = "drill-0a1b2c3d";
 const SETTINGS: &str =
     "shared_buffers = 64MB\nmax_connections = 60\nfsync = off\nwal_level = replica\n";
 const HBA: &str = "local all postgres trust\nhostssl drill-0a1b2c3d drill-0a1b2c3d all cert\n\
     hostnossl replication postgres 127.0.0.0/8 trust\n";
 
-/// A server with what the primary makes for a run.
+/// Starts a primary with the role and database that the instance manager creates for a drill run.
 pub async fn primary(authority: &Authority) -> Server {
     let server = Server::start(authority, SETTINGS, HBA).await;
     let admin = connect(&server.as_superuser("postgres")).await.unwrap();
@@ -37,7 +39,7 @@ pub async fn primary(authority: &Authority) -> Server {
     server
 }
 
-/// A standby of it, for which the primary's commits wait from now on.
+/// Starts a standby of `primary` and waits until it is synchronous.
 pub async fn standby(authority: &Authority, primary: &Server) -> Server {
     let server = Server::new(authority);
     let from = format!(
@@ -60,7 +62,7 @@ pub async fn standby(authority: &Authority, primary: &Server) -> Server {
     server.run().await;
     sql(primary, "alter system set synchronous_standby_names = '*'").await;
     sql(primary, "select pg_reload_conf()").await;
-    until("commits wait for the standby", async || {
+    until("the standby is synchronous", async || {
         let admin = connect(&primary.as_superuser("postgres")).await.unwrap();
         let states = "select count(*) from pg_stat_replication where sync_state = 'sync'";
         admin.query_one(states, &[]).await.unwrap().get::<_, i64>(0) == 1
@@ -69,13 +71,13 @@ pub async fn standby(authority: &Authority, primary: &Server) -> Server {
     server
 }
 
-/// As the superuser, in the run's database.
+/// Executes SQL as the superuser in the run's database.
 pub async fn sql(server: &Server, sql: &str) {
     let admin = connect(&server.as_superuser(RUN)).await.unwrap();
     admin.batch_execute(sql).await.unwrap();
 }
 
-/// A client's process. It ends with this.
+/// A `drill-client` process, killed on drop. Its log is printed if the test panics.
 pub struct Client {
     pub address: String,
     pub dir: TempDir,
@@ -119,8 +121,10 @@ impl Client {
         }
     }
 
-    /// One that commits as often as it is to. On a machine that has no processor left for it, a client says so and ends: then
-    /// another one begins.
+    /// Starts a client and waits until it sustains the requested commit rate.
+    ///
+    /// On a machine without spare CPU, the client fails during ramp-up. A new client is then
+    /// started, for at most ten attempts in total.
     pub async fn steady(
         authority: &Authority,
         servers: &[&Server],
@@ -131,7 +135,7 @@ impl Client {
             let client = Self::start(authority, servers, commits_per_second);
             let operator = client.keep_going();
             let mut last = Progress::default();
-            until("it is decided", async || {
+            until("the ramp-up has succeeded or failed", async || {
                 last = client.orders().go_on().await.unwrap_or_default();
                 matches!(last.phase, ClientPhase::Steady | ClientPhase::Failed)
             })
@@ -139,38 +143,39 @@ impl Client {
             if last.phase == ClientPhase::Steady {
                 return (client, operator);
             }
-            println!("another client begins: {:?}", last.trouble);
+            println!("ramp-up failed, starting a new client: {:?}", last.trouble);
             drop((operator, client));
             sql(primary, "drop table if exists commits").await;
         }
-        panic!("no client commits as often as it is to");
+        panic!("no client reached the requested commit rate");
     }
 
-    /// As the operator orders it.
+    /// Returns a handle that controls the client as the operator does.
     pub fn orders(&self) -> Orders {
         self.orders_with("tls")
     }
 
-    /// With the certificate in such a folder.
+    /// Like [`Self::control`], but authenticates with the certificate in the subdirectory
+    /// `tls_dir`.
     pub fn orders_with(&self, tls: &str) -> Orders {
         let read = |name| std::fs::read(self.dir.path().join(tls).join(name)).unwrap();
         let (ca, cert, key) = (read("ca.crt"), read("tls.crt"), read("tls.key"));
         Orders::new(self.address.parse().unwrap(), RUN, &ca, &cert, &key).unwrap()
     }
 
-    /// Has it go on, four times a second, until this is aborted or dropped.
+    /// Sends the command to continue the load every 250 ms, until the returned value is dropped.
     pub fn keep_going(&self) -> Operator {
         let orders = self.orders();
         Operator(tokio::spawn(async move {
             loop {
-                // It may not listen yet.
+                // The client may not be listening yet.
                 let _ = orders.go_on().await;
                 tokio::time::sleep(Duration::from_millis(250)).await;
             }
         }))
     }
 
-    /// What it says to everybody.
+    /// Fetches and parses JSON from the client's unauthenticated HTTP port.
     pub async fn look<T: DeserializeOwned>(&self, path: &str) -> T {
         let text = self.get(path).await.unwrap();
         serde_json::from_str(&text).unwrap()
@@ -187,8 +192,9 @@ impl Client {
         Ok(body.to_owned())
     }
 
+    /// Waits until the client reports `phase`. Panics if the client fails unexpectedly.
     pub async fn until(&self, phase: ClientPhase) -> Progress {
-        until("the client answers", async || {
+        until("the client responds", async || {
             self.get("/healthz").await.is_ok()
         })
         .await;
@@ -203,18 +209,20 @@ impl Client {
         last
     }
 
-    /// Has it compare, and waits for the result.
+    /// Stops the load, starts the comparison of acknowledged commits with the table, and waits for
+    /// the result.
     pub async fn check(&self) -> Progress {
         self.orders().check().await.unwrap();
         self.until(ClientPhase::Done).await
     }
 
-    /// Asks it to end. Whether it did so in good order.
+    /// Sends SIGTERM, asserts that the process exits within 2 seconds, and returns whether it
+    /// exited successfully.
     pub async fn terminate(mut self) -> bool {
         let pid = Pid::from_raw(self.process.id().try_into().unwrap());
         kill(pid, Signal::SIGTERM).unwrap();
         let mut status = None;
-        let took = until("the client has ended", async || {
+        let took = until("the client has exited", async || {
             status = self.process.try_wait().unwrap();
             status.is_some()
         });
@@ -223,7 +231,7 @@ impl Client {
     }
 }
 
-/// Somebody who has the client go on. It stops with this.
+/// The task that keeps the client's load running in place of the operator. It is aborted on drop.
 pub struct Operator(JoinHandle<()>);
 
 impl Drop for Operator {

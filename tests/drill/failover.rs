@@ -1,4 +1,4 @@
-//! What is counted when a server dies.
+//! Tests what the drill client measures when the primary fails.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use crate::bed::{Client, primary, sql, standby};
 use crate::servers::{Authority, until};
 
-/// The standby is asked first, and in the end it is the primary.
+/// The standby comes first in the client's host list, and is later promoted.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_primary_costs_a_gap_and_no_acknowledged_commit() {
     let authority = Authority::new();
@@ -18,7 +18,7 @@ async fn a_killed_primary_costs_a_gap_and_no_acknowledged_commit() {
     old.kill();
     tokio::time::sleep(Duration::from_millis(700)).await;
     sql(&new, "select pg_promote()").await;
-    until("commits flow again", async || {
+    until("commits resume", async || {
         let progress = client.orders().go_on().await.unwrap();
         progress.silent_millis.unwrap() < 50
     })
@@ -34,7 +34,7 @@ async fn a_killed_primary_costs_a_gap_and_no_acknowledged_commit() {
     assert!(done.acknowledged > 500, "{done:?}");
 }
 
-/// Its connections stay, and say nothing.
+/// The connections of a frozen primary stay open but never respond.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_frozen_primary_is_given_up_in_time() {
     let authority = Authority::new();
@@ -44,8 +44,8 @@ async fn a_frozen_primary_is_given_up_in_time() {
     old.signal(Signal::SIGSTOP);
     let last = client.orders().go_on().await.unwrap().measured;
     sql(&new, "select pg_promote()").await;
-    // More than can have been on their way.
-    until("commits flow again", async || {
+    // Wait for more commits than can have been in flight at the freeze.
+    until("commits resume", async || {
         let progress = client.orders().go_on().await.unwrap();
         progress.measured.acknowledged > last.acknowledged + 40
     })
@@ -53,7 +53,8 @@ async fn a_frozen_primary_is_given_up_in_time() {
     let done = client.check().await.measured;
     assert_eq!((done.lost, done.doubled), (0, 0));
     assert_eq!(done.primary.as_ref(), Some(&new.address));
-    // Two seconds until whoever asked the frozen host gives it up, and what a busy machine adds. Its connections would stay for ever.
+    // The bound is the 2-second connect timeout for the frozen host, plus a margin for a busy
+    // machine. Without timeouts, the connections would hang forever.
     assert!(done.gap_millis < 20_000, "{done:?}");
     assert!(done.unanswered > 0);
 }

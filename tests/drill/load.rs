@@ -1,4 +1,4 @@
-//! What is counted while nothing is broken.
+//! Tests the drill client's load generation and commit accounting while no failover occurs.
 
 use std::process::Command;
 
@@ -28,7 +28,7 @@ async fn a_planted_loss_and_planted_duplicates_are_counted() {
     assert_eq!((done.lost, done.doubled), (2, 3));
     assert_eq!(done.unanswered, 0);
     assert_eq!(done.primary.as_ref(), Some(&server.address));
-    // 10, 20, and 40 for five seconds.
+    // The ramp-up commits 10 and then 20 rows, followed by 40 per second for five seconds.
     assert!(done.acknowledged >= 230, "{done:?}");
     let seconds: Vec<Second> = client.look("/course").await;
     let sum: u32 = seconds.iter().map(|second| second.acknowledged).sum();
@@ -43,7 +43,7 @@ async fn two_thousand_a_second_or_what_this_machine_bears() {
     let client = Client::start(&authority, &[&server], 2000);
     let _operator = client.keep_going();
     let mut last = Progress::default();
-    until("it is decided", async || {
+    until("the ramp-up has succeeded or failed", async || {
         last = client.orders().go_on().await.unwrap_or_default();
         matches!(last.phase, ClientPhase::Steady | ClientPhase::Failed)
     })
@@ -54,7 +54,8 @@ async fn two_thousand_a_second_or_what_this_machine_bears() {
         last.phase, last.trouble
     );
     if last.phase == ClientPhase::Failed {
-        // Other tests run beside this one. It has to say what was too much, and not before there was something.
+        // Other tests share the CPU, so the ramp-up may fail. The client must then have committed
+        // something, and must report the rate that it could not sustain.
         assert!(best > 0, "{last:?}");
         assert!(last.trouble.unwrap().contains(" commits per second"));
         return;
@@ -71,7 +72,7 @@ async fn a_store_that_gets_slow_ends_the_load() {
     let server = primary(&authority).await;
     let client = Client::start(&authority, &[&server], 200);
     let _operator = client.keep_going();
-    until("some were quick", async || {
+    until("the client has measured fast commits", async || {
         client
             .orders()
             .go_on()
@@ -88,10 +89,10 @@ async fn a_store_that_gets_slow_ends_the_load() {
     let failed = client.until(ClientPhase::Failed).await;
     let why = failed.trouble.unwrap();
     assert!(why.contains("the store cannot sustain this load"), "{why}");
-    // For good.
+    // The load stops permanently.
     let admin = connect(&server.as_superuser(RUN)).await.unwrap();
     let sessions = "select count(*) from pg_stat_activity where usename = 'drill-0a1b2c3d'";
-    until("its sessions have ended", async || {
+    until("the client has closed its sessions", async || {
         admin
             .query_one(sessions, &[])
             .await
@@ -139,7 +140,7 @@ fn wrong_arguments_are_named() {
         let words = String::from_utf8(output.stderr).unwrap();
         assert!(!output.status.success() && words.contains(said), "{words}");
     }
-    // Nothing is mounted here.
+    // The TLS directory does not exist.
     let mut command = Command::new(program());
     command
         .arg("drill-client")

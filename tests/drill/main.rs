@@ -1,11 +1,12 @@
-//! A drill's client, as its pod runs it, on real PostgreSQL servers.
+//! Tests the failover drill client, run with the command line of its pod, against real PostgreSQL
+//! servers.
 
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,
     clippy::indexing_slicing,
-    reason = "a test that can't go on should say so and stop"
+    reason = "tests fail by panicking"
 )]
 
 mod bed;
@@ -27,4 +28,5 @@ mod orders;
 
 use nix::unistd::User;
 
+/// Called by the shared helpers before they drop root. This crate needs no setup.
 fn prepare(_: Option<&User>) {}

@@ -1,4 +1,5 @@
-//! Who may order a client, and what becomes of it without orders.
+//! Tests who may control the drill client, and how the client behaves when the operator stops
+//! sending commands.
 
 use axum::Router;
 use axum::routing::post;
@@ -26,7 +27,7 @@ async fn silence_ends_the_load_for_good_and_the_client_compares_all_the_same() {
     drop(operator);
     let done = client.until(ClientPhase::Done).await;
     assert_eq!(done.measured.lost, 1);
-    // Once it has ended it commits nothing any more, whoever asks.
+    // A later command does not restart the load.
     let last = done.measured.acknowledged;
     let after = client.orders().go_on().await.unwrap();
     assert_eq!(
@@ -46,8 +47,8 @@ async fn a_client_takes_orders_by_the_certificate_of_its_run_only() {
     let authority = Authority::new();
     let server = primary(&authority).await;
     let client = Client::start(&authority, &[&server], 20);
-    until("it answers", async || client.get("/healthz").await.is_ok()).await;
-    // Of the same authority, and even of the same name.
+    until("the client responds", async || client.get("/healthz").await.is_ok()).await;
+    // Certificates from the same CA are rejected, even one with the same name.
     for (folder, name) in [("instance", "s-1"), ("twin", RUN)] {
         let other = client.dir.path().join(folder);
         authority.issue_for(&other, &[name]);
@@ -59,7 +60,8 @@ async fn a_client_takes_orders_by_the_certificate_of_its_run_only() {
             cert: &cert,
             key: &key,
         };
-        // Whoever doesn't mind whom it speaks to.
+        // Also try a caller that does not pin the server's certificate, so that the rejection must
+        // come from the server.
         let tls = tokio_rustls::TlsConnector::from(certificate.client().unwrap());
         let stream = TcpStream::connect((&*client.address, 8443)).await.unwrap();
         let run = ServerName::try_from(RUN).unwrap();
@@ -72,7 +74,7 @@ async fn a_client_takes_orders_by_the_certificate_of_its_run_only() {
     }
     let progress: Progress = client.look("/status").await;
     assert_eq!(progress.phase, ClientPhase::Connecting);
-    // Nor is there an order at the port where everybody may look.
+    // The unauthenticated port has no control routes.
     let mut stream = TcpStream::connect((&*client.address, 8008)).await.unwrap();
     let order = b"POST /go-on HTTP/1.0\r\nContent-Length: 0\r\n\r\n";
     stream.write_all(order).await.unwrap();
@@ -84,7 +86,7 @@ async fn a_client_takes_orders_by_the_certificate_of_its_run_only() {
     client.until(ClientPhase::Rising).await;
 }
 
-/// Somebody else may have the pod's address.
+/// Another pod may have taken over the client's IP address.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_operator_orders_nobody_who_shows_another_certificate() {
     let authority = Authority::new();

@@ -1,4 +1,4 @@
-//! A crash between parallel uploads leaves a hole in the WAL archive.
+//! Tests the gap that a crash between parallel uploads leaves in the WAL archive.
 
 use domicile::backup::backups::Moment;
 use domicile::backup::layout::{key_end, segment};
@@ -11,7 +11,7 @@ use crate::backup::{FOLDER, SEGMENT, gap, until_archived};
 use crate::bed::{Bed, Node, until};
 use crate::restore::{Backups, time};
 
-/// The operator's view of the bucket, from which it writes the store's status.
+/// Returns the operator's view of the bucket, from which it writes the store's status.
 async fn operator_view(backups: &Backups) -> Contents {
     let keys = BackupKeysSeen {
         ends: [key_end(&backups.key.public).to_owned()].into(),

@@ -1,4 +1,5 @@
-//! Log and base backups in a bucket, and restoring them with standard tools alone.
+//! Tests WAL archiving and base backups to a bucket, and a manual restore that uses only standard
+//! tools.
 
 use std::path::Path;
 
@@ -17,17 +18,18 @@ use crate::minio::Minio;
 use crate::subnet::Subnet;
 
 pub const FOLDER: &str = "n/s/";
-/// Bytes of a file of the log.
+/// Size of a WAL segment, in bytes.
 pub const SEGMENT: u64 = 4 << 20;
 
-/// A bucket that all instances know, and the key that opens what they keep there.
+/// Starts MinIO and configures all instances to back up to it. Returns the server and the backup
+/// key pair.
 async fn bucket(bed: &Bed, instances: u32) -> (Minio, KeyPair) {
     let minio = Minio::start(&Subnet::new(), 1).await;
     let key = mount(&minio, bed, instances);
     (minio, key)
 }
 
-/// Tells instances where the bucket is.
+/// Writes each instance's backup Secret and returns the new backup key pair.
 pub fn mount(minio: &Minio, bed: &Bed, instances: u32) -> KeyPair {
     let key = KeyPair::new();
     let recipients = format!("2026-01-01 {}\n", key.public);
@@ -37,10 +39,10 @@ pub fn mount(minio: &Minio, bed: &Bed, instances: u32) -> KeyPair {
     key
 }
 
-/// The only history there is.
+/// Waits for the backup lineage to appear in the bucket, and asserts that there is only one.
 pub async fn line(minio: &Minio) -> Bucket {
     let mut folders = Vec::new();
-    until("the bucket has a history", async || {
+    until("the bucket has a lineage", async || {
         folders = minio.bucket(FOLDER).folders("").await.unwrap_or_default();
         !folders.is_empty()
     })
@@ -58,17 +60,17 @@ pub async fn log(line: &Bucket) -> Log {
 pub async fn until_archived(node: &Node, line: &Bucket) {
     let end = node.sql("SELECT pg_current_wal_flush_lsn()").await.unwrap();
     let end = parse_lsn(&end).unwrap();
-    until("the bucket has the log", async || {
+    until("the WAL is archived", async || {
         let reached = log(line).await.end().is_some_and(|(at, _)| at >= end);
         reached && gap(line).await.is_none()
     })
     .await;
 }
 
-/// Where the log in the bucket has a gap.
+/// Returns the LSN range of the first gap in the WAL archive.
 pub async fn gap(line: &Bucket) -> Option<(u64, u64)> {
     let objects = line.list("wal/", "").await.unwrap();
-    // Timeline history files are in the same folder.
+    // Timeline history files have the same prefix.
     let files = objects.iter().filter_map(|o| LogObject::parse(&o.name));
     let (_, first) = files.filter_map(|o| segment(&o.file, SEGMENT)).min()?;
     Log::new(&objects, SEGMENT).gap(first * SEGMENT)
@@ -86,7 +88,7 @@ pub fn ask_for_backup(bed: &Bed, id: &str, instance: &str) {
     });
 }
 
-/// Copies a folder of the bucket, as anybody's tool does.
+/// Downloads all objects of the lineage, as any S3 client would.
 async fn download(line: &Bucket, into: &Path) {
     for object in line.list("", "").await.unwrap() {
         let bytes = line.get(&object.name, 64 << 20).await.unwrap().unwrap();
@@ -129,15 +131,15 @@ async fn a_store_comes_back_by_hand_with_commits_of_two_primaries() {
         .unwrap();
     let before = log(&line).await.timeline();
     first.stop().await;
-    // Alone, the other one would have no majority.
+    // The standby needs the old primary's vote for a majority.
     let _first = bed.start(1);
     bed.until_ready(1).await;
-    until("the standby leads", async || {
+    until("the standby is promoted", async || {
         let entry = bed.entry(2);
         entry.role == Some(InstanceRole::Primary) && entry.ready == Some(true)
     })
     .await;
-    // More than a file of the log, and a beginning of the next.
+    // Write more than one WAL segment, so that the last one is partial.
     let much = "INSERT INTO note SELECT repeat('x', 1000) FROM generate_series(1, 6000)";
     second.app_sql(much).await.unwrap();
     second
@@ -165,7 +167,7 @@ async fn a_store_comes_back_by_hand_with_commits_of_two_primaries() {
     line.put(&layout::erased(1, 1), rows).await.unwrap();
     download(&line, &copy).await;
     std::fs::write(&keys, key.private()).unwrap();
-    // It lies in the bucket, beside what it restores.
+    // The restore script is stored in the bucket, next to the backups.
     let script = bed.dir.path().join("restore-by-hand.sh");
     let text = minio
         .bucket(FOLDER)
@@ -191,8 +193,8 @@ async fn a_store_comes_back_by_hand_with_commits_of_two_primaries() {
     .await;
     let at = format!("host={place} port=15439 user=postgres dbname=app");
     let count = "SELECT count(*), string_agg(text, ',') FILTER (WHERE length(text) < 10) FROM note";
-    // Connections are accepted before the last of the log is applied.
-    until("it takes writes", async || {
+    // PostgreSQL accepts connections before it has replayed all WAL.
+    until("recovery has finished", async || {
         psql(&at, "SELECT pg_is_in_recovery()").await.as_deref() == Ok("f")
     })
     .await;
@@ -202,7 +204,8 @@ async fn a_store_comes_back_by_hand_with_commits_of_two_primaries() {
     assert_eq!(found.as_deref(), Ok("6003|before,after,last"), "{said}");
 }
 
-/// Attestations are made from this: whoever is named there and isn't an instance is a stranger, whose copy is outside.
+/// Attestations use this list. Any entry that is not an instance counts as an unauthorized
+/// replication client and a residency violation.
 #[tokio::test]
 async fn a_stores_own_backup_is_not_listed_among_those_who_take_copies() {
     let bed = Bed::new(1, "Preferred");
@@ -226,9 +229,9 @@ async fn a_stores_own_backup_is_not_listed_among_those_who_take_copies() {
         line.get(done, 1 << 20).await.unwrap().is_some()
     })
     .await;
-    assert!(looks > 0, "it was never seen at work");
+    assert!(looks > 0, "no poll overlapped the base backup");
     assert_eq!(named, [""; 0]);
-    // Somebody else's copy is listed, though it is made in the same way.
+    // Another client's base backup is listed, although it uses the same protocol.
     let place = bed.dir.path().join("taken");
     let mut taking = Command::new(bin().join("pg_basebackup"))
         .args(["-h", bed.path(1, "run").to_str().unwrap(), "-U", "postgres"])
@@ -237,7 +240,7 @@ async fn a_stores_own_backup_is_not_listed_among_those_who_take_copies() {
         .kill_on_drop(true)
         .spawn()
         .unwrap();
-    until("it is listed", async || {
+    until("pg_basebackup is listed", async || {
         let status = node.status().await.unwrap();
         status.replication.iter().any(|r| r.name == "pg_basebackup")
     })
@@ -245,7 +248,8 @@ async fn a_stores_own_backup_is_not_listed_among_those_who_take_copies() {
     taking.kill().await.unwrap();
 }
 
-/// A rule of the bucket that deletes what is old would otherwise take the object without which nobody can read the rest.
+/// Otherwise a bucket lifecycle rule that expires old objects would delete the metadata that a
+/// restore needs to read the rest.
 #[tokio::test]
 async fn what_describes_a_history_is_written_anew_with_each_days_key() {
     let bed = Bed::new(1, "Preferred");
@@ -257,11 +261,11 @@ async fn what_describes_a_history_is_written_anew_with_each_days_key() {
         let found = line.list(layout::LINE, "").await.unwrap_or_default();
         found.first().map(|object| object.written)
     };
-    until("it is there", async || written().await.is_some()).await;
+    until("the lineage metadata exists", async || written().await.is_some()).await;
     let (before, content) = (written().await, line.get(layout::LINE, 1 << 20).await);
     let recipients = format!("2026-01-01 {0}\n2026-01-02 {0}\n", key.public);
     minio.mount(FOLDER, &recipients, &bed.path(1, "backup"));
-    until("it is as young as the key", async || {
+    until("the lineage metadata is rewritten", async || {
         written().await > before
     })
     .await;
@@ -281,11 +285,11 @@ async fn writes_go_on_while_the_bucket_is_away_and_then_all_gets_there() {
         .await
         .unwrap();
     let behind = "domicile_instance_archive_fails 1";
-    until("the metrics say so", async || {
+    until("the metrics report the archive failure", async || {
         node.http("/metrics").await.unwrap().1.contains(behind)
     })
     .await;
-    // What the bucket lacks outlives checkpoints.
+    // WAL that is not yet archived must survive checkpoints.
     let write_much = async || {
         for _ in 0..3 {
             node.app_sql("UPDATE note SET repeat = repeat")
@@ -297,13 +301,14 @@ async fn writes_go_on_while_the_bucket_is_away_and_then_all_gets_there() {
     write_much().await;
     minio.run().await;
     until_archived(&node, &line).await;
-    // Nor is anything lost if nobody may write there for a while: rights that were changed take minutes to be everywhere.
+    // WAL is also retained while backups are suspended for a while: a permission change can take
+    // minutes to propagate.
     let file = |name: &str| bed.path(1, "backup").join(name);
     let place = std::fs::read(file("place.json")).unwrap();
     let resting = r#"{"recipient": "age1", "holdLog": "2999-01-01T00:00:00Z"}"#;
     std::fs::write(file("resting.json"), resting).unwrap();
     std::fs::remove_file(file("place.json")).unwrap();
-    until("the instance knows", async || {
+    until("backups are suspended", async || {
         let rests = node.sql("SHOW domicile.backups_rest").await;
         rests.as_deref() == Ok("on")
     })
@@ -312,11 +317,11 @@ async fn writes_go_on_while_the_bucket_is_away_and_then_all_gets_there() {
     std::fs::write(file("place.json"), place).unwrap();
     std::fs::remove_file(file("resting.json")).unwrap();
     until_archived(&node, &line).await;
-    // Without a bucket, nothing is held back for one.
+    // Without a bucket, the instance drops the slot that retains WAL for archiving.
     let slots = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'domicile_archive'";
     assert_eq!(node.sql(slots).await.as_deref(), Ok("1"));
     std::fs::remove_file(bed.path(1, "backup/place.json")).unwrap();
-    until("the slot is gone", async || {
+    until("the slot is dropped", async || {
         node.sql(slots).await.as_deref() == Ok("0")
     })
     .await;
@@ -342,7 +347,7 @@ async fn an_instance_with_a_damaged_page_says_that_it_cant_make_base_backups() {
     std::fs::write(&file, bytes).unwrap();
     let id = "20260102T030405Z";
     ask_for_backup(&bed, id, "s-1");
-    until("the instance says so", async || {
+    until("the instance reports the failed backup", async || {
         let failed = bed.entry(1).failed_backup;
         failed.is_some_and(|failed| failed.id == id && failed.message.contains("checksum"))
     })

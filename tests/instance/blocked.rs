@@ -1,4 +1,4 @@
-//! `kubectl domicile blocked`: what runs in a pod is run here, on a real PostgreSQL.
+//! Tests `kubectl domicile blocked` by running its in-pod command against a real PostgreSQL.
 
 use domicile::api::PrivacyDataStore;
 use domicile::cli::ask_postgres::{Whom, in_pod};
@@ -6,10 +6,10 @@ use domicile::cli::blocked;
 
 use crate::bed::{Bed, Node, PORT, bin, logged, until};
 
-/// What is in statements, and may be shown nowhere.
+/// Stands for personal data in SQL statements. It must not appear in any output.
 pub const CANARY: &str = "Kanarkey";
 
-/// What the command in the pod prints, with the bed's socket in place of a pod's.
+/// Runs the plugin's in-pod command against the instance's socket and returns its stdout.
 pub async fn asked(node: &Node, database: &str, sql: &str) -> String {
     let mut command = in_pod(database, sql);
     let host = command.iter_mut().find(|part| part.starts_with("PGHOST="));
@@ -50,14 +50,15 @@ async fn who_waits_learns_for_whom_and_how_to_end_that() {
         "no session is waiting for a lock in store s\n"
     );
 
-    // One who forgot to commit, one who wants the same row, and one who wants the table, behind both.
+    // One session holds a row lock, a second waits for that row, and a third waits behind both for
+    // the table.
     let begin = |sql: &str| {
         let (at, sql) = (node.app(""), sql.to_owned());
         tokio::spawn(async move { crate::bed::psql(&at, &sql).await })
     };
     let first = begin("BEGIN; UPDATE loan SET who = 'Kanarkey 1'; SELECT pg_sleep(1000)");
     let sleeps = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-    until("one holds the row", async || {
+    until("the first session holds the row lock", async || {
         node.sql(sleeps).await.as_deref() == Ok("1")
     })
     .await;
@@ -75,7 +76,8 @@ async fn who_waits_learns_for_whom_and_how_to_end_that() {
         "{text}"
     );
     let ending = text.split('"').nth(1).unwrap();
-    // Of a transaction that has ended meanwhile, nothing is ended.
+    // The suggested statement terminates nothing if the session is in a different transaction by
+    // then.
     let other = ending.replace("xact_start = '2", "xact_start = '1");
     assert_eq!(node.sql(&other).await.as_deref(), Ok(""));
     assert_eq!(node.sql(ending).await.as_deref(), Ok("t"));

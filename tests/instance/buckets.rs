@@ -1,6 +1,5 @@
-//! The operator beside a real object store: whether a bucket can be used, what a store's backups come to, and what is deleted.
-//!
-//! The API server is one in memory.
+//! Tests the operator's backup controllers against a real object store and an in-memory API server:
+//! bucket checks, backup status, key escrow and cleanup.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -37,7 +36,7 @@ const LOCATION: &str = "/apis/domicile.dev/v1alpha1/namespaces/n/backuplocations
 pub const SECRETS: &str = "/api/v1/namespaces/n/secrets";
 const SEGMENT: u64 = 4 << 20;
 
-/// Objects by path.
+/// An in-memory API server that stores objects by URL path.
 #[derive(Clone, Default)]
 pub struct Server(Arc<Mutex<BTreeMap<String, Value>>>);
 
@@ -88,7 +87,8 @@ impl Server {
                 let Some(object) = objects.get_mut(path.trim_end_matches("/status")) else {
                     return (404, none);
                 };
-                // Applied: each field of a status has one writer, and is written whole.
+                // Mimic server-side apply: each status field has one writer, which replaces it
+                // entirely.
                 for (key, value) in body["status"].as_object().into_iter().flatten() {
                     object["status"][key] = value.clone();
                 }
@@ -225,7 +225,7 @@ impl World {
         location::pass(locations, &location).await.unwrap();
     }
 
-    /// A pass over the store. What its status says of backups then.
+    /// Reconciles the store's backups once and returns `status.backup`.
     pub async fn pass(&self, backups: &Backups) -> Value {
         let object: PrivacyDataStore = serde_json::from_value(self.server.get(STORE)).unwrap();
         store::pass(backups, &object).await.unwrap();
@@ -254,7 +254,7 @@ impl World {
         Backups::new(Arc::new(references), Arc::new(workflows))
     }
 
-    /// The data of a Secret, by its keys.
+    /// Returns the decoded data of a Secret.
     pub fn secret(&self, name: &str) -> BTreeMap<String, Vec<u8>> {
         use base64::Engine as _;
         let data = self.server.get(&format!("{SECRETS}/{name}"))["data"].clone();
@@ -267,7 +267,7 @@ impl World {
         .collect()
     }
 
-    /// The end of the public key for which instances are told to seal.
+    /// Returns the suffix of today's public key, which the instances are configured to encrypt to.
     fn key_told(&self) -> String {
         let told = self.secret("s-backup");
         let told = String::from_utf8(told["recipients"].clone()).unwrap();
@@ -276,7 +276,7 @@ impl World {
         key_end(today).to_owned()
     }
 
-    /// What lies in the store's folder for whoever has the recovery key, opened with it.
+    /// Decrypts the escrowed keys under `prefix` with the recovery key, and returns them by name.
     async fn recovered(&self, under: &str) -> BTreeMap<String, Vec<u8>> {
         use std::io::Read as _;
         let (store, safe) = (
@@ -297,7 +297,7 @@ impl World {
         all
     }
 
-    /// What instances would write: the log, and the base backup that they are asked for.
+    /// Uploads what the instances would: the lineage metadata, WAL, and the base backup `id`.
     async fn write(&self, id: &str) {
         let line = self.minio.bucket("p/n/s/u-1_00000001/");
         let content = Line {
@@ -363,7 +363,7 @@ async fn a_bucket_is_tried_and_asked_only_where_somebody_vouches_for_it() {
                 .unwrap()
                 .is_empty()
         );
-        // The key is good no more, though nobody has changed the Secret.
+        // The access key stops working, although the Secret's resourceVersion is unchanged.
         let whole = world.server.get(&format!("{SECRETS}/s3"));
         let change = |to: &Value| {
             let path = format!("{SECRETS}/s3");
@@ -377,7 +377,8 @@ async fn a_bucket_is_tried_and_asked_only_where_somebody_vouches_for_it() {
         change(&whole["data"]["secret"]);
         world.look(&locations).await;
         assert_eq!(ready(), says("True", "AsSpecified"));
-        // Another key of the Secret is taken up at once, and a bucket that refuses it hasn't moved.
+        // A reference to another Secret key takes effect at once. Rejected credentials do not
+        // affect residency.
         world.server.change(LOCATION, |location| {
             let secret = &mut location["spec"]["s3"]["secretAccessKeyFrom"];
             secret["secretKeyRef"]["key"] = json!("wrong");
@@ -391,7 +392,8 @@ async fn a_bucket_is_tried_and_asked_only_where_somebody_vouches_for_it() {
             world.server.condition("Resident"),
             says("True", "AsSpecified")
         );
-        // The same server would answer well, but nobody says that it is in that Region.
+        // The same server would accept the credentials, but the Region `east` does not list its
+        // endpoint.
         world.server.change(LOCATION, |location| {
             location["metadata"]["generation"] = json!(2);
             location["spec"]["region"] = json!("east");
@@ -428,11 +430,11 @@ async fn a_store_has_backups_made_told_and_cleared() {
         assert_eq!(keys["data"].as_object().unwrap().len(), 2);
         assert!(
             keys["metadata"]["ownerReferences"].is_null(),
-            "they outlive the store"
+            "the keys must outlive the store"
         );
 
         let id = told["wanted"]["id"].as_str().unwrap();
-        assert_eq!(world.pass(&backups).await["wanted"]["id"], id, "asked once");
+        assert_eq!(world.pass(&backups).await["wanted"]["id"], id, "the backup is requested only once");
         world.write(id).await;
         let told = world.pass(&backups).await;
         assert_eq!(
@@ -441,7 +443,7 @@ async fn a_store_has_backups_made_told_and_cleared() {
             "{told}"
         );
         assert!(told["earliest"].is_string() && told["backups"][0]["id"] == id);
-        // The begun file of the log, which a whole one has followed.
+        // The partial WAL segment is deleted, because the complete segment has replaced it.
         let log = world
             .minio
             .bucket("p/n/s/u-1_00000001/")
@@ -458,7 +460,8 @@ async fn a_store_has_backups_made_told_and_cleared() {
             json!({})
         );
 
-        // Found outside: instances are told to write nothing more, and what there is can still be opened.
+        // After a residency violation, the instances lose access to the bucket, but existing
+        // backups can still be decrypted.
         world.server.change(LOCATION, |location| {
             for condition in location["status"]["conditions"].as_array_mut().unwrap() {
                 condition["status"] = json!("False");
@@ -471,7 +474,7 @@ async fn a_store_has_backups_made_told_and_cleared() {
         );
         let left = world.server.get(&format!("{SECRETS}/s-backup"))["data"].clone();
         let left: Vec<&String> = left.as_object().unwrap().keys().collect();
-        assert_eq!(left, ["resting.json"], "no bucket, and no key to one");
+        assert_eq!(left, ["resting.json"], "the bucket and its credentials are removed");
         assert!(
             !world
                 .server
@@ -497,7 +500,7 @@ async fn lost_keys_are_told_and_come_back_with_their_secret() {
         );
         let old = world.server.get(&path);
 
-        // Somebody tidies up Secrets that no pod mounts.
+        // An administrator deletes Secrets that no pod mounts.
         world.server.0.lock().unwrap().remove(&path);
         let told = world.pass(&backups).await;
         assert_eq!(told["reason"], "KeysLost", "{told}");
@@ -513,11 +516,12 @@ async fn lost_keys_are_told_and_come_back_with_their_secret() {
         ] {
             assert!(words.contains(part), "{part}: {words}");
         }
-        // The old ones are in the bucket all the same, for who has the recovery key.
+        // The old keys are still in escrow in the bucket, encrypted with the recovery key.
         let safe = world.recovered("keys/").await;
         assert!(before.iter().all(|(name, key)| safe.get(name) == Some(key)));
         assert_eq!(safe.len(), 4);
-        // As soon as instances know the new keys, another base backup is asked for.
+        // Once the instances have had time to receive the new keys, the operator requests another
+        // base backup.
         world.server.change(&path, |secret| {
             let earlier = Timestamp::now() - jiff::SignedDuration::from_mins(1);
             let earlier = earlier.strftime("%FT%TZ").to_string();
@@ -530,7 +534,8 @@ async fn lost_keys_are_told_and_come_back_with_their_secret() {
         assert_eq!(told["reason"], "KeysLost", "the first one is still missing");
         assert_eq!(told["backups"][0]["id"], json!(id));
 
-        // The old Secret, written over the new one: what was sealed meanwhile can be read, too.
+        // Applying the old Secret over the new one keeps both sets of keys, so newer backups stay
+        // readable too.
         let new = world.secret("s-backup-keys");
         world
             .server
@@ -560,7 +565,7 @@ async fn the_recovery_key_opens_backups_and_requests_from_the_first_moment() {
             *secret = json!({ "metadata": { "name": "readers-rights-keys" }, "data": keys });
         });
         let backups = world.backups();
-        // Before any backup is made.
+        // The keys are escrowed before the first backup exists.
         assert_eq!(world.pass(&backups).await["reason"], "FirstBackup");
         assert_eq!(
             world.recovered("keys/").await,
@@ -568,7 +573,8 @@ async fn the_recovery_key_opens_backups_and_requests_from_the_first_moment() {
         );
         let of_workflow = world.recovered("workflow-keys/readers/").await;
         assert_eq!(of_workflow, world.secret("readers-rights-keys"));
-        // Another day begins; the workflow destroys the key of one that it has done with.
+        // A new day begins, and the workflow destroys the key of an earlier day that it no longer
+        // needs.
         world.server.change(&path, |secret| {
             secret["data"] = json!({ "hash": "aGFzaA==", "epoch-2026-11-23": "bmV4dA==" });
         });
@@ -600,13 +606,13 @@ async fn rules_of_the_bucket_that_delete_backups_too_early_are_told() {
             body: Some(rules),
             ..Question::get(&query, "set rules")
         };
-        // It answers with nothing, which isn't what such a question is usually answered with.
+        // Ignore the result: the response body is empty, which the client does not expect.
         drop(bucket.store().ask(set).await);
         world.look(&Locations::new(world.ctx.clone())).await;
         assert_eq!(world.server.get(LOCATION)["status"]["seen"]["expiresAfterDays"], 7);
         let told = world.pass(&world.backups()).await;
         assert_eq!(told["reason"], "ObjectsExpire", "{told}");
-        assert!(told["wanted"]["id"].is_string(), "backups are made all the same");
+        assert!(told["wanted"]["id"].is_string(), "a backup is still requested");
     }))
     .await;
 }
@@ -614,7 +620,7 @@ async fn rules_of_the_bucket_that_delete_backups_too_early_are_told() {
 const DRILL: &str = "/api/v1/namespaces/n/pods/s-drill";
 const DRILL_VOLUME: &str = "/api/v1/persistentvolumes/v";
 
-/// A test restore on a volume that its class would keep.
+/// Creates the pod, PVC and PV of a restore test. The PV has the reclaim policy `Retain`.
 fn drill(world: &World, status: &Value) {
     for (path, object) in [
         (
@@ -649,7 +655,7 @@ async fn the_volume_of_a_test_restore_goes_though_its_class_keeps_others() {
         drill(&world, &json!({ "phase": "Running" }));
         world.pass(&world.backups()).await;
         assert!(volume_goes(&world));
-        assert!(!world.server.get(DRILL).is_null(), "it goes on");
+        assert!(!world.server.get(DRILL).is_null(), "the restore test keeps running");
     }))
     .await;
 }
@@ -659,7 +665,7 @@ async fn a_test_restore_stays_neither_without_its_bucket_nor_without_backups() {
     Box::pin(crate::bounded(async {
         let world = World::new().await;
         let backups = world.backups();
-        // Nobody has looked yet where the bucket is.
+        // The BackupLocation has not been reconciled, so the bucket's region is unknown.
         let ended = json!({ "phase": "Failed", "reason": "Evicted" });
         drill(&world, &ended);
         let told = world.pass(&backups).await;
@@ -699,7 +705,7 @@ async fn whom_only_a_store_that_is_gone_knew_to_be_erased_isnt_forgotten_by_anot
         });
         world.pass(&backups).await;
         assert!(world.secret("s-restore").contains_key("restore.json"));
-        // As long as the old store was there, it said so.
+        // These unarchived journal rows were read from the source store while it still existed.
         let rows = r#"{"rows":[{"id":"01938e5a-0000-7000-8000-000000000001","sealed":"AAEC"}]}"#;
         world
             .server

@@ -1,4 +1,5 @@
-//! Databases and extensions that a store declares, on a real PostgreSQL: made, left alone, and never dropped.
+//! Tests that declared databases and extensions are created once, left unchanged afterwards, and
+//! never dropped.
 
 use domicile::api::PrivacyDataStore;
 use domicile::api::privacy_data_store::{PrivacyDataStoreSpec, declared_fingerprint};
@@ -7,7 +8,7 @@ use serde_json::{Value, json};
 use crate::bed::{Bed, Node, PASSWORD, bin, in_time, psql, until};
 use crate::rights::conninfo;
 
-/// As a tool applies it.
+/// Replaces the declared extensions and databases in the spec.
 fn apply(bed: &Bed, extensions: &[&str], databases: &Value) {
     bed.change(|store: &mut PrivacyDataStore| {
         store.spec.database.extensions = extensions.iter().map(|e| (*e).to_owned()).collect();
@@ -21,7 +22,8 @@ fn spec(bed: &Bed) -> PrivacyDataStoreSpec {
     spec.unwrap()
 }
 
-/// Until the primary has looked at what is declared now, and has these troubles.
+/// Waits until the primary has reconciled the current declarations and reports exactly these
+/// problems.
 pub async fn until_looked(bed: &Bed, instance: u32, troubles: &[&str]) {
     let wanted = declared_fingerprint(&spec(bed));
     let entry = || bed.entry(instance);
@@ -34,7 +36,7 @@ pub async fn until_looked(bed: &Bed, instance: u32, troubles: &[&str]) {
             && said.into_iter().all(|(said, part)| said.contains(part))
     })
     .await;
-    assert!(looked, "not {troubles:?}, but {:?}", entry());
+    assert!(looked, "expected {troubles:?}, got {:?}", entry());
 }
 
 async fn extensions(node: &Node, database: &str) -> String {
@@ -43,7 +45,8 @@ async fn extensions(node: &Node, database: &str) -> String {
     node.sql_in(database, sql).await.unwrap()
 }
 
-/// Which transactions last changed what can be declared, and since when PostgreSQL runs.
+/// Returns the postmaster's start time and the `xmin` of every catalog row that declarations can
+/// change.
 pub async fn versions(node: &Node) -> String {
     let mut all = String::new();
     for database in ["app", "billing"] {
@@ -65,7 +68,8 @@ async fn what_is_declared_is_made_once_and_never_dropped() {
     bed.until_ready(1).await;
     assert_eq!(bed.entry(1).declared, None);
 
-    // A typo holds up nothing else, and one that needs another brings it along.
+    // A misspelled extension does not block the others, and dependencies are installed
+    // automatically.
     let billing = json!({ "name": "billing", "extensions": ["pg_trgm", "hstore"] });
     apply(&bed, &["pgtrgm", "earthdistance"], &json!([billing]));
     let typo =
@@ -86,7 +90,7 @@ async fn what_is_declared_is_made_once_and_never_dropped() {
     );
     until_looked(&bed, 1, &[]).await;
 
-    // The application's role owns it, and nobody else may enter.
+    // The application's role owns the new database, and other roles cannot connect to it.
     let stranger = format!(
         "CREATE ROLE stranger LOGIN PASSWORD '{}'",
         PASSWORD.replace('\'', "''")
@@ -108,14 +112,14 @@ async fn what_is_declared_is_made_once_and_never_dropped() {
     );
 
     let before = versions(&node).await;
-    // What leaves the lists stays, and is told.
+    // Objects that are removed from the spec are kept, and the databases are reported.
     apply(&bed, &[], &json!([{ "name": "crm" }]));
-    until("the database that left is told", async || {
+    until("the removed database is reported", async || {
         bed.entry(1).left_databases == ["billing"]
     })
     .await;
     apply(&bed, &[], &json!([]));
-    until("both are", async || {
+    until("both removed databases are reported", async || {
         bed.entry(1).left_databases == ["billing", "crm"]
     })
     .await;
@@ -140,7 +144,7 @@ async fn a_database_that_somebody_made_by_hand_is_taken_over_as_it_is() {
     node.sql("CREATE DATABASE billing OWNER accounts")
         .await
         .unwrap();
-    // As if the making of one had been interrupted.
+    // Simulate a database whose creation was interrupted.
     let half = "CREATE DATABASE half OWNER app ALLOW_CONNECTIONS false";
     node.sql(half).await.unwrap();
     apply(
@@ -171,7 +175,7 @@ async fn a_new_primary_makes_what_the_last_one_has_not() {
     );
     nodes.remove(0).kill().await;
     let mut primary = 0;
-    until("another is primary", async || {
+    until("another instance is primary", async || {
         let is = |n: &u32| bed.entry(*n).ready == Some(true) && bed.entry(*n).declared.is_some();
         primary = [2, 3].into_iter().find(is).unwrap_or(0);
         primary != 0

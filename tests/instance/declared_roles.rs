@@ -1,4 +1,5 @@
-//! Roles that a store declares, on a real PostgreSQL: what they may do, who may not become one, and that their tables outlive them.
+//! Tests declared roles: their passwords and privileges, which existing roles are refused, and that
+//! their tables outlive them.
 
 use serde_json::{Value, json};
 
@@ -14,7 +15,7 @@ fn apply(bed: &Bed, databases: &Value, roles: &Value) {
     });
 }
 
-/// As the kubelet does with the Secret.
+/// Writes the password files, as the kubelet does when it mounts the Secret.
 fn hand_over(bed: &Bed, instance: u32, passwords: &[(&str, &str)]) {
     let folder = bed.path(instance, "roles");
     std::fs::create_dir_all(&folder).unwrap();
@@ -37,7 +38,7 @@ async fn a_role_has_its_password_its_database_and_no_more() {
     let bed = Bed::new(1, "Preferred");
     let node = bed.start(1);
     bed.until_ready(1).await;
-    // Whatever PostgreSQL logs, it never sees a password.
+    // Log every statement, to show that PostgreSQL never receives a password.
     let logs_all = "ALTER DATABASE postgres SET log_min_duration_statement = 0";
     node.sql(logs_all).await.unwrap();
     let at = (&bed, &node);
@@ -50,12 +51,12 @@ async fn a_role_has_its_password_its_database_and_no_more() {
         &json!([{ "name": "billing", "owner": "billing" }]),
         &roles,
     );
-    until("they are there before their passwords", async || {
+    until("the roles exist without passwords", async || {
         let roles = "SELECT count(*) FROM pg_roles WHERE rolname IN ('billing', 'reporting') AND NOT rolcanlogin";
         node.sql(roles).await.as_deref() == Ok("2")
     })
     .await;
-    assert_eq!(bed.entry(1).declared, None, "nobody can log in yet");
+    assert_eq!(bed.entry(1).declared, None, "the roles cannot log in yet");
     let (billing, reporting) = (
         ("billing", "it's 'quoted' \\ \u{e9}"),
         ("reporting", "r-secret"),
@@ -79,7 +80,8 @@ async fn a_role_has_its_password_its_database_and_no_more() {
             .contains("password authentication failed")
     );
 
-    // What leaves memberOf is taken back; what another than the administrator granted isn't.
+    // A membership that is removed from `memberOf` is revoked, unless a role other than the
+    // superuser granted it.
     let roles = json!([{ "name": "billing" }, { "name": "reporting", "memberOf": ["pg_monitor"] }]);
     apply(
         &bed,
@@ -94,11 +96,11 @@ async fn a_role_has_its_password_its_database_and_no_more() {
     );
     assert_eq!(node.sql(limit).await.as_deref(), Ok("-1"));
 
-    // Another password, by the Secret or by hand: the Secret's counts.
+    // The password in the Secret always wins, also after it changes.
     let changed = ("reporting", "another");
     hand_over(&bed, 1, &[changed]);
     let enters = in_time(async || enter(at, "app", changed, "SELECT 1").await.is_ok()).await;
-    assert!(enters, "the changed password isn't taken over");
+    assert!(enters, "the changed password was not applied");
 
     let log = logged();
     for secret in [billing.1, reporting.1, changed.1, "SCRAM-SHA-256"] {
@@ -106,7 +108,8 @@ async fn a_role_has_its_password_its_database_and_no_more() {
     }
 }
 
-/// Two tools apply by turns, each in its own order. One lacks an extension, so that the primary looks each time, and finds nothing to do.
+/// Two tools apply the spec alternately, each in its own order. One omits an extension, so the
+/// primary reconciles every time and must find nothing to change.
 #[tokio::test]
 async fn twenty_applies_change_nothing() {
     let bed = Bed::new(1, "Preferred");
@@ -143,7 +146,7 @@ async fn twenty_applies_change_nothing() {
         assert_eq!(
             *before.get_or_insert_with(|| now.clone()),
             now,
-            "turn {turn}"
+            "round {turn}"
         );
     }
 }
@@ -167,11 +170,11 @@ async fn a_role_that_leaves_is_locked_out_and_comes_back_to_its_tables() {
         .await
         .unwrap();
 
-    // It stays connected while the primary fails, and leaves before the next one looks.
+    // The role is removed just as the primary fails, so the new primary may have to lock it out.
     apply(&bed, &none, &none);
     nodes.remove(0).kill().await;
     let mut primary = 0;
-    until("another is primary", async || {
+    until("another instance is primary", async || {
         let is =
             |n: &u32| bed.entry(*n).ready == Some(true) && !bed.entry(*n).left_databases.is_empty();
         primary = [2, 3].into_iter().find(is).unwrap_or(0);
@@ -196,14 +199,15 @@ async fn a_role_that_leaves_is_locked_out_and_comes_back_to_its_tables() {
     let kept = enter(at, "billing", billing, "SELECT id FROM bill").await;
     assert_eq!(kept.as_deref(), Ok("7"));
 
-    // Who is connected when the role leaves doesn't stay. The application does, whatever somebody has put it into.
+    // Removing a role terminates its sessions. The application's role is untouched, even if it was
+    // added to the marker group.
     let mark = "GRANT domicile_declared TO app";
     at.1.sql(mark).await.unwrap();
     let application = "SELECT xmin FROM pg_authid WHERE rolname = 'app' AND rolcanlogin";
     let before = at.1.sql(application).await.unwrap();
     let leaves = async {
         let there = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'billing' AND query ~ 'pg_sleep'";
-        until("it is connected", async || {
+        until("the role has a session", async || {
             at.1.sql(there).await.as_deref() == Ok("1")
         })
         .await;

@@ -1,4 +1,5 @@
-//! The databases of failover drills on a real PostgreSQL: who may connect, and that nothing of them stays.
+//! Tests the databases of failover drills: which roles can connect, and that nothing remains after
+//! a drill.
 
 use domicile::api::names::drills::{CONNECTIONS, GROUP_ROLE};
 
@@ -12,14 +13,14 @@ fn name(bed: &Bed, runs: &[&str]) {
     bed.change(|o| o.status.as_mut().unwrap().drills = runs);
 }
 
-/// Until a primary that is ready says which are there.
+/// Waits until the instance is ready and reports exactly these drill databases.
 async fn until_there(bed: &Bed, instance: u32, runs: &[&str]) {
     let entry = || bed.entry(instance);
     let there = in_time(async || entry().ready == Some(true) && entry().drills == runs).await;
-    assert!(there, "not {runs:?}, but {:?}", entry());
+    assert!(there, "expected {runs:?}, got {:?}", entry());
 }
 
-/// Roles and databases that are called as a drill's are, and sessions of such.
+/// Lists the roles, databases and session users whose names start with `drill-`.
 async fn left(node: &Node) -> String {
     let all = "SELECT concat_ws(' ', (SELECT string_agg(rolname, ',' ORDER BY 1) FROM pg_roles WHERE rolname LIKE 'drill-%'), \
         (SELECT string_agg(datname, ',' ORDER BY 1) FROM pg_database WHERE datname LIKE 'drill-%'), \
@@ -46,7 +47,7 @@ async fn a_drill_has_a_database_that_nobody_else_may_enter() {
     assert_eq!(
         sealed.as_deref(),
         Ok(""),
-        "no list of the erased hears of it"
+        "a drill has no erasure journal"
     );
 
     let other = "drill-00000001";
@@ -64,9 +65,9 @@ async fn a_drill_has_a_database_that_nobody_else_may_enter() {
         assert!(entered.is_err(), "{database} as {user} by {certificate:?}");
     }
 
-    // Whoever is connected goes with it.
+    // Dropping the database terminates its sessions.
     let hangs = tokio::spawn(async move { psql(&own, "SELECT pg_sleep(600)").await });
-    until("a session is there", async || {
+    until("the drill role has a session", async || {
         left(&node).await.ends_with(&format!(" {RUN}"))
     })
     .await;
@@ -83,7 +84,8 @@ async fn what_only_looks_like_a_drill_stays() {
     bed.until_ready(1).await;
     name(&bed, &[RUN]);
     until_there(&bed, 1, &[RUN]).await;
-    // Somebody's own: a database, a role with its database, and a role that somebody has put into the group.
+    // Objects that a user created: a database, a role with its own database, and a role that was
+    // added to the drill group.
     for sql in [
         "CREATE DATABASE \"drill-11111111\" OWNER app",
         "CREATE ROLE \"drill-22222222\" LOGIN",
@@ -97,7 +99,8 @@ async fn what_only_looks_like_a_drill_stays() {
     until_there(&bed, 1, &[]).await;
     assert_eq!(left(&node).await, others);
 
-    // Nor is it taken for a drill's when one is to have that name: a person is told.
+    // If a drill needs one of these names, the instance reports the conflict instead of adopting
+    // the object.
     name(&bed, &["drill-22222222"]);
     bed.until_message(1, "already exists and does not belong to a drill")
         .await;
@@ -106,11 +109,12 @@ async fn what_only_looks_like_a_drill_stays() {
         .await;
     assert_eq!(bed.entry(1).drills, [""; 0]);
     name(&bed, &[]);
-    until("nobody complains", async || bed.entry(1).message.is_none()).await;
+    until("the status message is cleared", async || bed.entry(1).message.is_none()).await;
     assert_eq!(left(&node).await, others);
 }
 
-/// What an instance finds at its start may be years old: a restored backup has the drill of that day.
+/// A drill database that exists at startup may be years old, because a restored backup contains the
+/// drill that ran at the time.
 #[tokio::test]
 async fn one_that_ended_while_nobody_served_is_dropped_at_the_start() {
     let bed = Bed::new(1, "Preferred");
@@ -140,7 +144,7 @@ async fn a_new_primary_says_what_is_there_and_drops_it_when_it_is_over() {
 
     nodes.remove(0).kill().await;
     let mut primary = 0;
-    until("another is primary", async || {
+    until("another instance is primary", async || {
         let is = |n: &u32| bed.entry(*n).ready == Some(true) && !bed.entry(*n).drills.is_empty();
         primary = [2, 3].into_iter().find(is).unwrap_or(0);
         primary != 0

@@ -1,6 +1,7 @@
-//! Which driver takes which key of the application's Secret: the drivers themselves, of the versions in `drivers/`, say so.
+//! Checks which keys of the application Secret work with which PostgreSQL driver, using the driver
+//! versions pinned in `drivers/`.
 //!
-//! What they say is the table of docs/connecting.md.
+//! The results must match the table in docs/connecting.md.
 
 use std::path::Path;
 use std::process::{Output, Stdio};
@@ -10,7 +11,7 @@ use tokio::process::Command;
 
 use crate::bed::*;
 
-/// A row's name in the table, and what connects: a program and its first arguments.
+/// Each driver's name in the table, and the command that connects with it.
 const DRIVERS: [(&str, &[&str]); 9] = [
     (
         "psycopg 3",
@@ -39,7 +40,7 @@ const PGJDBC: &str = "org.postgresql:postgresql:42.7.15";
 const MAVEN_COPY: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "make soak: fetches nine drivers from PyPI, npm and Maven Central"]
+#[ignore = "make soak: downloads nine drivers from PyPI, npm and Maven Central"]
 async fn drivers_take_the_keys_that_the_documentation_says() {
     let bed = Bed::new(2, "Preferred").only_first();
     for instance in [1, 2] {
@@ -53,7 +54,7 @@ async fn drivers_take_the_keys_that_the_documentation_says() {
     bed.until_ready(1).await;
     bed.until_ready(2).await;
 
-    // As after a failover: the first host is a standby, and the Service leads to the other.
+    // As after a failover, the first host is a standby and the Service points to the second.
     let (first, second) = (bed.address(2).to_string(), bed.address(1).to_string());
     let secret = AppSecret {
         username: "app".into(),
@@ -85,12 +86,12 @@ async fn drivers_take_the_keys_that_the_documentation_says() {
     }
     assert!(
         wrong.is_empty(),
-        "docs/connecting.md says otherwise than the drivers:\n{}",
+        "docs/connecting.md does not match the drivers' behavior:\n{}",
         wrong.join("\n")
     );
 }
 
-/// By each language's own tools, into one folder.
+/// Installs all drivers into `dir`, each with its language's package manager.
 async fn install(folder: &Path) {
     std::fs::create_dir(folder).unwrap();
     for (name, content) in [
@@ -138,7 +139,8 @@ async fn install(folder: &Path) {
     }
 }
 
-/// Runs a program of the folder, or one of the machine's. One that hangs has failed.
+/// Runs a binary from `dir`, or else from `PATH`. The command fails if it takes more than 300
+/// seconds.
 async fn run(folder: &Path, command: &[&str], more: &[&str]) -> Output {
     let own = folder.join(command[0]);
     let program = if own.exists() { own } else { command[0].into() };

@@ -1,4 +1,4 @@
-//! A hand-over that a person asks for, to a standby that is slower than the old primary.
+//! Tests a requested switchover to a standby that is slower than the old primary.
 
 use domicile::api::labels::PROMOTE;
 use domicile::api::privacy_data_store::InstanceRole;
@@ -10,13 +10,13 @@ use crate::bed::*;
 use crate::bounded;
 use crate::failover::{back, finish, of, settled, stop, table, until_rows};
 
-/// The process that replays a standby's log.
+/// Returns the standby's startup process, which replays WAL.
 async fn replay_of(standby: &Node) -> Proc {
     let pid = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'";
     Proc::of(standby.sql(pid).await.unwrap().parse().unwrap()).unwrap()
 }
 
-/// PostgreSQL's timeline: each promotion begins another.
+/// Returns the primary's timeline, which increases with every promotion.
 async fn timeline(primary: &Node) -> u32 {
     let file = "SELECT pg_walfile_name(pg_current_wal_lsn())";
     u32::from_str_radix(&primary.sql(file).await.unwrap()[..8], 16).unwrap()
@@ -40,14 +40,15 @@ async fn a_slow_successor_is_primary_at_the_first_attempt() {
         let writing = Writer::start(&bed, 3);
         until_rows(&nodes, old, 50).await;
 
-        // It has all that was written, and can't vote as data before it has replayed that.
+        // The target receives all WAL, but cannot vote as a data-bearing voter until it has
+        // replayed it.
         let replay = replay_of(at(next)).await;
         replay.signal(Signal::SIGSTOP).unwrap();
         bed.change(|o| {
             let all = o.metadata.annotations.get_or_insert_default();
             all.insert(PROMOTE.to_owned(), at(next).config.instance.clone());
         });
-        until("the old primary leaves the election to it", async || {
+        until("the old primary waits for the target to be elected", async || {
             let Some(status) = at(old).status().await else {
                 return false;
             };
@@ -60,8 +61,8 @@ async fn a_slow_successor_is_primary_at_the_first_attempt() {
         replay.signal(Signal::SIGCONT).unwrap();
 
         assert_eq!(back(&bed, &nodes, old).await, next);
-        assert_eq!(timeline(at(next)).await, before + 1, "nobody was between");
-        let gap = finish("a slow successor", &nodes, next, writing).await;
+        assert_eq!(timeline(at(next)).await, before + 1, "there was exactly one promotion");
+        let gap = finish("slow switchover target", &nodes, next, writing).await;
         println!("nothing was acknowledged for {gap:?}");
         stop(nodes).await;
     })

@@ -1,4 +1,5 @@
-//! Libraries that a store asks for, with a real PostgreSQL that has some of them.
+//! Tests `spec.postgres.libraries` with a PostgreSQL installation that has only some of the listed
+//! libraries.
 
 use crate::bed::{Bed, Node, until};
 
@@ -18,7 +19,7 @@ async fn a_library_that_the_image_lacks_is_told_and_costs_nobody_the_others() {
     let node = bed.start(1);
     bed.until_ready(1).await;
     assert_eq!(loaded(&node).await, "pg_stat_statements, auth_delay");
-    until("the store says which it lacks", async || {
+    until("the missing library is reported", async || {
         let told = bed.entry(1).parameters_trouble;
         told.is_some_and(|t| t.contains("are not loaded: pg_nothing; set postgres.image"))
     })
@@ -32,7 +33,7 @@ async fn a_library_that_the_image_lacks_is_told_and_costs_nobody_the_others() {
     .await;
     node.stop().await;
     let node = bed.start(1);
-    until("it runs with them", async || {
+    until("the restart has applied the change", async || {
         let says = bed.entry(1);
         says.ready == Some(true) && says.pending_restart != Some(true)
     })

@@ -1,4 +1,4 @@
-//! The locale of new stores.
+//! Tests the locale of new stores.
 
 use crate::bed::Bed;
 

@@ -1,11 +1,11 @@
-//! PostgreSQL's log on a volume that is as small as people's: it gives way to the data.
+//! Tests that `max_wal_size` shrinks on a small volume to leave space for the data.
 
 use std::path::Path;
 
 use crate::bed::{Bed, Node, until};
 use crate::volume::Volume;
 
-/// What lies under a folder, in MiB.
+/// Returns the total size of the files under `dir`, in MiB.
 fn megabytes(dir: &Path) -> u64 {
     fn bytes(dir: &Path) -> u64 {
         let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
@@ -13,7 +13,7 @@ fn megabytes(dir: &Path) -> u64 {
             .map(|e| match e.metadata() {
                 Ok(meta) if meta.is_dir() => bytes(&e.path()),
                 Ok(meta) => meta.len(),
-                // PostgreSQL takes files away meanwhile.
+                // PostgreSQL may remove files concurrently.
                 Err(_) => 0,
             })
             .sum()
@@ -25,12 +25,13 @@ async fn setting(node: &Node, name: &str) -> String {
     node.sql(&format!("SHOW {name}")).await.unwrap_or_default()
 }
 
-/// 545 MB in one statement, on 1 GiB: with PostgreSQL's own bound the log alone comes to that much again.
+/// Loads 545 MB in one statement onto a 1 GiB volume. With PostgreSQL's default `max_wal_size`, the
+/// WAL alone would be as large again.
 #[tokio::test]
 async fn a_load_of_half_the_volume_fits() {
     let bed = Bed::new(1, "Preferred");
     let Some(_volume) = Volume::over(&bed.path(1, "volume"), 1024) else {
-        println!("nobody here may mount: there is no small volume to load");
+        println!("skipped: mounting a small volume is not permitted here");
         return;
     };
     bed.parameters(&[("shared_buffers", "16MB"), ("max_wal_size", "1GB")]);
@@ -42,7 +43,7 @@ async fn a_load_of_half_the_volume_fits() {
         "{told}"
     );
     bed.parameters(&[("shared_buffers", "16MB")]);
-    until("the log is bound by the volume's size", async || {
+    until("max_wal_size follows the volume size", async || {
         setting(&node, "max_wal_size").await == "128MB"
     })
     .await;
@@ -50,15 +51,15 @@ async fn a_load_of_half_the_volume_fits() {
                 INSERT INTO article SELECT g, repeat(md5(g::text), 30) FROM generate_series(1, 550000) g";
     node.app_sql(load).await.unwrap();
     let log = megabytes(&bed.path(1, "volume/data/pg_wal"));
-    println!("{log} MiB of log beside 545 MB of data");
+    println!("{log} MiB of WAL for 545 MB of data");
     assert!(log < 300, "{log} MiB");
-    // Little is left for it now, and it keeps to that.
+    // With little free space left, the limit is lowered further.
     node.app_sql(
         "INSERT INTO article SELECT g, repeat(md5(g::text), 30) FROM generate_series(1, 250000) g",
     )
     .await
     .unwrap();
-    until("the log gives way to the data", async || {
+    until("max_wal_size is lowered", async || {
         setting(&node, "max_wal_size").await == "64MB"
     })
     .await;

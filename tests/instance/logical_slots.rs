@@ -1,4 +1,4 @@
-//! Logical replication slots across switchovers and failovers.
+//! Tests logical replication slots across switchovers and failovers.
 
 use domicile::api::labels::PROMOTE;
 use domicile::api::privacy_data_store::InstanceRole;

@@ -1,18 +1,19 @@
-//! Instances on a real PostgreSQL, without operator and API server.
+//! Integration tests that run the instance manager against a real PostgreSQL, without the operator
+//! or a Kubernetes API server.
 
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,
     clippy::indexing_slicing,
-    reason = "a test that can't go on should say so and stop"
+    reason = "tests fail by panicking"
 )]
 
 mod bed;
 #[path = "../servers/log.rs"]
 mod log;
 #[path = "../servers/minio.rs"]
-#[allow(dead_code, reason = "shared with other programs of tests")]
+#[allow(dead_code, reason = "shared with other test binaries")]
 mod minio;
 #[path = "../servers/psql.rs"]
 mod psql;
@@ -23,7 +24,7 @@ mod subnet;
 #[path = "../servers/volume.rs"]
 #[allow(
     dead_code,
-    reason = "shared with the tests of workers, which also fill it"
+    reason = "shared with the worker tests, which also fill the volume"
 )]
 mod volume;
 
@@ -70,8 +71,10 @@ use std::time::Duration;
 use nix::unistd::User;
 use tracing::level_filters::LevelFilter;
 
+/// Sets up logging and volume mounting once, before the process drops root privileges and becomes
+/// `user`.
 fn prepare(user: Option<&User>) {
-    // What is said is part of what is measured.
+    // Debug logging would distort the benchmarks.
     if !measures::prepare() {
         log::start(LevelFilter::DEBUG);
     }
@@ -83,5 +86,5 @@ fn prepare(user: Option<&User>) {
 async fn bounded(test: impl Future<Output = ()>) {
     tokio::time::timeout(Duration::from_secs(480), test)
         .await
-        .expect("the test ends in time");
+        .expect("the test timed out");
 }

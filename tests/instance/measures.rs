@@ -1,10 +1,12 @@
-//! What backups cost: `make bench-backup`; and what clients notice of failovers: `clients`. Described in docs/dev/benchmark-methods.md.
+//! Benchmarks of WAL archiving, base backups and restores (`make bench-backup`), described in
+//! docs/dev/benchmark-methods.md.
 //!
-//! Owns what is measured, and the same work done by pgBackRest and `pg_basebackup`, in turn with ours.
+//! Archiving and base backups alternate with the same work done by pgBackRest and `pg_basebackup`.
+//! The `clients` module measures how failovers affect clients.
 
 mod clients;
 #[path = "../../e2e/src/figures.rs"]
-#[allow(dead_code, reason = "the benches on the test bed use more of it")]
+#[allow(dead_code, reason = "the e2e benchmarks use the rest")]
 mod figures;
 mod pgbackrest;
 mod restores;
@@ -27,21 +29,23 @@ use crate::subnet::Subnet;
 use domicile::backup::layout::parse_lsn;
 use domicile::instance::archiving::orders::read_state;
 
-/// Where figures are written to. The variable is set by scripts/bench.
+/// The results file named by `DOMICILE_FIGURES`, which scripts/bench sets.
 static FIGURES: OnceLock<File> = OnceLock::new();
 
-/// Opens it while this process may: tests give root's rights up. Whether it is a bench that runs.
+/// Opens the results file before the process drops root privileges. Returns whether a benchmark is
+/// running.
 pub fn prepare() -> bool {
     let Some(path) = std::env::var_os("DOMICILE_FIGURES") else {
         return false;
     };
     let file =
-        File::create(&path).unwrap_or_else(|e| panic!("can't write {}: {e}", path.display()));
+        File::create(&path).unwrap_or_else(|e| panic!("failed to create {}: {e}", path.display()));
     FIGURES.set(file).unwrap();
     true
 }
 
-/// Some 700 MiB of rows, and more of log, of which a good half is left when it is compressed.
+/// Creates about 700 MiB of rows and a larger amount of WAL, which compresses to a little over half
+/// its size.
 pub const FILL: &str = "CREATE TABLE big AS SELECT g AS id, md5(g::text) || md5((g + 1)::text) AS a, md5((g * 7)::text) AS b \
     FROM generate_series(1, 5000000) g";
 
@@ -76,7 +80,7 @@ async fn backup() {
     write(&all);
 }
 
-/// Writes figures where the script wants them.
+/// Writes the results as JSON for scripts/bench.
 fn write(all: &[Figure]) {
     if let Some(mut file) = FIGURES.get() {
         let json = serde_json::to_string_pretty(all).unwrap();
@@ -89,7 +93,8 @@ async fn position(node: &Node) -> u64 {
     parse_lsn(&at).unwrap()
 }
 
-/// How quickly a backlog of log gets into the bucket, beside pgBackRest's asynchronous push of as much.
+/// Measures the throughput of archiving a WAL backlog, relative to pgBackRest's asynchronous push
+/// of the same amount.
 async fn archive_ratio(runs: usize) -> Figure {
     let bed = Bed::new(1, "Preferred");
     let minio = Minio::start_tls(&Subnet::new(), 1, &bed.authority).await;
@@ -99,7 +104,7 @@ async fn archive_ratio(runs: usize) -> Figure {
     let theirs = PgBackRest::start(&minio).await;
     let mut samples = Vec::new();
     for _ in 0..runs {
-        // The log waits for a bucket that stands still, and then goes on at once.
+        // Freeze MinIO to build up a backlog. Archiving resumes as soon as MinIO continues.
         minio.signal(Signal::SIGSTOP);
         let begin = position(&node).await;
         node.app_sql(&format!("DROP TABLE IF EXISTS big; {FILL}"))
@@ -108,21 +113,23 @@ async fn archive_ratio(runs: usize) -> Figure {
         let end = position(&node).await;
         minio.signal(Signal::SIGCONT);
         let begun = Instant::now();
-        // By its own word: whoever lists the bucket all the time measures that.
-        until("the bucket has the log", async || {
+        // Poll the archiver's state file, because listing the bucket repeatedly would distort the
+        // measurement.
+        until("the WAL is archived", async || {
             let state = read_state(&node.config.run);
             state.is_some_and(|state| state.archived >= Some(end))
         })
         .await;
         let ours = rate(end - begin, begun.elapsed());
         let theirs = theirs.archive().await;
-        println!("log: {ours:.0} MB/s, pgBackRest {theirs:.0}");
+        println!("WAL archiving: {ours:.0} MB/s, pgBackRest {theirs:.0}");
         samples.push(ours / theirs);
     }
     Figure::new("archive/ratio", "times", &samples).unwrap()
 }
 
-/// A base backup into the bucket, beside `pg_basebackup` into a folder; and what commits lose by it.
+/// Measures a base backup to the bucket relative to `pg_basebackup` to a directory, and the effect
+/// of each on commit throughput.
 async fn base_ratio(runs: usize) -> [Figure; 3] {
     let bed = Bed::new(1, "Preferred");
     let minio = Minio::start_tls(&Subnet::new(), 1, &bed.authority).await;
@@ -142,13 +149,13 @@ async fn base_ratio(runs: usize) -> [Figure; 3] {
         let ours = base(&bed, &line, &format!("20260101T0000{run:02}Z")).await;
         println!("base backup: {ours:?}, pg_basebackup {theirs:?}");
         ratios.push(theirs.as_secs_f64() / ours.as_secs_f64());
-        // For as long as one takes.
+        // Run the load for as long as one base backup takes.
         let seconds = ours.as_secs().max(3).to_string();
         let load = ["-T", seconds.as_str(), "-c", "4"];
         let alone = pgbench(&node, &load).await;
         let id = format!("20260102T0000{run:02}Z");
         let (beside, _) = tokio::join!(pgbench(&node, &load), base(&bed, &line, &id));
-        // One after the other, since each is quicker.
+        // `pg_basebackup` finishes sooner, so repeat it until the load ends.
         let copies = async {
             loop {
                 local_copy(&node, &folder).await;
@@ -161,7 +168,7 @@ async fn base_ratio(runs: usize) -> [Figure; 3] {
         };
         let _ = std::fs::remove_dir_all(&folder);
         println!(
-            "commits a second: {beside:.0}, beside pg_basebackup {theirs:.0}, without a backup {alone:.0}"
+            "commits per second: {beside:.0}, during pg_basebackup {theirs:.0}, without a backup {alone:.0}"
         );
         commits.push(beside / alone);
         beside_theirs.push(theirs / alone);
@@ -195,7 +202,7 @@ async fn local_copy(node: &Node, folder: &Path) {
     assert!(command.status().await.unwrap().success());
 }
 
-/// Transactions a second.
+/// Runs pgbench and returns the transactions per second.
 async fn pgbench(node: &Node, arguments: &[&str]) -> f64 {
     let mut command = Command::new(bin().join("pgbench"));
     command
@@ -210,7 +217,7 @@ async fn pgbench(node: &Node, arguments: &[&str]) -> f64 {
     rate.unwrap_or(0.0)
 }
 
-#[allow(clippy::cast_precision_loss, reason = "a rate for people")]
+#[allow(clippy::cast_precision_loss, reason = "the rate is only displayed")]
 fn rate(bytes: u64, took: Duration) -> f64 {
     bytes as f64 / 1e6 / took.as_secs_f64()
 }

@@ -1,4 +1,4 @@
-//! Clients behind a pooler, while the primary hands over and dies. With a real PgBouncer.
+//! Tests clients behind a pooler, with a real PgBouncer, during switchovers and a failover.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use crate::failover::{back, of, settled, stop, table};
 
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Has another instance take over, and waits until the old primary follows it. The new one's index.
+/// Switches over to the next instance and waits until the old primary follows it. Returns the new
+/// primary's index.
 pub async fn hand_over(bed: &Bed, nodes: &[Option<Node>], primary: usize) -> usize {
     let next = (primary + 1) % nodes.len();
     let name = format!("s-{}", next + 1);
@@ -20,7 +21,7 @@ pub async fn hand_over(bed: &Bed, nodes: &[Option<Node>], primary: usize) -> usi
         let all = o.metadata.annotations.get_or_insert_default();
         all.insert(PROMOTE.to_owned(), name.clone());
     });
-    until("it has handed over", async || {
+    until("the switchover is complete", async || {
         let status = nodes[next].as_ref().unwrap().status().await;
         status.is_some_and(|s| s.ready && s.primary.as_ref() == Some(&name))
     })
@@ -38,7 +39,7 @@ async fn clients_of_a_pooler_notice_no_hand_over_and_go_on_after_a_death() {
         table(&nodes, primary).await;
         let pooler = Pooler::start(&bed, 3, 4);
         let ca = std::fs::read(bed.path(1, "tls/ca.crt")).unwrap();
-        until("the pooler serves", async || {
+        until("the pooler accepts clients", async || {
             connect("s-pooler", bed.address(HOST), &ca).await.is_some()
         })
         .await;
@@ -50,8 +51,8 @@ async fn clients_of_a_pooler_notice_no_hand_over_and_go_on_after_a_death() {
             clients.until_more(100).await;
         }
         let (failed, longest) = clients.finish(nodes[primary].as_ref().unwrap()).await;
-        println!("three hand-overs: the longest statement took {longest:?}");
-        assert!(failed.is_empty(), "nobody notices a hand-over: {failed:?}");
+        println!("three switchovers: the longest statement took {longest:?}");
+        assert!(failed.is_empty(), "a switchover must not fail any statement: {failed:?}");
 
         table(&nodes, primary).await;
         let clients = Clients::start(&bed, PAUSE);
@@ -61,14 +62,16 @@ async fn clients_of_a_pooler_notice_no_hand_over_and_go_on_after_a_death() {
         clients.until_more(100).await;
         let (failed, longest) = clients.finish(nodes[next].as_ref().unwrap()).await;
         println!(
-            "a death: {} statements were under way, the longest wait was {longest:?}",
+            "failover: {} statements were in flight, the longest wait was {longest:?}",
             failed.len()
         );
-        // Each of PgBouncer's connections had one at most; whoever came later waited.
+        // Each of the four server connections had at most one statement in flight. Later statements
+        // waited.
         let words: Vec<&str> = failed.iter().map(|f| f.words.as_str()).collect();
         assert!(failed.len() <= 4, "{words:?}");
 
-        // It takes longer than a pooler waits for whoever is still sent to it.
+        // An open transaction survives the pooler's shutdown, even if it lasts longer than the
+        // delay in which the pooler still accepts new clients.
         let client = connect("s-pooler", bed.address(HOST), &ca).await.unwrap();
         let (began, mut begins) = (client.simple_query("BEGIN").await, Vec::new());
         began.unwrap();

@@ -1,4 +1,5 @@
-//! Session state, prepared statements, cancel requests and startup parameters through real poolers, in front of one instance.
+//! Tests session state, prepared statements, cancel requests and startup parameters through real
+//! poolers in front of one instance.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,4 +1,5 @@
-//! An instance on a real PostgreSQL: how it begins, who gets in, what survives.
+//! Tests a single instance: bootstrap, authentication, parameter changes, and recovery from crashes
+//! and unusable volumes.
 
 use domicile::api::privacy_data_store::InstanceRole;
 use domicile::instance::postgres::data_directory;
@@ -10,21 +11,21 @@ use crate::bounded;
 async fn a_new_store_opens_to_clients_only_once_it_is_known() {
     bounded(async {
         let bed = Bed::new(1, "Preferred");
-        // As an interrupted initdb leaves it.
+        // Simulate the leftovers of an interrupted initdb.
         let half = bed.path(1, "volume/data.new/base");
         std::fs::create_dir_all(&half).unwrap();
         bed.deaf(true);
         let node = bed.start(1);
-        until("it knows its identifier", async || {
+        until("the instance has its identifiers", async || {
             let wish = node.wish.borrow().clone();
             wish.is_some_and(|w| w.entry.system_identifier.is_some() && w.entry.id.is_some())
         })
         .await;
-        until("it answers on its socket", async || {
+        until("PostgreSQL accepts socket connections", async || {
             node.sql("SELECT 1").await.is_ok()
         })
         .await;
-        until("database and roles are made", async || {
+        until("the database and roles are created", async || {
             let sql = "SELECT count(*) FROM pg_database d JOIN pg_roles r ON r.oid = d.datdba \
                        WHERE datname = 'app' AND rolname = 'app' AND rolcanlogin AND NOT rolsuper";
             node.sql(sql).await == Ok("1".into())
@@ -63,7 +64,7 @@ async fn a_new_store_opens_to_clients_only_once_it_is_known() {
             assert_eq!(got, Ok(value.to_owned()), "{setting}");
         }
 
-        // Who gets in, and how.
+        // Check client authentication.
         assert_eq!(node.app_sql("SELECT current_user").await, Ok("app".into()));
         node.app_sql("CREATE TABLE t (v int)").await.unwrap();
         let wrong = psql_with(&node.app(""), "SELECT 1", "wrong")
@@ -85,7 +86,7 @@ async fn a_new_store_opens_to_clients_only_once_it_is_known() {
             .await;
         assert!(verifier.unwrap().starts_with("SCRAM-SHA-256$4096:"));
 
-        // Replication: by the certificate of an instance of this store, and by nothing else.
+        // Replication requires the certificate of one of this store's instances.
         let replicate = |dir: std::path::PathBuf| {
             let conninfo = node
                 .app("")
@@ -112,7 +113,7 @@ async fn a_new_store_opens_to_clients_only_once_it_is_known() {
         let none = replicate(dir("none")).await.unwrap_err();
         assert!(!none.is_empty());
 
-        // A new password in the Secret.
+        // Rotate the password in the Secret.
         std::fs::write(node.config.app.join("password"), "another").unwrap();
         until("the new password works", async || {
             psql_with(&node.app(""), "SELECT 1", "another")
@@ -122,7 +123,7 @@ async fn a_new_store_opens_to_clients_only_once_it_is_known() {
         .await;
         assert!(node.app_sql("SELECT 1").await.is_err());
 
-        // A new certificate of a new authority.
+        // Rotate the CA and the certificate.
         let renewed = Authority::new();
         renewed.issue(&node.config.tls, "s-1");
         until("the new certificate is served", async || {
@@ -152,7 +153,7 @@ async fn a_new_store_opens_to_clients_only_once_it_is_known() {
         assert!(!log.contains(PASSWORD) && !log.contains("another\""));
         assert!(
             !log.contains("SCRAM-SHA-256$"),
-            "also not what stands for a password"
+            "the SCRAM verifier must not be logged either"
         );
     })
     .await;
@@ -182,8 +183,8 @@ async fn no_value_of_a_failing_statement_is_logged() {
         })
         .await;
         let log = logged();
-        assert!(log.contains("22007"), "the code is");
-        assert!(!log.contains("jane.roe"), "the value isn't");
+        assert!(log.contains("22007"), "the SQLSTATE is logged");
+        assert!(!log.contains("jane.roe"), "the value must not be logged");
         node.stop().await;
     })
     .await;
@@ -205,11 +206,12 @@ async fn a_crash_is_restarted_in_place_and_a_start_needs_no_api_server() {
             )
             .unwrap();
         };
-        // The postmaster, and then a process under it. Nobody else is there to be elected.
+        // Kill the postmaster, then one of its children. There is no other instance to fail over
+        // to.
         let serves = "SELECT pg_is_in_recovery()";
         let first = node.postmaster().unwrap();
         kill(first);
-        until("another postmaster serves", async || {
+        until("a second postmaster accepts writes", async || {
             node.postmaster().is_some_and(|p| p != first)
                 && node.app_sql(serves).await == Ok("f".into())
         })
@@ -219,7 +221,7 @@ async fn a_crash_is_restarted_in_place_and_a_start_needs_no_api_server() {
         let walwriter =
             node.sql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'");
         kill(walwriter.await.unwrap().parse().unwrap());
-        until("a third postmaster serves", async || {
+        until("a third postmaster accepts writes", async || {
             node.postmaster().is_some_and(|p| p != second)
                 && node.app_sql(serves).await == Ok("f".into())
         })
@@ -261,7 +263,7 @@ async fn a_bad_parameter_costs_itself_and_nothing_else() {
             message.contains("managed by Domicile and are ignored: fsync"),
             "{message}"
         );
-        until("the good one is applied", async || {
+        until("the valid parameter is applied", async || {
             node.app_sql("SHOW work_mem").await == Ok("8MB".into())
         })
         .await;
@@ -269,12 +271,13 @@ async fn a_bad_parameter_costs_itself_and_nothing_else() {
         let trouble = bed.entry(1).parameters_trouble.unwrap();
         assert!(trouble.contains("no_such_parameter"), "{trouble}");
 
-        // Taken back before any restart: nothing waits for one, whatever PostgreSQL says.
+        // A change that is reverted before a restart is no longer pending, although `pg_settings`
+        // still flags it.
         let buffers = ("shared_buffers", "16MB");
         bed.parameters(&[buffers, ("huge_pages", "on")]);
         bed.until_message(1, "pending restart: huge_pages").await;
         bed.parameters(&[buffers, ("work_mem", "8MB")]);
-        until("nothing waits", async || {
+        until("no restart is pending", async || {
             let entry = bed.entry(1);
             (entry.message, entry.pending_restart) == (None, None)
         })
@@ -282,9 +285,9 @@ async fn a_bad_parameter_costs_itself_and_nothing_else() {
         let pending = "SELECT pending_restart FROM pg_settings WHERE name = 'huge_pages'";
         assert_eq!(node.sql(pending).await, Ok("t".into()));
 
-        // Whoever waits for them to be read learns in the same moment that they need a restart.
+        // The new fingerprint and the pending restart appear in the same status update.
         let asked = bed.parameters(&[("shared_buffers", "24MB"), ("huge_pages", "on")]);
-        until("they are read", async || {
+        until("the parameters are loaded", async || {
             bed.entry(1).parameters.as_ref() == Some(&asked)
         })
         .await;
@@ -301,7 +304,8 @@ async fn a_bad_parameter_costs_itself_and_nothing_else() {
         );
         assert_eq!(node.postmaster(), postmaster, "nothing was restarted");
 
-        // Understood, but no start works with it where the kernel keeps no huge pages.
+        // `huge_pages = on` is valid, but PostgreSQL cannot start with it if the kernel has no huge
+        // pages reserved.
         node.stop().await;
         let node = bed.start(1);
         bed.until_message(1, "is using the last working ones").await;
@@ -319,7 +323,7 @@ async fn a_bad_parameter_costs_itself_and_nothing_else() {
                 .contains("Cannot allocate memory")
         );
         bed.parameters(&[("shared_buffers", "24MB")]);
-        until("it no longer says so", async || {
+        until("the fallback message is cleared", async || {
             bed.entry(1)
                 .message
                 .is_none_or(|m| !m.contains("last working ones"))
@@ -327,31 +331,31 @@ async fn a_bad_parameter_costs_itself_and_nothing_else() {
         .await;
         node.stop().await;
         let mut node = bed.start(1);
-        until("the restart applied it", async || {
+        until("the restart has applied shared_buffers", async || {
             node.app_sql("SHOW shared_buffers").await == Ok("24MB".into())
         })
         .await;
 
-        // What can be raised and not lowered.
+        // `max_connections` can be raised but not lowered.
         for (asked, message) in [("120", None), ("110", Some("max_connections stays at 120"))] {
             let fingerprint = bed.parameters(&[("max_connections", asked)]);
-            until("it is asked for", async || {
+            until("the value is in postgresql.conf", async || {
                 let path = node.config.run.join("conf/postgresql.conf");
                 let line = format!("max_connections = '{asked}'\n");
                 std::fs::read_to_string(path).is_ok_and(|conf| conf.contains(&line))
             })
             .await;
-            until("it is read", async || {
+            until("the value is loaded", async || {
                 bed.entry(1).parameters.as_ref() == Some(&fingerprint)
             })
             .await;
-            // Nobody is restarted for what a restart doesn't bring.
+            // No restart is requested for a change that a restart would not apply.
             let waits = bed.entry(1).pending_restart;
             assert_eq!(waits, message.is_none().then_some(true), "{asked}");
             node.stop().await;
             node = bed.start(1);
-            until("a restart leaves the higher", async || {
-                // Only once promoted has it written down what it runs with.
+            until("the higher value applies after the restart", async || {
+                // The instance records the settings that it runs with only after its promotion.
                 let asked =
                     "SELECT current_setting('max_connections') || ' ' || pg_is_in_recovery()";
                 node.app_sql(asked).await == Ok("120 false".into())
@@ -373,7 +377,8 @@ async fn what_the_last_life_left_on_the_volume_delays_no_start() {
         let node = bed.start(1);
         bed.until_ready(1).await;
         node.kill().await;
-        // The number of a PostgreSQL that is gone is somebody else's by now, and the store asks for something else.
+        // Another process has reused the old postmaster's PID, and the spec has different
+        // parameters.
         let mut other = std::process::Command::new("sleep")
             .arg("300")
             .spawn()
@@ -384,7 +389,7 @@ async fn what_the_last_life_left_on_the_volume_delays_no_start() {
         std::fs::write(&pid_file, format!("{}\n{rest}", other.id())).unwrap();
         let asked = bed.parameters(&[("shared_buffers", "24MB")]);
         let node = bed.start(1);
-        until("it serves with what is asked for now", async || {
+        until("the instance is ready with the new parameters", async || {
             let entry = bed.entry(1);
             entry.ready == Some(true) && entry.parameters.as_ref() == Some(&asked)
         })
@@ -417,7 +422,7 @@ async fn what_somebody_does_to_the_roles_by_sql_is_put_back() {
             "ALTER ROLE app NOLOGIN",
         ] {
             node.sql(sql).await.unwrap();
-            until(&format!("the application gets in after {sql}"), async || {
+            until(&format!("the application can log in after {sql}"), async || {
                 node.app_sql("SELECT 1").await == Ok("1".into())
             })
             .await;
@@ -426,11 +431,12 @@ async fn what_somebody_does_to_the_roles_by_sql_is_put_back() {
         node.sql("ALTER ROLE domicile_replication NOLOGIN NOREPLICATION")
             .await
             .unwrap();
-        until("standbys get in again", async || {
+        until("the replication role is repaired", async || {
             node.sql(able).await == Ok("t".into())
         })
         .await;
-        // What is as it should be isn't written: each would be another password to compute keys for.
+        // An unchanged password must not be rewritten: each new verifier would force clients to
+        // derive their SCRAM keys again.
         let kept = "SELECT xmin::text || rolpassword FROM pg_authid WHERE rolname = 'app'";
         let before = node.sql(kept).await;
         tokio::time::sleep(node.config.timing.files * 3).await;
@@ -453,7 +459,7 @@ async fn a_volume_that_does_not_fit_is_left_alone() {
         let before = control();
         let identifier = bed.entry(1).system_identifier;
 
-        // Another major version.
+        // The volume is from another major version.
         let version = std::fs::read(data.join("PG_VERSION")).unwrap();
         std::fs::write(data.join("PG_VERSION"), "14\n").unwrap();
         let node = bed.start(1);
@@ -462,7 +468,7 @@ async fn a_volume_that_does_not_fit_is_left_alone() {
         node.stop().await;
         std::fs::write(data.join("PG_VERSION"), version).unwrap();
 
-        // Another database cluster.
+        // The volume is from another database cluster.
         bed.change(|o| o.status.as_mut().unwrap().system_identifier = Some("1".into()));
         let node = bed.start(1);
         bed.until_message(1, "the system identifier on this volume")
@@ -479,14 +485,14 @@ async fn a_volume_that_does_not_fit_is_left_alone() {
                 .clone_from(&identifier);
         });
 
-        // An emptied one.
+        // The volume has lost its data.
         let aside = bed.path(1, "volume/elsewhere");
         std::fs::rename(&data, &aside).unwrap();
         let node = bed.start(1);
         bed.until_message(1, "volume has lost its data").await;
         assert_eq!(bed.entry(1).role, Some(InstanceRole::Starting));
         assert!(!data.exists());
-        // And brought back while it watches.
+        // The data returns while the instance is running.
         std::fs::rename(&aside, &data).unwrap();
         bed.until_ready(1).await;
         node.stop().await;
@@ -498,12 +504,13 @@ async fn a_volume_that_does_not_fit_is_left_alone() {
     .await;
 }
 
-/// OpenShift runs pods as users that no image knows, in root's group.
+/// OpenShift runs pods with an arbitrary UID that is not in the image's `/etc/passwd`, and with GID
+/// 0.
 #[test]
 fn postgresql_begins_as_whatever_user_the_platform_assigns() {
     let folder = crate::servers::folder();
     std::fs::copy(program(), folder.path().join("domicile")).unwrap();
-    // As a pod mounts what its init container has written.
+    // Mount the files that the init container writes, as the pod does.
     let script = "set -e; ./domicile install bin; \
         mount --bind bin/passwd /etc/passwd; mount --bind bin/group /etc/group; \
         id; \"$0\" --pgdata=data --no-sync; stat --format='data is of %u' data";

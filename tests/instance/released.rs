@@ -1,4 +1,5 @@
-//! A witness object that an earlier release wrote to a bucket keeps its identity and its promises.
+//! Tests that a witness object that an earlier release wrote to a bucket keeps its identity and its
+//! promises.
 
 use std::sync::Arc;
 use std::time::Duration;

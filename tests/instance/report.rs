@@ -1,4 +1,5 @@
-//! `kubectl domicile report`: what it asks of each PostgreSQL, of one that is full of what may not be told.
+//! Tests that the query of `kubectl domicile report` leaks nothing from a PostgreSQL that is full
+//! of sensitive values.
 
 use domicile::cli::report::harmless;
 use domicile::cli::report::postgres::QUERY;
@@ -6,7 +7,8 @@ use domicile::cli::report::postgres::QUERY;
 use crate::bed::{Bed, commit, until};
 use crate::blocked::asked;
 
-/// In a row, a statement, an error, a password, a setting, and names of a table, a role and a database.
+/// Planted in a row, a statement, an error, a password, a setting, and the names of a table, a role
+/// and a database.
 const CANARY: &str = "kanarkey";
 
 #[tokio::test]

@@ -1,4 +1,5 @@
-//! What workers erase leaves the files of every instance: searched for byte by byte.
+//! Tests that erased data leaves the files of every instance, by searching the volumes for its
+//! bytes.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -8,10 +9,11 @@ use domicile::api::names::rights::{Role, role};
 use crate::bed::{Bed, Node, psql, until};
 use crate::rights::{WORKFLOW, ask, conninfo, table, wanted};
 
-/// What is looked for. It is in each value of a person who is erased.
+/// The string to search for. Every value of an erased data subject contains it.
 const CANARY: &str = "Kanarkey";
 
-/// The files under a folder that have it. PostgreSQL takes some away meanwhile, which is no matter.
+/// Lists the files under `dir` that contain the canary. Files that PostgreSQL removes during the
+/// search are ignored.
 async fn found(dir: &Path) -> Vec<String> {
     let mut grep = tokio::process::Command::new("grep");
     let output = grep.args(["-rlaF", CANARY, "."]).current_dir(dir).output();
@@ -27,7 +29,8 @@ async fn checkpoint(nodes: &[&Node]) {
     }
 }
 
-/// Erases as a worker does: the role's own certificate, and the question who shows it.
+/// Erases as a worker does: runs `sql` as the worker's role, then the replay check that triggers
+/// the cleanup.
 async fn erase(worker: &str, sql: &str) {
     psql(worker, sql).await.unwrap();
     let asked = "SELECT standbys FROM domicile.replayed(pg_current_wal_lsn())";
@@ -60,7 +63,8 @@ async fn no_file_of_any_instance_keeps_what_was_erased() {
     bed.until_ready(1).await;
     let standby = bed.start(2);
     bed.until_ready(2).await;
-    // Long values are kept apart, in pages of their own; the last of all keys is the first of none in an index.
+    // Long values are stored in TOAST pages. The erased keys sort first in the email index, so none
+    // becomes a page boundary key.
     let fill = "CREATE TABLE customer (id int PRIMARY KEY, email text, name text, letter text); \
         CREATE INDEX ON customer (email); ALTER TABLE customer ALTER letter SET STORAGE external; \
         CREATE TABLE visit (customer int REFERENCES customer ON DELETE CASCADE, note text) PARTITION BY HASH (customer); \
@@ -99,11 +103,12 @@ async fn no_file_of_any_instance_keeps_what_was_erased() {
         let there = found(volume).await;
         assert!(there.len() > 5, "{there:?}");
     }
-    // An application may say in a comment for whom it asks. PostgreSQL keeps that, beside the volume.
+    // An application may name a data subject in a SQL comment. `pg_stat_statements` keeps that text
+    // outside the volume.
     let forgotten = "SELECT count(*) FROM domicile.pg_stat_statements_info, pg_extension e \
         WHERE split_part(obj_description(e.oid, 'pg_extension'), ' at ', 2)::timestamptz < stats_reset AND extname LIKE 'pg_stat%'";
     for node in [&primary, &standby] {
-        until("what was before is forgotten", async || {
+        until("the initial statement statistics are reset", async || {
             node.sql(forgotten).await.as_deref() == Ok("1")
         })
         .await;
@@ -121,7 +126,7 @@ async fn no_file_of_any_instance_keeps_what_was_erased() {
     erase(&worker, "DELETE FROM customer WHERE email LIKE 'Kanarkey%'").await;
     for (volume, who) in volumes.iter().zip(["the primary", "the standby"]) {
         let mut left = Vec::new();
-        until(&format!("no file of {who} has it"), async || {
+        until(&format!("no file of {who} contains the canary"), async || {
             let now = found(volume).await;
             if now != left {
                 println!("{who} after {:?}: {now:?}", begun.elapsed());
@@ -132,20 +137,20 @@ async fn no_file_of_any_instance_keeps_what_was_erased() {
         .await;
     }
     let after: u64 = primary.sql(wal).await.unwrap().parse().unwrap();
-    println!("{} MiB of log were written", (after - before) >> 20);
-    // A large table is vacuumed beside its use, and never rewritten.
+    println!("{} MiB of WAL were written", (after - before) >> 20);
+    // A large table is vacuumed online and never rewritten.
     let vacuumed = file.replace('f', "t");
     until("the large table is vacuumed", async || {
         primary.app_sql(large).await.as_deref() == Ok(vacuumed.as_str())
     })
     .await;
-    // Nothing of it was only waiting in memory.
+    // Flush the buffers, to show that no erased data was still in memory.
     checkpoint(&[&primary, &standby]).await;
     for volume in &volumes {
         assert_eq!(found(volume).await, [""; 0]);
     }
     for texts in &texts {
-        until("no text of a statement has it", async || {
+        until("no query text contains the canary", async || {
             found(texts).await.is_empty()
         })
         .await;
@@ -159,7 +164,7 @@ async fn no_file_of_any_instance_keeps_what_was_erased() {
     );
 }
 
-/// An election needs the disk at once.
+/// An election needs the disk immediately.
 #[tokio::test]
 async fn a_standby_leaves_the_disk_alone_once_its_primary_is_dead() {
     let mut bed = Bed::new(2, "Preferred").only_first();
@@ -177,13 +182,13 @@ async fn a_standby_leaves_the_disk_alone_once_its_primary_is_dead() {
     };
     let write = "INSERT INTO customer SELECT g, 'somebody' FROM generate_series(1, 1000) g";
     let before = restartpoint().await;
-    until("the standby makes a restartpoint by itself", async || {
+    until("the standby performs a restartpoint on its own", async || {
         primary.app_sql(write).await.unwrap();
         primary.sql("CHECKPOINT").await.unwrap();
         restartpoint().await != before
     })
     .await;
-    // Now there is as much to do as before, and a look's time until it would be done.
+    // Leave enough WAL for another restartpoint, which is due one check interval from now.
     primary.sql("CHECKPOINT").await.unwrap();
     primary.app_sql(write).await.unwrap();
     let end = primary.sql("SELECT pg_current_wal_flush_lsn()").await;
@@ -191,25 +196,26 @@ async fn a_standby_leaves_the_disk_alone_once_its_primary_is_dead() {
         "SELECT pg_last_wal_replay_lsn() >= '{}'::pg_lsn",
         end.unwrap()
     );
-    until("the standby has all of it", async || {
+    until("the standby has replayed the WAL", async || {
         standby.sql(&replayed).await.as_deref() == Ok("t")
     })
     .await;
     primary.kill().await;
     let last = restartpoint().await;
-    // That something doesn't happen shows by time alone.
+    // Only waiting can show that no restartpoint happens.
     tokio::time::sleep(2 * bed.residue).await;
     assert_eq!(restartpoint().await, last);
 }
 
-/// What takes long is ended for whoever waits for the table: everybody else would wait behind them.
+/// A slow cleanup is canceled when a session waits for the table's lock, because all other sessions
+/// would queue behind that one.
 #[tokio::test]
 async fn who_changes_a_table_needn_t_wait_until_it_is_clean() {
     let mut bed = Bed::new(1, "Preferred");
     bed.residue = Duration::from_secs(2);
     let node = bed.start(1);
     bed.until_ready(1).await;
-    // Its statistics take an hour for all but the application.
+    // The index expression makes ANALYZE take an hour in every session but this one.
     let fill = "SET shop.fast = 'on'; \
         CREATE FUNCTION pause(id int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN \
           IF current_setting('shop.fast', true) IS NULL THEN PERFORM pg_sleep(3600); END IF; RETURN id; END $$; \
@@ -219,19 +225,20 @@ async fn who_changes_a_table_needn_t_wait_until_it_is_clean() {
     node.app_sql(fill).await.unwrap();
     ask(&bed, wanted(vec![table("archive", true, &[])]));
     let works = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query LIKE '%ANALYZE public.archive'";
-    until("its statistics are made", async || {
+    until("ANALYZE is running", async || {
         node.sql(works).await.as_deref() == Ok("1")
     })
     .await;
     let change = "SET lock_timeout = '20s'; ALTER TABLE archive ADD note text";
     node.app_sql(change).await.unwrap();
-    // It rests before it tries again.
+    // The cleanup backs off before it retries.
     assert_eq!(node.sql(works).await.as_deref(), Ok("0"));
 }
 
-/// Rows that somebody may still read can't go. Whoever holds them is named before the day is over.
+/// Rows that an open transaction can still see cannot be removed. The instance reports that
+/// transaction within a day.
 #[tokio::test]
-#[ignore = "make soak: it lasts until somebody is told, which is after 240 looks"]
+#[ignore = "make soak: the blocker is reported only after 240 checks"]
 async fn who_is_in_the_way_is_told_and_then_the_rows_go() {
     let mut bed = Bed::new(1, "Preferred");
     bed.residue = Duration::from_millis(250);
@@ -254,13 +261,13 @@ async fn who_is_in_the_way_is_told_and_then_the_rows_go() {
     );
     let reader = tokio::spawn(async move { psql(&at, reads).await });
     let sleeps = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-    until("somebody reads", async || {
+    until("the reader holds its snapshot", async || {
         node.sql(sleeps).await.as_deref() == Ok("1")
     })
     .await;
     erase(&worker, "DELETE FROM customer").await;
     let says = "public.customer: a transaction of role app (PID ";
-    until("the workflow is told", async || {
+    until("the blocker is reported", async || {
         let troubles = bed.entry(1).rights_troubles;
         let cause = "has been open since before the erasure";
         troubles
@@ -273,14 +280,14 @@ async fn who_is_in_the_way_is_told_and_then_the_rows_go() {
     let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
     node.sql(end).await.unwrap();
     reader.await.unwrap().unwrap_err();
-    // Of the table, which is empty now, statistics are left as well.
-    until("no file has it", async || {
+    // The table is empty now, but its planner statistics must be removed too.
+    until("no file contains the canary", async || {
         let left = found(&volume).await;
         println!("left: {left:?}");
         left.is_empty()
     })
     .await;
-    until("the trouble is over", async || {
+    until("the problem is cleared", async || {
         bed.entry(1).rights_troubles.is_empty()
     })
     .await;

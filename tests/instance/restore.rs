@@ -1,4 +1,5 @@
-//! Restores from a bucket into new stores: at which moment, with whom, and when not.
+//! Tests restores from a bucket into a new store: recovery targets, erasure replay, and the cases
+//! in which a restore is refused.
 
 mod released;
 
@@ -29,13 +30,13 @@ const BACKUP: &str = "20260102T030405Z";
 const NOW: &str =
     "SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.US\"Z\"')";
 
-/// A bucket, and what opens it.
+/// A backup bucket and its key pair, with helpers to take and restore backups.
 pub struct Backups {
     pub minio: Minio,
     pub key: KeyPair,
-    /// How many stores have been restored one from the other.
+    /// Number of stores that have been restored in sequence, each from the previous one.
     stores: u32,
-    /// What a restore is told of who was erased, beside what the bucket has.
+    /// Erasure journal rows that are not in the bucket and are passed to the restore separately.
     unwritten: Option<Rows>,
 }
 
@@ -53,7 +54,8 @@ impl Backups {
         backups
     }
 
-    /// The next one that is restored is to have backups of its own, in the same folder.
+    /// Makes the next restored store write its own backups, under the same prefix but with a new
+    /// UID.
     pub fn next_store(&mut self) {
         self.stores += 1;
     }
@@ -62,10 +64,10 @@ impl Backups {
         format!("u-{}", self.stores)
     }
 
-    /// The history of the latest store.
+    /// Waits for the latest store's backup lineage to appear in the bucket.
     async fn line(&self) -> Bucket {
         let (mut ours, uid) = (None, self.uid());
-        until("the bucket has its history", async || {
+        until("the bucket has the store's lineage", async || {
             let folders = self.minio.bucket(FOLDER).folders("").await;
             let mut folders = folders.unwrap_or_default().into_iter();
             ours = folders.find(|folder| line_term(folder, Some(&uid)).is_some());
@@ -75,7 +77,7 @@ impl Backups {
         self.minio.bucket(FOLDER).within(&ours.unwrap())
     }
 
-    /// Tells an instance where its backups go.
+    /// Writes the instance's backup Secret.
     fn mount(&self, bed: &Bed, instance: u32) {
         let folder = bed.path(instance, "backup");
         let recipients = format!("2026-01-01 {}\n", self.key.public);
@@ -89,7 +91,7 @@ impl Backups {
         .unwrap();
     }
 
-    /// A finished base backup, by this instance.
+    /// Requests a base backup from `instance`, waits for it to finish, and returns the lineage.
     pub async fn make(&self, bed: &Bed, instance: &str) -> Bucket {
         let line = self.line().await;
         ask_for_backup(bed, BACKUP, instance);
@@ -101,7 +103,8 @@ impl Backups {
         line
     }
 
-    /// Another cluster's store of the same name writes to the same place, by mistake, and has the later base backup.
+    /// Simulates a store of the same name in another cluster that writes to the same prefix by
+    /// mistake and has a newer base backup.
     async fn mix_up(&self, line: &Bucket) {
         let other = self.minio.bucket(FOLDER).within("another_00000001/");
         for object in line.list("", "").await.unwrap() {
@@ -120,7 +123,7 @@ impl Backups {
         }
     }
 
-    /// What a store asks for that is to have this one's backup.
+    /// Returns the request of a new store that restores this store's backup.
     fn order(moment: Moment) -> Order {
         Order {
             store: "n/s".into(),
@@ -135,7 +138,8 @@ impl Backups {
         }
     }
 
-    /// Restores onto the volume of a new store's first instance. In words why not.
+    /// Restores onto the volume of the first instance of `destination`. Returns the error message
+    /// on failure.
     pub async fn restore(
         &self,
         into: &Bed,
@@ -149,7 +153,7 @@ impl Backups {
         self.carry_out(into, &order).await
     }
 
-    /// As [`Self::restore`], whatever is asked for.
+    /// Like [`Self::restore`], but with an arbitrary request.
     async fn carry_out(&self, into: &Bed, order: &Order) -> Result<RestoreRecord, String> {
         self.restore_with_key(into, order, self.key.private()).await
     }
@@ -190,7 +194,7 @@ impl Backups {
         }
     }
 
-    /// A store that was restored, and serves.
+    /// Restores into a new store, starts it, and waits until it is ready.
     pub async fn store(&self, moment: Moment, absent: &[&str]) -> (Bed, Node, RestoreRecord) {
         let bed = Bed::new(1, "Preferred");
         let record = self.restore(&bed, moment, absent).await.unwrap();
@@ -203,6 +207,7 @@ impl Backups {
     }
 }
 
+/// Returns the server's current time as a recovery target.
 pub async fn time(node: &Node) -> Moment {
     Moment::Time(node.sql(NOW).await.unwrap().parse().unwrap())
 }
@@ -235,7 +240,7 @@ async fn any_moment_comes_back_also_from_before_a_failover() {
     add(&first, "three").await;
     first.stop().await;
     let _first = bed.start(1);
-    until("the standby leads", async || {
+    until("the standby is promoted", async || {
         second.app_sql("SELECT 1").await.is_ok()
             && second.sql("SELECT pg_is_in_recovery()").await.as_deref() == Ok("f")
     })
@@ -268,18 +273,18 @@ async fn any_moment_comes_back_also_from_before_a_failover() {
     );
 }
 
-/// As a worker does it, up to the end of the step.
+/// Erases one data subject as a worker does, including the probe that completes the step.
 pub async fn erase(node: &Node, table: &str, name: &str) {
     erase_all(node, table, &[name.to_owned()]).await;
 }
 
-/// As [`erase`], together.
+/// Like [`erase`], for several data subjects in one batch.
 pub async fn erase_all(node: &Node, table: &str, names: &[String]) {
     let rules = format!(r#"[{{"table":"{table}","where":{{"id":"name"}}}}]"#);
     erase_by(node, &rules, names).await;
 }
 
-/// As [`erase_all`], by these rules in JSON.
+/// Like [`erase_all`], with the given erasure rules in JSON.
 pub async fn erase_by(node: &Node, rules: &str, names: &[String]) {
     let socket = Socket {
         folder: node.config.run.clone(),
@@ -302,7 +307,7 @@ pub async fn erase_by(node: &Node, rules: &str, names: &[String]) {
     for evidence in &erased {
         assert!(evidence.0.contains_key("notedForRestores"), "{evidence:?}");
     }
-    until("the step can end", async || {
+    until("the probe confirms the erasure", async || {
         let seen = connector.probe(&people, &erased).await.unwrap();
         seen.iter()
             .all(|seen| matches!(seen, Ok(Presence::Absent { .. })))
@@ -320,7 +325,7 @@ async fn nobody_who_was_erased_comes_back_and_requests_stay_as_they_were_last() 
         "CREATE TABLE customer (id text); INSERT INTO customer VALUES ('eva'), ('bob'), ('zoe')";
     node.app_sql(people).await.unwrap();
     ask(&bed, wanted(vec![table("customer", true, &[])]));
-    until("the list of the erased is there", async || {
+    until("the erasure journal exists", async || {
         node.sql_in("app", "SELECT count(*) FROM domicile.erased")
             .await
             .is_ok()
@@ -330,7 +335,7 @@ async fn nobody_who_was_erased_comes_back_and_requests_stay_as_they_were_last() 
                 .is_ok()
     })
     .await;
-    // Came back as a customer before the backup.
+    // Zoe is erased and registers again before the backup.
     erase(&node, "customer", "zoe").await;
     node.app_sql("INSERT INTO customer VALUES ('zoe')")
         .await
@@ -371,7 +376,8 @@ async fn nobody_who_was_erased_comes_back_and_requests_stay_as_they_were_last() 
     let roles = "SELECT count(*) FROM pg_roles WHERE rolname = 'domicile_restore'";
     assert_eq!(again.sql(roles).await.as_deref(), Ok("0"));
 
-    // Without a part of the list, nobody can say who must be erased. Without its end neither.
+    // A restore fails if any journal object is missing, including the last one, because it cannot
+    // know which subjects to erase.
     let objects = line.list("erased/", "").await.unwrap();
     for missing in [objects.len() - 1, objects.len() - 2] {
         let name = &objects[missing].name;
@@ -399,7 +405,7 @@ async fn who_was_erased_while_backups_were_off_is_asked_of_the_store() {
     let people = "CREATE TABLE customer (id text); INSERT INTO customer VALUES ('eva'), ('bob')";
     node.app_sql(people).await.unwrap();
     ask(&bed, wanted(vec![table("customer", true, &[])]));
-    until("the list of the erased is there", async || {
+    until("the erasure journal exists", async || {
         let list = "SELECT count(*) FROM domicile.erased";
         node.sql_in("app", list).await.is_ok()
     })
@@ -410,7 +416,7 @@ async fn who_was_erased_while_backups_were_off_is_asked_of_the_store() {
         .await
         .unwrap();
     until_archived(&node, &line).await;
-    // As the operator leaves the Secret.
+    // Rewrite the backup Secret as the operator does when backups are suspended.
     let folder = bed.path(1, "backup");
     let resting = Resting {
         recipient: backups.key.public.clone(),
@@ -420,7 +426,7 @@ async fn who_was_erased_while_backups_were_off_is_asked_of_the_store() {
     std::fs::remove_dir_all(&folder).unwrap();
     std::fs::create_dir_all(&folder).unwrap();
     std::fs::write(folder.join(RESTING), serde_json::to_vec(&resting).unwrap()).unwrap();
-    until("backups rest", async || {
+    until("backups are suspended", async || {
         let rest = "SELECT current_setting('domicile.backups_rest', true)";
         node.app_sql(rest).await.is_ok_and(|rest| !rest.is_empty())
     })
@@ -512,7 +518,7 @@ async fn erasures_are_replayed_in_the_tenants_of_the_backup() {
     );
 }
 
-/// A restore that is refused, and why.
+/// Runs a restore that must fail, and returns its error message.
 async fn refused(backups: &Backups, order: &Order) -> String {
     let bed = Bed::new(1, "Preferred");
     let refused = backups.carry_out(&bed, order).await;
@@ -535,7 +541,7 @@ async fn who_was_erased_from_a_renamed_table_is_found_under_its_earlier_name() {
     let moment = time(&node).await;
     let rename = "ALTER TABLE orders RENAME TO purchase";
     node.app_sql(rename).await.unwrap();
-    until("the list of the erased is there", async || {
+    until("the erasure journal exists", async || {
         let list = "SELECT count(*) FROM domicile.erased";
         node.sql_in("app", list).await.is_ok()
     })
@@ -546,7 +552,8 @@ async fn who_was_erased_from_a_renamed_table_is_found_under_its_earlier_name() {
     let mut order = Backups::order(moment);
     let why = refused(&backups, &order).await;
     assert!(why.contains("spec.restore.renamed (purchase: "), "{why}");
-    // A person's word that it wasn't there is no proof.
+    // Listing the table as absent is not enough while the backup has tables that it could have been
+    // renamed from.
     order.absent_tables = vec!["purchase".into()];
     let why = refused(&backups, &order).await;
     assert!(
@@ -569,7 +576,7 @@ async fn who_was_erased_from_a_renamed_table_is_found_under_its_earlier_name() {
 }
 
 #[tokio::test]
-#[ignore = "make soak: somebody deletes a file of the log from the bucket"]
+#[ignore = "make soak: a WAL segment is deleted from the bucket"]
 async fn the_latest_commit_behind_a_hole_in_the_log_is_no_earlier_one() {
     let bed = Bed::new(1, "Preferred");
     let backups = Backups::new(&bed, 1).await;
@@ -590,7 +597,7 @@ async fn the_latest_commit_behind_a_hole_in_the_log_is_no_earlier_one() {
         .await
         .unwrap();
     until_archived(&node, &line).await;
-    // A file that was sent when it had been begun, too, has several objects.
+    // A segment has several objects if it was also uploaded while partial.
     let log = line.list("wal/", "").await.unwrap();
     let names = log.into_iter().map(|object| object.name);
     let hole: Vec<_> = names.filter(|name| name.contains(&switched[1])).collect();
@@ -599,7 +606,7 @@ async fn the_latest_commit_behind_a_hole_in_the_log_is_no_earlier_one() {
 
     let why = refused(&backups, &Backups::order(Moment::Latest)).await;
     assert!(why.contains("the WAL archive has a gap from"), "{why}");
-    // What it offers can be asked for.
+    // The recovery target that the error suggests can be restored.
     let (_, offered) = why.split_once("lsn: ").unwrap();
     let (offered, _) = offered.split_once('}').unwrap();
     let offered = Moment::Position(parse_lsn(offered).unwrap());
@@ -618,7 +625,7 @@ async fn the_latest_commit_behind_a_hole_in_the_log_is_no_earlier_one() {
 }
 
 #[tokio::test]
-#[ignore = "make soak: restores that are refused, one after the other"]
+#[ignore = "make soak: several refused restores in sequence"]
 async fn a_restore_that_would_not_bring_what_is_asked_for_stops() {
     let bed = Bed::new(1, "Preferred");
     let mut backups = Backups::new(&bed, 1).await;
@@ -627,7 +634,7 @@ async fn a_restore_that_would_not_bring_what_is_asked_for_stops() {
     node.app_sql("CREATE TABLE customer (id text)")
         .await
         .unwrap();
-    // Enabled, though nothing is published there.
+    // Create an enabled subscription whose publication does not exist.
     let subscribe = format!(
         "CREATE SUBSCRIPTION news CONNECTION 'host={} port={PORT} dbname=none' PUBLICATION none WITH (connect = false)",
         node.config.address
@@ -642,7 +649,7 @@ async fn a_restore_that_would_not_bring_what_is_asked_for_stops() {
         .unwrap();
     until_archived(&node, &line).await;
 
-    // Another's database would have nothing for the application.
+    // A database with a different owner would be useless to the application.
     let order = Order {
         into: Some("n/s".into()),
         ..Backups::order(moment)
@@ -653,7 +660,7 @@ async fn a_restore_that_would_not_bring_what_is_asked_for_stops() {
     };
     let why = refused(&backups, &of_web).await;
     assert!(why.contains("{name: app, owner: app}"), "{why}");
-    // As the release before wrote it.
+    // Rewrite the lineage metadata in the format of the previous release.
     let known = line.get(LINE, 1 << 20).await.unwrap().unwrap();
     let mut known: serde_json::Value = serde_json::from_slice(&known).unwrap();
     let all = known.as_object_mut().unwrap();
@@ -668,7 +675,8 @@ async fn a_restore_that_would_not_bring_what_is_asked_for_stops() {
 
     let again = Bed::new(1, "Preferred");
     let record = backups.carry_out(&again, &order).await.unwrap();
-    // Whoever starts the pod anew is told the same. Another moment isn't what is there.
+    // A restarted pod gets the same result. A different recovery target does not match the restored
+    // volume.
     assert_eq!(backups.carry_out(&again, &order).await, Ok(record));
     let why = backups
         .carry_out(&again, &Backups::order(Moment::Latest))
@@ -686,7 +694,7 @@ async fn a_restore_that_would_not_bring_what_is_asked_for_stops() {
         .unwrap();
     let line = backups.make(&again, "s-1").await;
     until_archived(&node, &line).await;
-    // The same manifest, after the volumes were lost.
+    // The volumes are lost, and the same manifest is applied again.
     let why = refused(&backups, &order).await;
     assert!(why.contains("omit spec.restore.to"), "{why}");
     let latest = Order {

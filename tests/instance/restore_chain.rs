@@ -1,4 +1,5 @@
-//! Restores of every kind, one after the other: whatever happened between them, nobody who was erased can be read again.
+//! Randomized test of consecutive restores: whatever happens between them, no erased data subject
+//! becomes readable again.
 
 use std::collections::BTreeSet;
 
@@ -13,20 +14,20 @@ use crate::bed::{Bed, Node};
 use crate::restore::{Backups, erase, time};
 use crate::rights::{ask, table, wanted};
 
-/// Everybody whom the application can read.
+/// The data subjects that the application can read.
 type People = BTreeSet<String>;
 
-/// A moment that can be restored, and what was there.
+/// A recovery target and the data subjects that existed at that point.
 struct Mark {
     moment: Moment,
     people: People,
 }
 
-/// What a store has seen since its base backup.
+/// The expected state of a store, and its changes since the base backup.
 struct Life {
     now: People,
     marks: Vec<Mark>,
-    /// Who was erased, and how many marks there were by then.
+    /// Each erased data subject, with the number of restore points that existed at the time.
     erased: Vec<(String, usize)>,
 }
 
@@ -50,7 +51,8 @@ impl Life {
         self.marks.push(Mark { moment, people });
     }
 
-    /// Who is to be there after a restore to a mark: those of then, without who was erased since.
+    /// Returns the subjects expected after a restore to the given point: those that existed then,
+    /// minus those erased since.
     fn at(&self, mark: usize) -> People {
         let mut people = self.marks[mark].people.clone();
         for (name, before) in &self.erased {
@@ -83,7 +85,7 @@ async fn live(random: &mut StdRng, node: &Node, life: &mut Life, next: &mut u32)
                 life.now.remove(name);
                 life.erased.push((name.clone(), life.marks.len()));
             }
-            // Somebody comes back as a customer.
+            // An erased data subject registers again.
             (2, _, Some(name)) if !life.now.contains(name) => {
                 let add = format!("INSERT INTO customer VALUES ('{name}')");
                 node.app_sql(&add).await.unwrap();
@@ -114,7 +116,7 @@ async fn restores(rounds: u32) {
     let (mut life, mut next) = (Life::new(People::new()), 0);
     for round in 1..=rounds {
         ask(&bed, wanted(vec![table("customer", true, &[])]));
-        crate::bed::until("the list of the erased is there", async || {
+        crate::bed::until("the erasure journal exists", async || {
             node.sql_in("app", "SELECT count(*) FROM domicile.erased")
                 .await
                 .is_ok()

@@ -1,4 +1,5 @@
-//! What the first pod of a store is told to restore, when `spec.restore` is changed before the store has begun.
+//! Tests the restore request that the first pod receives when `spec.restore` changes before the
+//! store has started.
 
 use serde_json::{Value, json};
 
@@ -13,7 +14,7 @@ fn pods(world: &World, all: &[&Value]) {
     world.server.change(PODS, |there| *there = list);
 }
 
-/// The store's first pod, whose container restores.
+/// Creates the store's first pod, with its restore init container running.
 fn restores(world: &World) {
     let container = json!({
         "name": "restore", "image": "i", "imageID": "i", "ready": false, "restartCount": 0, "state": { "running": {} },
@@ -64,16 +65,17 @@ async fn a_restore_ends_when_another_is_asked_for() {
 
         ask("west", SECOND);
         assert_eq!(world.pass(&backups).await["reason"], "Starting");
-        assert!(!has_pod(&world), "it would go on with the first moment");
+        assert!(!has_pod(&world), "the pod would keep restoring to the first target");
         assert!(told(SECOND));
 
-        // What is asked for now can't begin. The store doesn't begin with the other meanwhile.
+        // The new request cannot start. The store must not start from the previous request in the
+        // meantime.
         restores(&world);
         assert_eq!(world.pass(&backups).await["reason"], "Restoring");
         ask("nowhere", SECOND);
         assert_eq!(world.pass(&backups).await["reason"], "LocationNotFound");
         assert!(!has_pod(&world));
-        assert!(world.secret("s-restore").is_empty(), "the next pod would");
+        assert!(world.secret("s-restore").is_empty(), "the next pod would use the stale request");
     }))
     .await;
 }

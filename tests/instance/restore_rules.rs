@@ -1,4 +1,5 @@
-//! A restore replays the rules that the erasure journal stores, but none that contradicts a foreign key.
+//! Tests that a restore replays the rules stored in the erasure journal, except those that
+//! contradict a foreign key.
 
 use crate::backup::until_archived;
 use crate::bed::{Bed, until};

@@ -1,4 +1,4 @@
-//! Erasure from a store's tables with row-level security, as the worker's role.
+//! Tests erasure as the worker's role from tables with row-level security.
 
 use domicile::api::names::rights::{Role, role};
 

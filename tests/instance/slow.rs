@@ -1,4 +1,4 @@
-//! `kubectl domicile slow`: what runs in a pod is run here, on a real PostgreSQL.
+//! Tests `kubectl domicile slow` by running its in-pod command against a real PostgreSQL.
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ async fn the_slowest_statements_are_shown_and_nobody_in_them() {
     let bed = Bed::new(1, "Preferred");
     let node = bed.start(1);
     bed.until_ready(1).await;
-    until("statements can be asked for", async || {
+    until("pg_stat_statements is available", async || {
         let counting = asked(&node, DATABASE, STATE).await;
         check("s", serde_json::from_str(&counting).unwrap()).is_ok()
     })
@@ -30,7 +30,7 @@ async fn the_slowest_statements_are_shown_and_nobody_in_them() {
         node.app_sql(sql).await.unwrap();
     }
     let answer = asked(&node, DATABASE, QUERY).await;
-    // PostgreSQL keeps comments, and nothing else of the four.
+    // Of the four canaries, `pg_stat_statements` keeps only the one in a SQL comment.
     assert_eq!(answer.matches(CANARY).count(), 1, "{answer}");
     assert!(answer.contains("Kanarkey 3"), "{answer}");
     let text = render("s", &serde_json::from_str(&answer).unwrap());
@@ -44,16 +44,16 @@ async fn the_slowest_statements_are_shown_and_nobody_in_them() {
     assert!(!text.contains(CANARY), "{text}");
     assert!(!logged().contains(CANARY));
 
-    // Not even that there are others' statements.
+    // The application cannot even see that other roles' statements exist.
     let may = "SELECT has_schema_privilege('app', 'domicile', 'USAGE')";
     assert_eq!(node.sql(may).await.as_deref(), Ok("f"));
-    // What the manager asks all the time isn't the application's.
+    // The instance manager's own polling queries are not tracked.
     let own =
         "SELECT count(*) FROM domicile.pg_stat_statements WHERE query LIKE '%pg_stat_replication%'";
     assert_eq!(node.sql(own).await.as_deref(), Ok("0"));
 }
 
-/// PostgreSQL doesn't start with a library that isn't there.
+/// PostgreSQL does not start if a preloaded library is missing.
 #[tokio::test]
 async fn an_image_says_which_libraries_it_has() {
     let folder = folder();

@@ -1,5 +1,5 @@
-//! Instances that stand still for a drill: real PostgreSQL processes that do nothing for a while, and never come back to a lease that is
-//! over.
+//! Tests freezing instances for a failover drill: the PostgreSQL processes are suspended and never
+//! resume under an expired lease.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
@@ -13,7 +13,7 @@ use crate::bed::*;
 use crate::bounded;
 use crate::failover::{back, family, finish, settled, stop, table, three, until_rows};
 
-/// Has these stand still for so long.
+/// Sets the annotation that freezes the instances at these indexes for `duration`.
 fn order(bed: &Bed, instances: &[usize], lasts: Duration, sessions_hang: bool) {
     let names: Vec<String> = instances.iter().map(|i| format!("s-{}", i + 1)).collect();
     let until = jiff::Timestamp::try_from(SystemTime::now() + lasts).unwrap();
@@ -30,8 +30,8 @@ fn take_back(bed: &Bed) {
     bed.change(|o| o.metadata.annotations = None);
 }
 
-/// Whether each stands still that hasn't ended meanwhile, as the process of a session does that was closed just before. The postmaster
-/// must be there: it began before all others.
+/// Returns whether every live process is stopped. A backend whose session has just closed may have
+/// exited, but the postmaster, the oldest process, must still exist.
 fn stands(all: &BTreeSet<Proc>) -> bool {
     let standing = |p: &Proc| p.stat().is_some_and(|s| s.state == 'T');
     let postmaster = all.iter().min_by_key(|p| (p.started, p.pid)).unwrap();
@@ -39,11 +39,11 @@ fn stands(all: &BTreeSet<Proc>) -> bool {
 }
 
 async fn until_stands(all: &BTreeSet<Proc>) {
-    until("all of PostgreSQL stands still", async || stands(all)).await;
+    until("all PostgreSQL processes are stopped", async || stands(all)).await;
 }
 
 async fn until_gone(all: &BTreeSet<Proc>) {
-    until("nothing of it is left", async || {
+    until("all PostgreSQL processes have exited", async || {
         all.iter().all(|p| !p.alive())
     })
     .await;
@@ -70,8 +70,8 @@ async fn a_primary_that_stands_still_is_replaced_and_never_acknowledges_again() 
                 tokio::spawn(
                     async move { session.execute("INSERT INTO t VALUES (-1)", &[]).await },
                 );
-            // What the old one said last may be looked at once more.
-            until("another one is primary", async || {
+            // The old primary's last status may still be returned once.
+            until("another instance is primary", async || {
                 settled(&nodes, 1).await != leader
             })
             .await;
@@ -82,7 +82,8 @@ async fn a_primary_that_stands_still_is_replaced_and_never_acknowledges_again() 
                 )
                 .await;
             println!("{told}");
-            // The others have another primary for long, and its sessions hang as they would.
+            // The new primary is established, and the old one's sessions still hang, as in a real
+            // outage.
             assert!(stands(&all) && !asks.is_finished());
             if woken {
                 for process in &all {
@@ -92,7 +93,7 @@ async fn a_primary_that_stands_still_is_replaced_and_never_acknowledges_again() 
                 assert!(
                     old.postmaster()
                         .is_none_or(|pid| all.iter().any(|p| p.pid == pid)),
-                    "none is started meanwhile"
+                    "no postmaster is started during the freeze"
                 );
             }
             take_back(&bed);
@@ -102,8 +103,8 @@ async fn a_primary_that_stands_still_is_replaced_and_never_acknowledges_again() 
                 "the old primary has acknowledged"
             );
             let last = back(&bed, &nodes, leader).await;
-            let gap = finish("a primary stood still", &nodes, last, writing).await;
-            println!("woken: {woken}; gap {gap:?}");
+            let gap = finish("primary frozen", &nodes, last, writing).await;
+            println!("resumed: {woken}; gap {gap:?}");
             let sql = "SELECT count(*) FROM t WHERE v < 0";
             assert_eq!(at(last).sql_in("app", sql).await.as_deref(), Ok("0"));
             table(&nodes, last).await;
@@ -114,7 +115,7 @@ async fn a_primary_that_stands_still_is_replaced_and_never_acknowledges_again() 
     .await;
 }
 
-/// Two of three: nobody can serve, and all is over by itself.
+/// Two of three instances are lost, so there is no primary until the freeze expires on its own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_zone_loses_its_postgresql_and_comes_back_at_the_end() {
     bounded(async {
@@ -150,19 +151,20 @@ async fn whoever_dies_meanwhile_nothing_goes_on_by_itself() {
         let bed = Bed::new(1, "Preferred");
         let node = bed.start(1);
         bed.until_ready(1).await;
-        // Over, or for longer than anybody may ask: as if it weren't there.
+        // A freeze that has expired or exceeds the maximum duration is ignored.
         for lasts in [Duration::ZERO, Duration::from_secs(3600)] {
             order(&bed, &[0], lasts, true);
             assert_eq!(node.app_sql("SELECT 1").await.as_deref(), Ok("1"));
         }
-        // Within the lease it goes on as if nothing had been. A busy machine may see the end of the lease first: then once more.
+        // Within the lease, PostgreSQL simply resumes. On a loaded machine the lease may expire
+        // first, so retry in that case.
         loop {
             let (postmaster, term) = (node.postmaster(), bed.entry(1).term);
             let all = family(&node);
             order(&bed, &[0], Duration::from_secs(60), true);
             until_stands(&all).await;
             take_back(&bed);
-            until("it answers again", async || {
+            until("PostgreSQL responds again", async || {
                 node.app_sql("SELECT 1").await.as_deref() == Ok("1")
             })
             .await;
@@ -173,7 +175,7 @@ async fn whoever_dies_meanwhile_nothing_goes_on_by_itself() {
             }
         }
 
-        // The manager is gone: the watchdog ends it.
+        // If the instance manager dies, the watchdog kills the frozen PostgreSQL.
         let all = family(&node);
         order(&bed, &[0], Duration::from_secs(300), true);
         until_stands(&all).await;

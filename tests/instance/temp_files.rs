@@ -1,4 +1,4 @@
-//! Temporary files of queries on a small volume.
+//! Tests temporary files of queries on a small volume.
 
 use domicile::instance::postgres::volume::Volume as InstanceVolume;
 

@@ -1,4 +1,5 @@
-//! A store with one schema per tenant: grants and cleanup follow the rules' schema patterns.
+//! Tests that grants and cleanup follow the rules' schema patterns in a store with one schema per
+//! tenant.
 
 use domicile::api::names::rights::{Role, role};
 

@@ -1,18 +1,19 @@
-//! What an instance shows of what its PostgreSQL uses up.
+//! Tests the metrics on PostgreSQL's resource usage: connections, replication slots, transaction
+//! age and pending parameters.
 
 use domicile::api::labels;
 
 use crate::bed::{Bed, Node, commit, until};
 use crate::bounded;
 
-/// A name that somebody gave, and a statement. They may be shown nowhere.
+/// Used as a slot name and in a statement. It must not appear in the metrics.
 const CANARY: &str = "kanarkey";
 
 async fn metrics(node: &Node) -> String {
     node.http("/metrics").await.unwrap_or_default().1
 }
 
-/// The number of a metric without labels.
+/// Returns the value of a metric without labels.
 async fn number(node: &Node, metric: &str) -> Option<f64> {
     let line = format!("domicile_instance_{metric} ");
     let text = metrics(node).await;
@@ -26,7 +27,7 @@ async fn what_is_used_up_is_shown_without_names_and_only_while_postgresql_answer
         let bed = Bed::new(1, "Preferred");
         let node = bed.start(1);
         bed.until_ready(1).await;
-        until("nothing is wrong", async || {
+        until("the initial metrics are zero", async || {
             number(&node, "unread_slots").await == Some(0.0)
                 && number(&node, "parameters_not_in_force").await == Some(0.0)
         })
@@ -35,7 +36,7 @@ async fn what_is_used_up_is_shown_without_names_and_only_while_postgresql_answer
         let slot = format!("SELECT pg_create_physical_replication_slot('{CANARY}', true)");
         node.sql(&slot).await.unwrap();
         let forgotten = commit(&node, &format!("BEGIN; SELECT pg_sleep(1000), '{CANARY}'"));
-        until("a slot and a transaction are shown", async || {
+        until("a slot and a transaction are reported", async || {
             number(&node, "unread_slots").await == Some(1.0)
                 && number(&node, "oldest_transaction_seconds").await > Some(0.0)
         })
@@ -54,7 +55,7 @@ async fn what_is_used_up_is_shown_without_names_and_only_while_postgresql_answer
         assert!(number(&node, "transaction_number_age").await > Some(0.0));
 
         bed.parameters(&[("shared_buffers", "17MB")]);
-        until("a parameter waits", async || {
+        until("a parameter is pending restart", async || {
             number(&node, "parameters_not_in_force").await == Some(1.0)
         })
         .await;
@@ -67,7 +68,7 @@ async fn what_is_used_up_is_shown_without_names_and_only_while_postgresql_answer
                 .get_or_insert_default()
                 .extend([fence]);
         });
-        until("the numbers are gone", async || {
+        until("the usage metrics are removed", async || {
             let text = metrics(&node).await;
             text.contains("_ready 0")
                 && !text.contains("connections_used")

@@ -1,4 +1,4 @@
-//! The watchdog process and the end of PostgreSQL, on real processes.
+//! Tests the watchdog process and the immediate stop of PostgreSQL, with real processes.
 
 use std::collections::BTreeSet;
 use std::io::Read as _;
@@ -16,12 +16,15 @@ use crate::bed::*;
 use crate::bounded;
 use crate::servers::folder;
 
-/// How long an end may take beside compilers that leave it no processor: a killed process needs one to end. What it took is printed: on a
-/// machine with room it is milliseconds, and should be below a third of the detection time, a second by default, after which others have a
+/// Upper bound for killed processes to exit. It is generous because a process needs CPU time to
+/// exit, and compilers may be using all of it.
+///
+/// The tests print the actual time. On an idle machine it is milliseconds. It should stay below a
+/// third of the detection time (one second by default), after which the other instances have a new
 /// primary.
 const SOON: Duration = Duration::from_secs(120);
 
-/// A shell with two children, in place of a postmaster.
+/// A shell with two children that stands in for a postmaster.
 struct Tree {
     child: Child,
     all: BTreeSet<Proc>,
@@ -66,7 +69,7 @@ impl Tree {
     async fn until_gone(&self) -> Duration {
         let begun = Instant::now();
         while self.living() > 0 {
-            assert!(begun.elapsed() < PATIENCE, "the processes end");
+            assert!(begun.elapsed() < PATIENCE, "the processes did not exit");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         begun.elapsed()
@@ -84,14 +87,15 @@ fn start() -> Watchdog {
     Watchdog::start(&Children::default(), &program()).unwrap()
 }
 
-/// Waits until nobody is left, and says how many there were. None: some didn't end at the first attempt, and it counted them anew.
+/// Waits until the watchdog has killed all processes, and returns how many there were. Returns
+/// `None` if it needed a second attempt, which restarts the count.
 async fn killed(watchdog: &mut Watchdog) -> Option<u32> {
     let mut again = false;
     loop {
         match watchdog.event().await {
             WatchdogEvent::Killed(count) => return (!again).then_some(count),
             WatchdogEvent::Left(_) => again = true,
-            WatchdogEvent::Ended(why) => panic!("the watchdog has ended: {why}"),
+            WatchdogEvent::Ended(why) => panic!("the watchdog exited: {why}"),
         }
     }
 }
@@ -113,7 +117,7 @@ async fn a_renewed_deadline_lets_live_and_a_passed_one_ends_all() {
         println!("all gone {late} ms after the deadline");
         assert!(Duration::from_millis(late) < SOON);
         assert!(killed(&mut watchdog).await.is_none_or(|count| count == 3));
-        assert!(watchdog.pid().is_some(), "it stays for the next primary");
+        assert!(watchdog.pid().is_some(), "the watchdog keeps running for the next postmaster");
 
         let next = Tree::new();
         watchdog.guard(next.root(), boottime_ms() + 100).unwrap();
@@ -133,7 +137,7 @@ async fn a_released_one_lives_on_also_when_the_manager_goes() {
         tokio::time::sleep(Duration::from_millis(200)).await;
         let process = Proc::of(watchdog.pid().unwrap()).unwrap();
         drop(watchdog);
-        until("the watchdog has ended", async || !process.alive()).await;
+        until("the watchdog has exited", async || !process.alive()).await;
         assert_eq!(tree.living(), 3);
     })
     .await;
@@ -146,7 +150,7 @@ async fn a_killed_manager_takes_the_primary_along() {
         let Proc { pid, started } = tree.root();
         let text = format!("serve {pid} {started} {}", boottime_ms() + 3_600_000);
         let record = String::from_utf8(process::record(&text).to_vec()).unwrap();
-        // In place of the manager: a process that says this and then hangs.
+        // Stand in for the instance manager with a process that sends this record and then hangs.
         let mut manager = Command::new("sh")
             .args(["-c", "printf %s \"$1\"; exec sleep 1000", "sh", &record])
             .stdout(Stdio::piped())
@@ -180,10 +184,10 @@ async fn frozen_past_the_deadline_and_thawed_it_ends_at_once() {
         tokio::time::sleep(Duration::from_millis(100)).await;
         process.signal(Signal::SIGSTOP).unwrap();
         tree.signal(Signal::SIGSTOP);
-        // A renewal from before the freeze that it hasn't read.
+        // This renewal stays unread until the watchdog resumes, and has expired by then.
         watchdog.guard(tree.root(), boottime_ms() + 300).unwrap();
         tokio::time::sleep(Duration::from_millis(2500)).await;
-        assert_eq!(tree.living(), 3, "frozen processes can't end");
+        assert_eq!(tree.living(), 3, "a frozen watchdog kills nothing");
         tree.signal(Signal::SIGCONT);
         process.signal(Signal::SIGCONT).unwrap();
         let took = tree.until_gone().await;
@@ -191,7 +195,8 @@ async fn frozen_past_the_deadline_and_thawed_it_ends_at_once() {
         assert!(took < SOON);
         assert!(killed(&mut watchdog).await.is_none_or(|count| count == 3));
 
-        // Frozen alone, while the manager goes on: the renewals it finds are good.
+        // Only the watchdog is frozen and the manager keeps renewing. On resume, the watchdog
+        // honors the pending renewal.
         let tree = Tree::new();
         watchdog.guard(tree.root(), boottime_ms() + 2000).unwrap();
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -238,7 +243,7 @@ async fn a_watchdog_that_hangs_or_dies_is_noticed_and_replaced() {
         let full = renew(&mut watchdog).unwrap_err();
         assert_eq!(full.kind(), std::io::ErrorKind::WouldBlock);
         watchdog.restart().unwrap();
-        until("the old one is gone", async || !first.alive()).await;
+        until("the old watchdog has exited", async || !first.alive()).await;
         assert_eq!(tree.living(), 3);
 
         let second = Proc::of(watchdog.pid().unwrap()).unwrap();
@@ -247,9 +252,9 @@ async fn a_watchdog_that_hangs_or_dies_is_noticed_and_replaced() {
         assert!(matches!(watchdog.event().await, WatchdogEvent::Ended(_)));
         assert!(renew(&mut watchdog).is_err());
         watchdog.restart().unwrap();
-        // The replacement knows what is guarded.
+        // The replacement watchdog guards the same postmaster.
         let third = Proc::of(watchdog.pid().unwrap()).unwrap();
-        until("it has begun to wait", async || {
+        until("the new watchdog is waiting", async || {
             third.stat().is_some_and(|s| s.state == 'S')
         })
         .await;
@@ -265,7 +270,7 @@ async fn a_watchdog_that_hangs_or_dies_is_noticed_and_replaced() {
     .await;
 }
 
-/// Sessions that don't notice their postmaster's end: they never wait for anything.
+/// Starts sessions that spin without ever waiting, so they do not notice when the postmaster dies.
 async fn busy(node: &Node, count: usize) {
     for _ in 0..count {
         drop(commit(node, "DO $$ BEGIN LOOP END LOOP; END $$"));
@@ -285,7 +290,8 @@ fn family(node: &Node) -> (Proc, BTreeSet<Proc>) {
     (postmaster, all)
 }
 
-/// What is left of the data directory's processes, by a look of the test's own.
+/// Lists the live processes whose working directory is PGDATA, independently of the code under
+/// test.
 fn remaining(node: &Node, but: &BTreeSet<Proc>) -> Vec<Proc> {
     let data = node.config.volume.join("data");
     proc::all()
@@ -316,11 +322,13 @@ async fn a_real_postgresql_ends_at_its_deadline_with_all_its_sessions() {
         let late = boottime_ms() - deadline;
         println!("{count:?} processes killed, reported {late} ms after the deadline");
         assert!(Duration::from_millis(late) < SOON);
-        // The three sessions, the postmaster and its helpers; the test's own look may be over by then.
+        // Expect the three sessions, the postmaster and its background processes. The test's own
+        // polling session may have exited.
         assert!(count.is_none_or(|count| count >= 7));
         assert!(all.iter().all(|p| !p.alive()));
-        // The manager starts it anew; that one isn't touched.
-        until("it's back", async || primary.sql("SELECT 1").await.is_ok()).await;
+        // The instance manager restarts PostgreSQL, and the watchdog leaves the new postmaster
+        // alone.
+        until("PostgreSQL is restarted", async || primary.sql("SELECT 1").await.is_ok()).await;
         primary.stop().await;
     })
     .await;
@@ -333,7 +341,7 @@ async fn nothing_of_postgresql_is_left_after_stop_now() {
         for how in ["healthy", "frozen", "orphans"] {
             let primary = bed.start(1);
             bed.until_ready(1).await;
-            until("it serves", async || {
+            until("PostgreSQL accepts writes", async || {
                 primary.app_sql("SELECT pg_is_in_recovery()").await == Ok("f".into())
             })
             .await;
@@ -344,14 +352,15 @@ async fn nothing_of_postgresql_is_left_after_stop_now() {
                 "frozen" => postmaster.signal(Signal::SIGSTOP).unwrap(),
                 "orphans" => {
                     postmaster.signal(Signal::SIGKILL).unwrap();
-                    // The busy sessions don't notice; the instance ends them before it tells anybody that it's gone.
+                    // The busy backends do not notice. The instance manager kills them before it
+                    // reports that PostgreSQL has exited.
                     let begun = Instant::now();
-                    until("nothing of it is left", async || {
+                    until("all PostgreSQL processes have exited", async || {
                         all.iter().all(|p| !p.alive())
                     })
                     .await;
                     println!(
-                        "no process outlives the postmaster for {:?}",
+                        "the last process outlived the postmaster by {:?}",
                         begun.elapsed()
                     );
                 }
@@ -360,11 +369,11 @@ async fn nothing_of_postgresql_is_left_after_stop_now() {
             let took = stop_now(&mut family, SOON).await.unwrap();
             println!("{how}: nothing left after {took:?}");
             assert!(all.iter().all(|p| !p.alive()), "{how}");
-            // Whoever came later belongs to the next one, which the manager started meanwhile.
+            // Newer processes belong to the postmaster that the instance manager has started since.
             let mut left = remaining(&primary, &BTreeSet::new());
             left.retain(|p| p.started <= postmaster.started || all.contains(p));
             assert_eq!(left, Vec::new(), "{how}");
-            until("it's back", async || primary.sql("SELECT 1").await.is_ok()).await;
+            until("PostgreSQL is restarted", async || primary.sql("SELECT 1").await.is_ok()).await;
             primary.stop().await;
         }
     })

@@ -47,7 +47,7 @@ fn cell(description: &str) -> String {
         .replace('\n', " ")
 }
 
-/// The schema of a list's items or a map's values, with its path; otherwise the schema itself.
+/// Returns the path and schema of a list's items or a map's values, or else of the schema itself.
 fn element<'a>(path: &str, schema: &'a Value) -> (String, &'a Value) {
     if schema["items"].is_object() {
         element(&format!("{path}[]"), &schema["items"])
@@ -130,7 +130,7 @@ fn write_object(page: &mut String, path: &str, schema: &Value) {
     }
 }
 
-/// The path and the content of a CRD's page.
+/// Returns the path and the content of a CRD's page.
 fn page(crd: &Value) -> (String, String) {
     let spec = &crd["spec"];
     let (names, version) = (&spec["names"], &spec["versions"][0]);
@@ -152,13 +152,14 @@ fn page(crd: &Value) -> (String, String) {
     (format!("{FOLDER}/{}.md", text(&names["singular"])), page)
 }
 
+/// `scripts/generate` selects this test by name.
 #[test]
 fn the_api_reference_matches_the_crds() {
     let crds = domicile_api::crds::all().expect("the CRDs");
     let pages: Vec<_> = crds.iter().map(|crd| page(&json!(crd))).collect();
     if let Some(checkout) = std::env::var_os("DOMICILE_GENERATE_INTO") {
         let checkout = Path::new(&checkout);
-        std::fs::create_dir_all(checkout.join(FOLDER)).expect("the folder is writable");
+        std::fs::create_dir_all(checkout.join(FOLDER)).expect("the directory is writable");
         for (path, page) in &pages {
             std::fs::write(checkout.join(path), page).expect("the page is writable");
         }

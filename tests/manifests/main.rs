@@ -1,9 +1,10 @@
-//! What needs no server: the definitions, and what people install. As files, and as Helm makes them.
+//! Tests that need no server: the CRDs, the installation manifests, the Helm chart, the manual and
+//! the public names.
 
 #![allow(
     clippy::expect_used,
     clippy::panic,
-    reason = "a test that can't go on should say so and stop"
+    reason = "tests fail by panicking"
 )]
 
 mod api;

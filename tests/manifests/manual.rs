@@ -1,5 +1,5 @@
-//! The manual holds: its links lead somewhere, every page is in both indexes, the rooms are as it says, and whatever a condition or event
-//! gives as its reason is explained.
+//! Checks the manual: links resolve, every page is in both indexes, the crate dependencies match
+//! the architecture page, and every condition and event reason is documented.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
@@ -13,10 +13,10 @@ pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Markdown below a folder, as paths from the root.
+/// Returns the Markdown files under `dir`, as paths relative to the repository root.
 pub fn pages_below(folder: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(root().join(folder)).expect("a folder") {
+    for entry in std::fs::read_dir(root().join(folder)).expect("a directory") {
         let path = entry.expect("an entry").path();
         let path = path.strip_prefix(root()).expect("below the root");
         if root().join(path).is_dir() {
@@ -42,18 +42,19 @@ fn pages() -> Vec<PathBuf> {
     all
 }
 
-/// Text without blocks of code, whose brackets are no links and whose comments no headings.
+/// Returns a page without its code blocks, in which brackets are not links and `#` does not start a
+/// heading.
 fn prose(page: &Path) -> String {
     let text = read(&page.to_string_lossy());
     let parts = text.split("\n```");
     parts.step_by(2).collect::<Vec<_>>().join("\n")
 }
 
-/// Made once: there are thousands of headings to look at.
+/// Compiled once, because it is applied to thousands of headings.
 static LINK: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\[([^\]]*)\]\([^)]*\)").expect("a pattern"));
 
-/// What a heading is called in an address.
+/// Returns the URL fragment of a heading.
 fn anchor(heading: &str) -> String {
     let plain = LINK.replace_all(heading.trim(), "$1").to_lowercase();
     plain
@@ -69,7 +70,7 @@ fn headings(page: &Path) -> BTreeSet<String> {
     lines.map(|l| anchor(l.trim_start_matches('#'))).collect()
 }
 
-/// `docs/dev/../a.md` → `docs/a.md`.
+/// Resolves `..` components lexically: `docs/dev/../a.md` becomes `docs/a.md`.
 pub fn straightened(path: &Path) -> PathBuf {
     let mut out = PathBuf::new();
     for part in path.components() {
@@ -81,7 +82,7 @@ pub fn straightened(path: &Path) -> PathBuf {
     out
 }
 
-/// Where a page's links lead: the file, and the heading in it.
+/// Returns the target file and the optional anchor of each relative link on a page.
 fn links(page: &Path) -> Vec<(PathBuf, Option<String>)> {
     let link = Regex::new(r"\]\(([^)\s]+)\)").expect("a pattern");
     let text = prose(page);
@@ -92,7 +93,7 @@ fn links(page: &Path) -> Vec<(PathBuf, Option<String>)> {
             let (file, heading) = to.split_once('#').unwrap_or((&to, ""));
             let file = match file {
                 "" => page.to_owned(),
-                file => straightened(&page.parent().expect("a folder").join(file)),
+                file => straightened(&page.parent().expect("a parent directory").join(file)),
             };
             (file, (!heading.is_empty()).then(|| heading.to_owned()))
         })
@@ -128,7 +129,7 @@ fn every_page_is_found_from_the_readme_and_the_index() {
         for page in pages_below("docs") {
             assert!(
                 page == index || page.ends_with("SUMMARY.md") || named.contains(&page),
-                "{} doesn't name {}",
+                "{} does not link to {}",
                 index.display(),
                 page.display()
             );
@@ -136,7 +137,7 @@ fn every_page_is_found_from_the_readme_and_the_index() {
     }
 }
 
-/// What stands in code marks in the rows of a page's tables, but for the last column.
+/// Returns the code spans in a page's tables, excluding the last column.
 fn explained(page: &str) -> BTreeSet<String> {
     let code = Regex::new("`([^`]+)`").expect("a pattern");
     let text = read(page);
@@ -156,19 +157,19 @@ fn troubleshooting_explains_every_condition_reason_and_event() {
         .captures_iter(&list)
         .filter_map(|found| Some(found.get(1)?.as_str()))
         .collect();
-    assert!(words.len() > 100, "only {} words", words.len());
+    assert!(words.len() > 100, "only {} reasons", words.len());
     let explained = explained("docs/troubleshooting.md");
     let missing: Vec<_> = words.iter().filter(|w| !explained.contains(**w)).collect();
     assert!(
         missing.is_empty(),
-        "say in a table of docs/troubleshooting.md what to do about {missing:?}"
+        "add a table row to docs/troubleshooting.md for {missing:?}"
     );
 }
 
-/// Rust below a folder, without its tests.
+/// Returns the path and text of each Rust file under `dir`, without tests.
 pub fn code_below(folder: &Path) -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder).expect("a folder") {
+    for entry in std::fs::read_dir(folder).expect("a directory") {
         let path = entry.expect("an entry").path();
         if path.ends_with("tests") || path.ends_with("tests.rs") {
             continue;
@@ -176,7 +177,7 @@ pub fn code_below(folder: &Path) -> Vec<(PathBuf, String)> {
         if path.is_dir() {
             found.extend(code_below(&path));
         } else if path.extension().is_some_and(|e| e == "rs") {
-            let text = std::fs::read_to_string(&path).expect("a text");
+            let text = std::fs::read_to_string(&path).expect("a text file");
             let code = text.split("#[cfg(test)]").next().unwrap_or_default();
             found.push((path, code.to_owned()));
         }
@@ -184,7 +185,8 @@ pub fn code_below(folder: &Path) -> Vec<(PathBuf, String)> {
     found
 }
 
-/// One that is written where it is used would be in no list, and so in no page.
+/// A reason written as a literal at its point of use would escape the check that every reason is
+/// documented.
 #[test]
 fn the_operator_gives_only_reasons_of_the_list() {
     let literal =
@@ -203,7 +205,7 @@ fn the_operator_gives_only_reasons_of_the_list() {
     }
 }
 
-/// The rooms that a manifest rests on.
+/// Returns the workspace crates that a crate depends on, excluding dev-dependencies.
 fn used_by(room: &str) -> BTreeSet<String> {
     let manifest = read(&format!("src/{room}/Cargo.toml"));
     let rests_on = manifest
@@ -229,11 +231,11 @@ fn the_rooms_are_as_the_architecture_says() {
                 .captures_iter(&row[2])
                 .map(|c| c[1].to_owned())
                 .collect();
-            assert_eq!(may, used_by(&name), "what {name} may use");
+            assert_eq!(may, used_by(&name), "dependencies of {name}");
         }
         told.insert(name);
     }
-    let folders = std::fs::read_dir(root().join("src")).expect("a folder");
+    let folders = std::fs::read_dir(root().join("src")).expect("a directory");
     let folders = folders
         .map(|e| e.expect("an entry"))
         .filter(|e| e.path().is_dir());

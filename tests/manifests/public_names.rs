@@ -34,7 +34,7 @@ const HIDDEN_COMMANDS: [&str; 10] = [
 
 type Names = BTreeSet<String>;
 
-/// The first capture group of every match.
+/// Returns the first capture group of every match.
 fn captures(pattern: &str, text: &str) -> Vec<String> {
     let pattern = Regex::new(pattern).expect("a valid pattern");
     pattern
@@ -217,7 +217,7 @@ fn add_chart(names: &mut Names) {
         serde_json::from_str(&read("charts/domicile/values.schema.json")).expect("valid JSON");
     add_schema(names, "chart-value ", &schema, &schema);
     let mut rules = read("charts/domicile/templates/prometheusrule.yaml");
-    for file in std::fs::read_dir(root().join("charts/domicile/files/alerts")).expect("a folder") {
+    for file in std::fs::read_dir(root().join("charts/domicile/files/alerts")).expect("a directory") {
         rules += &std::fs::read_to_string(file.expect("a file").path()).expect("a text file");
     }
     names.extend(

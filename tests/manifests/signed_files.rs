@@ -1,6 +1,7 @@
-//! Audit logs, attestations and drill reports that earlier releases signed still verify.
+//! Checks that audit logs, attestations and drill reports signed by earlier releases still verify.
 //!
-//! Each line of `released/signed-files.txt` has a file, the ID of its signing key and the hash of its last entry.
+//! Each line of `released/signed-files.txt` has a file, the ID of its signing key and the hash of
+//! its last entry.
 
 use std::path::Path;
 

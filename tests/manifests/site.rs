@@ -1,7 +1,7 @@
-//! The manual builds as a searchable site, and every link of the built site resolves.
+//! Checks that the manual builds as a searchable site in which every link resolves.
 //!
-//! `manual.rs` checks the Markdown as a repository browser shows it. mdBook derives anchors and file names by its own rules, and
-//! publishes only `docs/`.
+//! `manual.rs` checks the Markdown as a repository browser shows it. mdBook derives anchors and
+//! file names by its own rules, and publishes only `docs/`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use super::manual::{pages_below, root, straightened};
 
 #[test]
 fn the_site_builds_with_search_and_without_broken_links() {
-    let site = tempfile::tempdir().expect("a folder");
+    let site = tempfile::tempdir().expect("a directory");
     let built = Command::new("mdbook")
         .arg("build")
         .arg(root().join("docs"))

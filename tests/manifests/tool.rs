@@ -1,4 +1,4 @@
-//! The program as people use it in a shell.
+//! Tests the behavior of the `domicile` binary in a shell pipeline.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Command, Stdio};
@@ -12,7 +12,8 @@ fn whoever_reads_only_the_first_line_hears_no_complaint() {
         .spawn()
         .unwrap();
     let mut first = String::new();
-    // A pipe takes 64 KiB, and the kinds are many times that: it is still writing when nobody reads any more.
+    // The CRDs are many times larger than the 64 KiB pipe buffer, so the process is still writing
+    // when the pipe is closed.
     let mut out = BufReader::new(child.stdout.take().unwrap());
     out.read_line(&mut first).unwrap();
     drop(out);

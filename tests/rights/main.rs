@@ -1,4 +1,5 @@
-//! Rights requests on real servers: gateways, the ledger, and the connectors to what holds people's data.
+//! Integration tests for data subject requests against real servers: the gateway, the ledger, the
+//! desk and the connectors.
 
 #![allow(
     clippy::unwrap_used,
@@ -6,7 +7,7 @@
     clippy::panic,
     clippy::indexing_slicing,
     clippy::large_futures,
-    reason = "a test that can't go on should say so and stop; and each is one future, polled where it lies"
+    reason = "tests fail by panicking, and each test is a single future that is polled in place"
 )]
 
 #[path = "../servers/clusters.rs"]
@@ -37,8 +38,9 @@ use futures::future::LocalBoxFuture;
 use nix::unistd::User;
 use tracing::level_filters::LevelFilter;
 
+/// Sets up the test process before it drops root privileges to `user`.
 fn prepare(user: Option<&User>) {
-    // What is measured has better things to do than to log.
+    // Benchmarks log only errors, so that logging does not distort their results.
     let measuring = measures::prepare();
     log::start(if measuring {
         LevelFilter::ERROR
@@ -51,8 +53,9 @@ fn prepare(user: Option<&User>) {
     }
 }
 
+/// Fails the test if it does not finish within 240 seconds.
 fn bounded<'a>(test: impl Future<Output = ()> + 'a) -> LocalBoxFuture<'a, ()> {
     let test = tokio::time::timeout(Duration::from_secs(240), Box::pin(test));
-    test.map(|done| done.expect("the test ends in time"))
+    test.map(|done| done.expect("the test timed out"))
         .boxed_local()
 }

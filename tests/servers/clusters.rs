@@ -1,4 +1,4 @@
-//! Folders that a PostgreSQL can be started on.
+//! Creates PostgreSQL data directories for tests.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,14 +8,14 @@ use tempfile::TempDir;
 
 use crate::servers::{bin, folder};
 
-/// A program that must succeed.
+/// Runs a command and panics with its stderr if it fails.
 pub fn run(command: &mut Command) {
     let done = command.current_dir("/").output().unwrap();
     let said = String::from_utf8_lossy(&done.stderr);
     assert!(done.status.success(), "{said}");
 }
 
-/// Makes a new cluster, by `initdb`.
+/// Creates a new cluster with `initdb`.
 pub fn initdb(data: &Path) {
     run(Command::new(bin().join("initdb"))
         .args(["-U", "postgres", "-A", "trust", "-E", "UTF8"])
@@ -23,8 +23,8 @@ pub fn initdb(data: &Path) {
         .arg(data));
 }
 
-/// Makes an empty cluster, by copying the one that the first caller had made: ten times as fast. All copies are the same
-/// system.
+/// Creates an empty cluster by copying a template that the first caller initializes, which is ten
+/// times as fast as `initdb`. All copies share one system identifier.
 pub fn empty(data: &Path) {
     static EMPTY: OnceLock<TempDir> = OnceLock::new();
     let from = EMPTY.get_or_init(|| {

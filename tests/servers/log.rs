@@ -1,4 +1,4 @@
-//! What a test's process logs, kept apart by test.
+//! Captures the log output of the test process separately for each test.
 
 use std::collections::HashMap;
 use std::sync::{LazyLock, Mutex};
@@ -11,13 +11,15 @@ use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-/// By the runtime in which it was said: each test has its own.
+/// The captured output by Tokio runtime. Each test has its own runtime; `None` holds output from
+/// outside any runtime.
 static LOG: LazyLock<Mutex<HashMap<Option<Id>, String>>> = LazyLock::new(Mutex::default);
 
 fn runtime() -> Option<Id> {
     Handle::try_current().ok().map(|h| h.id())
 }
 
+/// Installs the global subscriber, which captures and prints every event up to `level`.
 pub fn start(level: LevelFilter) {
     tracing_subscriber::fmt()
         .with_writer(|| Tee)
@@ -28,12 +30,13 @@ pub fn start(level: LevelFilter) {
         .init();
 }
 
-/// Whole certificates, byte for byte: to write them takes longer than the handshake.
+/// Matches rustls trace events. They dump whole certificates, which takes longer than the handshake
+/// itself.
 fn is_handshake(line: &Metadata<'_>) -> bool {
     *line.level() == Level::TRACE && line.target().starts_with("rustls")
 }
 
-/// Everything that was logged so far, but for what other tests did.
+/// Returns the output logged so far by the current test and from outside any runtime.
 pub fn logged() -> String {
     let log = LOG.lock().unwrap();
     let own = [None, Some(runtime().expect("a test with a runtime"))];

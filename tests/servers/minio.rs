@@ -1,4 +1,4 @@
-//! An object store for backups: MinIO with one bucket.
+//! A MinIO server with one bucket, used as the object store in backup tests.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -15,22 +15,18 @@ use tempfile::TempDir;
 use crate::servers::{Authority, folder, until};
 use crate::subnet::Subnet;
 
-/// Its port.
 pub const PORT: u16 = 19100;
-/// The access key's id.
 pub const KEY: &str = "backup-key";
-/// Its secret.
 pub const SECRET: &str = "backup-secret";
-/// The bucket's name.
 pub const BUCKET: &str = "backups";
 
-/// A running server. It ends with this.
+/// A MinIO server process, killed on drop.
 pub struct Minio {
-    /// Its URL.
+    /// The base URL.
     pub endpoint: String,
-    /// Who signed its certificate, in PEM; none: it speaks plain HTTP.
+    /// The CA of the server certificate as PEM, or `None` for plain HTTP.
     pub ca: Option<String>,
-    /// Its address.
+    /// The IP address that the server listens on.
     pub host: String,
     dir: TempDir,
     process: Option<Child>,
@@ -43,13 +39,13 @@ impl Drop for Minio {
 }
 
 impl Minio {
-    /// Starts one, with the bucket, on an address of the subnet.
+    /// Starts a plain HTTP server on address `host` of the subnet and creates the bucket.
     pub async fn start(subnet: &Subnet, host: u8) -> Self {
         let host = subnet.at(host).to_string();
         Self::start_with(format!("http://{host}:{PORT}"), host, None).await
     }
 
-    /// The same with TLS.
+    /// Like [`Self::start`], but with TLS.
     pub async fn start_tls(subnet: &Subnet, host: u8, authority: &Authority) -> Self {
         let host = subnet.at(host).to_string();
         Self::start_with(format!("https://{host}:{PORT}"), host, Some(authority)).await
@@ -73,11 +69,11 @@ impl Minio {
         server.run().await;
         let make = Question {
             method: Method::Put,
-            ..Question::get(&[], "make a bucket")
+            ..Question::get(&[], "create the bucket")
         };
         let bucket = server.bucket("");
-        // It answers before it can write.
-        until("MinIO makes a bucket", async || {
+        // MinIO responds to requests before it accepts writes.
+        until("MinIO has created the bucket", async || {
             let made = bucket.store().ask(make).await;
             made.map_or_else(|fault| fault.code == "BucketAlreadyOwnedByYou", |_| true)
         })
@@ -85,7 +81,7 @@ impl Minio {
         server
     }
 
-    /// Starts it again, with what it had.
+    /// Starts the process on the existing data directory and waits until it responds.
     pub async fn run(&mut self) {
         let process = Command::new("minio")
             .args(["server", "--quiet", "--address"])
@@ -104,22 +100,22 @@ impl Minio {
         self.process = Some(process);
         let bucket = self.bucket("");
         let location = [("location", "")];
-        let question = Question::get(&location, "tell its region");
-        until("MinIO answers", async || {
+        let question = Question::get(&location, "get the bucket location");
+        until("MinIO responds", async || {
             let answer = bucket.store().ask(question).await;
-            // Also that there is no bucket yet.
+            // A missing bucket also shows that the server is up.
             answer.map_or_else(|fault| fault.code == "NoSuchBucket", |_| true)
         })
         .await;
     }
 
-    /// Has it stand still, or go on.
+    /// Sends a signal to the process, for example to suspend or resume it.
     pub fn signal(&self, signal: Signal) {
         let process = self.process.as_ref().unwrap().id();
         kill(Pid::from_raw(process.try_into().unwrap()), signal).unwrap();
     }
 
-    /// Ends it.
+    /// Kills the process and keeps its data.
     pub fn stop(&mut self) {
         if let Some(mut process) = self.process.take() {
             let _ = process.kill();
@@ -127,7 +123,7 @@ impl Minio {
         }
     }
 
-    /// Where a store's backups are: in this folder, which ends with a slash.
+    /// Returns a backup destination in the bucket. `prefix` must end with a slash.
     pub fn place(&self, folder: &str) -> BackupFolder {
         BackupFolder {
             bucket: ObjectStore {
@@ -146,7 +142,7 @@ impl Minio {
         }
     }
 
-    /// By what one is let in.
+    /// Returns the credentials and the CA for the bucket.
     pub fn access(&self) -> BucketAccess {
         BucketAccess {
             key_id: KEY.into(),
@@ -155,12 +151,12 @@ impl Minio {
         }
     }
 
-    /// A client of such a folder.
+    /// Returns a client for the backups under `prefix`.
     pub fn bucket(&self, folder: &str) -> Bucket {
         Bucket::open(&self.place(folder), &self.access()).unwrap()
     }
 
-    /// Writes what an instance is told of it, as its mounted Secret.
+    /// Writes the backup configuration to `dir`, as an instance finds it in its mounted Secret.
     pub fn mount(&self, folder: &str, recipients: &str, into: &Path) {
         std::fs::create_dir_all(into).unwrap();
         if let Some(ca) = &self.ca {
@@ -171,7 +167,7 @@ impl Minio {
             ("access-key-id", KEY.as_bytes()),
             ("secret-access-key", SECRET.as_bytes()),
             ("recipients", recipients.as_bytes()),
-            // The last: with it, there are backups.
+            // Written last, because this file enables backups.
             ("place.json", &place),
         ] {
             std::fs::write(into.join(name), content).unwrap();

@@ -1,6 +1,7 @@
-//! What tests with real servers have in common: the user they run as, folders, certificates, patience.
+//! Helpers shared by the tests that run real servers: dropping root, temporary directories,
+//! certificates and polling.
 //!
-//! Never: sleeps for a guessed time; what a test waits for, it polls for, until a deadline.
+//! Tests should poll for a condition with a deadline instead of sleeping for a guessed duration.
 
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::PermissionsExt as _;
@@ -15,17 +16,21 @@ use rcgen::{
 };
 use tempfile::TempDir;
 
+/// The deadline for every polled condition. It is generous so that an overloaded machine does not
+/// cause failures.
 pub const PATIENCE: Duration = Duration::from_secs(240);
-/// Between two looks: the longer what is waited for has taken, the longer. Looking takes the processor away from it.
+/// The minimum and maximum poll interval. The interval grows with the time already waited, because
+/// polling takes CPU time from the awaited work.
 const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(250)];
 
-/// Polls until it holds. How long that took.
+/// Polls until `condition` is true and returns the time that took. Panics after [`WAIT_TIMEOUT`].
 pub async fn until<F: AsyncFnMut() -> bool>(what: &str, holds: F) -> Duration {
     let began = Instant::now();
-    assert!(in_time(holds).await, "waited in vain until {what}");
+    assert!(in_time(holds).await, "timed out waiting until {what}");
     began.elapsed()
 }
 
+/// Polls until `condition` is true. Returns false if [`WAIT_TIMEOUT`] expires first.
 pub async fn in_time<F: AsyncFnMut() -> bool>(mut holds: F) -> bool {
     let begun = Instant::now();
     while !holds().await {
@@ -38,8 +43,10 @@ pub async fn in_time<F: AsyncFnMut() -> bool>(mut holds: F) -> bool {
     true
 }
 
-/// PostgreSQL refuses to run as root, so the whole test process becomes its Debian user. What the program of tests has to do
-/// before that, its `prepare` does.
+/// Switches the whole test process to the `postgres` user if it runs as root, because PostgreSQL
+/// refuses to run as root.
+///
+/// Calls the test crate's `init_test_process` first, for setup that needs root.
 pub fn drop_root() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -54,12 +61,14 @@ pub fn drop_root() {
             nix::unistd::setgid(user.gid).unwrap();
             nix::unistd::setuid(user.uid).unwrap();
         }
-        // It may be one that this user can't read, and PostgreSQL's programs look for where they are.
+        // The new user may be unable to read the current directory, which the PostgreSQL binaries
+        // resolve at startup.
         std::env::set_current_dir("/").unwrap();
     });
 }
 
-/// The programs of the PostgreSQL that DOMICILE_TEST_POSTGRES_BIN names, or of the newest there is.
+/// Returns the directory in `DOMICILE_TEST_POSTGRES_BIN`, or else the binary directory of the
+/// newest installed PostgreSQL.
 pub fn bin() -> PathBuf {
     if let Some(dir) = std::env::var_os("DOMICILE_TEST_POSTGRES_BIN") {
         return dir.into();
@@ -71,7 +80,7 @@ pub fn bin() -> PathBuf {
         .expect("PostgreSQL 15 to 18: install the package postgresql")
 }
 
-/// The programs of PostgreSQL 17 or later, for features that older versions lack.
+/// Returns the binary directory of PostgreSQL 17 or later, for features that older versions lack.
 #[allow(dead_code, reason = "only the instance tests use it")]
 pub fn bin_17() -> PathBuf {
     let candidates = [bin(), "/opt/domicile/postgresql-17/bin".into()];
@@ -79,14 +88,15 @@ pub fn bin_17() -> PathBuf {
     found.expect("PostgreSQL 17 or later: run make setup")
 }
 
-/// The program, also for a test process that has become another user since and can't reach its path any more.
+/// Returns a path to the `domicile` binary. The path refers to an open file descriptor, so it still
+/// works after the process has dropped root and lost access to the build directory.
 pub fn program() -> PathBuf {
     static PROGRAM: OnceLock<std::fs::File> = OnceLock::new();
     let file = PROGRAM.get_or_init(|| std::fs::File::open(env!("CARGO_BIN_EXE_domicile")).unwrap());
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
-/// A folder that goes with what is returned.
+/// Creates a world-readable directory that is removed when the returned value is dropped.
 pub fn folder() -> TempDir {
     static PLACE: LazyLock<PathBuf> = LazyLock::new(place);
     let dir = TempDir::with_prefix_in("t", &*PLACE).unwrap();
@@ -95,7 +105,10 @@ pub fn folder() -> TempDir {
     dir
 }
 
-/// In memory if there is enough: nobody takes a test's power away, so it needn't wait for a disk at each commit.
+/// Creates the parent of this process's temporary directories.
+///
+/// Uses `/dev/shm` if `TMPDIR` is unset and more than 6 GiB are free: tests do not need to survive
+/// a power loss, so commits need not wait for a disk.
 fn place() -> PathBuf {
     drop_root();
     let memory = Path::new("/dev/shm");
@@ -106,7 +119,7 @@ fn place() -> PathBuf {
     } else {
         std::env::temp_dir()
     };
-    // What is left of processes that were killed.
+    // Remove the directories that killed test processes left behind.
     let name = "domicile-test-";
     for entry in std::fs::read_dir(&base).unwrap().flatten() {
         if let Some(pid) = entry.file_name().to_string_lossy().strip_prefix(name)
@@ -120,6 +133,7 @@ fn place() -> PathBuf {
     own
 }
 
+/// A self-signed CA that issues certificates for test servers and clients.
 pub struct Authority {
     pub pem: String,
     issuer: Issuer<'static, KeyPair>,
@@ -140,7 +154,8 @@ impl Authority {
         }
     }
 
-    /// A certificate and its key, PEM. The first name is whose it is.
+    /// Issues a certificate for `names` and returns it with its key, both as PEM. The first name is
+    /// the common name.
     pub fn pair(&self, names: &[&str]) -> (String, String) {
         let key = KeyPair::generate().unwrap();
         let all: Vec<String> = names.iter().map(|n| (*n).to_owned()).collect();
@@ -155,16 +170,18 @@ impl Authority {
         (cert.pem(), key.serialize_pem())
     }
 
-    /// Writes ca.crt, tls.crt and tls.key as a mounted Secret has them.
+    /// Writes `ca.crt`, `tls.crt` and `tls.key` to `dir`, like a mounted Secret. The certificate is
+    /// valid for `name` and `s-rw`.
     pub fn issue(&self, dir: &Path, name: &str) {
         self.issue_for(dir, &[name, "s-rw"]);
     }
 
-    /// The same for these names.
+    /// Like [`Self::write_tls_secret`], but the certificate is valid for exactly `names`.
     pub fn issue_for(&self, dir: &Path, names: &[&str]) {
         std::fs::create_dir_all(dir).unwrap();
         let (cert, key) = self.pair(names);
-        // As the kubelet does it, all change together; a test replaces them one by one, in this order.
+        // The kubelet replaces all files atomically. Tests replace them one at a time, in this
+        // order.
         std::fs::write(dir.join("ca.crt"), &self.pem).unwrap();
         std::fs::write(dir.join("tls.key"), key).unwrap();
         std::fs::write(dir.join("tls.crt"), cert).unwrap();

@@ -1,4 +1,5 @@
-//! A PostgreSQL server, reached by TLS at an address of its own, and by its superuser over a Unix socket.
+//! A PostgreSQL test server. It accepts TLS connections on its own loopback address, and superuser
+//! connections on a Unix socket.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -15,7 +16,7 @@ use crate::subnet::Subnet;
 
 pub const PORT: u16 = 15433;
 
-/// It ends with this.
+/// A PostgreSQL server process, shut down on drop.
 pub struct Server {
     pub address: String,
     pub dir: TempDir,
@@ -25,13 +26,15 @@ pub struct Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.signal(Signal::SIGCONT);
-        // Not before its children are gone would the folder be empty.
+        // Unlike SIGKILL, SIGQUIT makes the postmaster wait for its children, which could otherwise
+        // still write to the directory being removed.
         self.end(Signal::SIGQUIT);
     }
 }
 
 impl Server {
-    /// One that has no data yet, with a certificate for its address.
+    /// Allocates an address and issues a certificate for it. Does not create the data directory or
+    /// start the process.
     pub fn new(authority: &Authority) -> Self {
         let server = Self {
             address: Subnet::new().at(1).to_string(),
@@ -42,7 +45,8 @@ impl Server {
         server
     }
 
-    /// An empty one that runs. `settings` are lines of its configuration, `hba` is who may log in.
+    /// Starts a server on an empty cluster. `settings` becomes `postgresql.auto.conf`, and `hba`
+    /// becomes `pg_hba.conf`.
     pub async fn start(authority: &Authority, settings: &str, hba: &str) -> Self {
         let server = Self::new(authority);
         clusters::empty(&server.data());
@@ -73,7 +77,8 @@ impl Server {
         let tls = self.path("tls");
         let mut command = Command::new(bin().join("postgres"));
         command.arg("-D").arg(self.data());
-        // Its own, which a copy of its data must not take over.
+        // These settings are passed as arguments so that a copy of the data directory does not
+        // inherit them.
         for setting in [
             format!("listen_addresses={}", self.address),
             format!("port={PORT}"),
@@ -93,12 +98,13 @@ impl Server {
         command
     }
 
-    /// Starts it and waits until it answers.
+    /// Starts the process and waits until it accepts queries.
     pub async fn run(&self) {
-        until("PostgreSQL answers", async || {
+        until("PostgreSQL accepts queries", async || {
             {
                 let mut process = self.process.lock().unwrap();
-                // Right after a kill, what is left of the former one is in its way for a moment.
+                // Right after a kill, the remaining processes of the previous server can make
+                // startup fail, so retry.
                 if process
                     .as_mut()
                     .is_none_or(|p| p.try_wait().unwrap().is_some())
@@ -115,7 +121,7 @@ impl Server {
         .await;
     }
 
-    /// To the server and all its processes.
+    /// Sends a signal to the postmaster and all its children.
     pub fn signal(&self, signal: Signal) {
         let process = self.process.lock().unwrap();
         let Some(process) = process.as_ref() else {
@@ -125,7 +131,8 @@ impl Server {
         if kill(Pid::from_raw(pid), signal).is_err() {
             return;
         }
-        // It may have been about to fork: none of its children is missed once it stands.
+        // The postmaster may be about to fork. Wait until it has stopped, so that the list of
+        // children is complete.
         while signal == Signal::SIGSTOP
             && !std::fs::read_to_string(format!("/proc/{pid}/status"))
                 .unwrap()
@@ -152,22 +159,22 @@ impl Server {
         }
     }
 
-    /// Ends it as it likes to be ended.
+    /// Performs a fast shutdown.
     pub fn stop(&self) {
         self.end(Signal::SIGINT);
     }
 
-    /// SIGKILLs it with all its processes.
+    /// Sends SIGKILL to the postmaster and all its children.
     pub fn kill(&self) {
         self.end(Signal::SIGKILL);
     }
 
-    /// What it wrote into its log.
+    /// Returns the server log.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(self.path("log")).unwrap()).into_owned()
     }
 
-    /// How the superuser connects.
+    /// Returns the configuration for connecting as the superuser over the Unix socket.
     pub fn as_superuser(&self, database: &str) -> Config {
         let mut config = Config::new();
         config
@@ -186,7 +193,7 @@ fn children(pid: i32) -> Vec<Pid> {
     numbers.map(Pid::from_raw).collect()
 }
 
-/// Over a Unix socket.
+/// Connects without TLS, as on the Unix socket, and drives the connection in a background task.
 pub async fn connect(config: &Config) -> Result<Client, Error> {
     let (client, connection) = config.connect(NoTls).await?;
     tokio::spawn(async move {

@@ -1,4 +1,4 @@
-//! `psql`, for who is to connect as other programs do.
+//! Runs `psql`, for tests that must connect through libpq as applications do.
 
 use std::process::{Output, Stdio};
 
@@ -6,7 +6,7 @@ use tokio::process::Command;
 
 use crate::servers::bin;
 
-/// The one value, or what was said instead.
+/// Runs `sql` and returns the trimmed stdout, or the stderr if `psql` fails.
 pub async fn psql(conninfo: &str, sql: &str, password: &str) -> Result<String, String> {
     let output: Output = Command::new(bin().join("psql"))
         .args(["-X", "-A", "-t", "-q", "-w", "-v", "ON_ERROR_STOP=1"])

@@ -1,10 +1,10 @@
-//! Loopback addresses that no other test has, nor another process of tests.
+//! Allocates loopback addresses that no other test uses, in this process or in another.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// 254 addresses.
+/// A /24 of loopback addresses: `127.<process>.<subnet>.<host>`.
 pub struct Subnet(u8);
 
 impl Subnet {
@@ -18,9 +18,11 @@ impl Subnet {
     }
 }
 
-/// What this process has for itself: whoever listens here has the rest, until it ends.
+/// The second octet that this process has reserved. The listener is the lock: it reserves the whole
+/// /16 until the process exits.
 static PROCESS: LazyLock<(u8, TcpListener)> = LazyLock::new(|| {
-    // Not always the first: a process that was killed may have left servers behind.
+    // Vary the first candidate, because a killed test process may have left servers running in its
+    // range.
     let first = std::process::id() % 128;
     (first..first + 128)
         .map(|n| 64 + u8::try_from(n % 128).unwrap())
@@ -28,5 +30,5 @@ static PROCESS: LazyLock<(u8, TcpListener)> = LazyLock::new(|| {
             let sign = TcpListener::bind((Ipv4Addr::new(127, process, 0, 1), 15431)).ok()?;
             Some((process, sign))
         })
-        .expect("one of 128 processes of tests has ended")
+        .expect("one of the 128 address ranges is free")
 });

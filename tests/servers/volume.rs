@@ -1,7 +1,7 @@
-//! A small volume that can be full.
+//! Small tmpfs volumes for disk-full tests.
 //!
-//! Owns a process of root that mounts and takes away: the test itself gives its rights up. When the test ends, however
-//! it does, that process reads the end of its input, and what it has mounted goes.
+//! The test process drops root, so a root helper process mounts and unmounts the volumes. However
+//! the test process exits, the helper reads EOF on stdin and unmounts everything that it mounted.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::process::CommandExt as _;
@@ -24,16 +24,18 @@ for dir in $mounted; do
 done
 "#;
 
-/// The process, what it reads, what it answers.
+/// The helper process with its stdin and stdout.
 type Root = (Child, ChildStdin, BufReader<ChildStdout>);
 
 static ROOT: Mutex<Option<Root>> = Mutex::new(None);
 
-/// To be called while the process is root still. `uid` and `gid` own what is mounted.
+/// Starts the helper. Must be called while the process is still root. `uid` and `gid` will own the
+/// mounted volumes.
 pub fn prepare(uid: u32, gid: u32) {
     let mut child = Command::new("sh")
         .args(["-c", SCRIPT, "volumes", &uid.to_string(), &gid.to_string()])
-        // What ends the test by its group, as Ctrl-C does, must not end this first.
+        // Use a separate process group, so that a signal to the test's group, such as Ctrl-C, does
+        // not kill the helper before it cleans up.
         .process_group(0)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -44,6 +46,7 @@ pub fn prepare(uid: u32, gid: u32) {
     *ROOT.lock().unwrap() = Some((child, input, BufReader::new(output)));
 }
 
+/// Sends a command to the helper. Returns false if the command fails or no helper is running.
 fn ask(what: &str, megabytes: u32, dir: &Path) -> bool {
     let mut root = ROOT.lock().unwrap();
     let Some((_, input, output)) = root.as_mut() else {
@@ -55,14 +58,15 @@ fn ask(what: &str, megabytes: u32, dir: &Path) -> bool {
     answer.trim() == "done"
 }
 
-/// A volume of so many MiB.
+/// A mounted tmpfs, unmounted on drop.
 pub struct Volume {
     dir: PathBuf,
     megabytes: u32,
 }
 
 impl Volume {
-    /// Over an empty directory. None, if nobody here may mount.
+    /// Mounts a volume on an empty directory. Returns `None` if mounting is not permitted in this
+    /// environment.
     pub fn over(dir: &Path, megabytes: u32) -> Option<Self> {
         std::fs::create_dir_all(dir).unwrap();
         ask("mount", megabytes, dir).then(|| Self {
@@ -71,7 +75,7 @@ impl Volume {
         })
     }
 
-    /// Writes until there is no room for a byte more.
+    /// Writes a filler file until the volume is full.
     pub fn fill(&self) {
         let mut file = std::fs::File::create(self.dir.join("fill")).unwrap();
         let much = vec![0; 1 << 20];
@@ -79,6 +83,7 @@ impl Volume {
         while file.write_all(&[0; 4096]).is_ok() {}
     }
 
+    /// Removes the filler file.
     pub fn empty(&self) {
         let _ = std::fs::remove_file(self.dir.join("fill"));
     }

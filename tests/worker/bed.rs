@@ -1,7 +1,8 @@
-//! A bed for workers: a real PostgreSQL for the ledger, one that is a target, a real Redis, and the real program as child
-//! processes that can be killed and stopped.
+//! The fixture for worker tests: a PostgreSQL ledger, a PostgreSQL target, a Redis target, a
+//! gateway and workers.
 //!
-//! Owns processes, ports, files. Never: sleeps for a guessed time, but for how long a fault lasts.
+//! All of them are real child processes that a test can kill or suspend. The fixture polls for
+//! readiness instead of sleeping for a guessed duration.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -27,10 +28,12 @@ use crate::volume::Volume;
 
 pub const WORKFLOW: &str = "wf";
 pub const REGION: &str = "here";
-/// All that we say, and much of what any library does: identifiers mustn't be in it.
+/// Enables all of Domicile's logging and the libraries' debug logging, because the tests assert
+/// that none of it contains identifiers.
 const LOG: &str = "debug,domicile=trace";
 
-/// A port that nobody listens at and no connection can come to have before somebody does: those get theirs from 32768 on.
+/// Returns an unused port below the ephemeral range (32768 and up), so that no outgoing connection
+/// can take it before the server binds it.
 pub fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let process = u16::try_from(std::process::id() % 100).unwrap();
@@ -43,7 +46,8 @@ pub fn free_port() -> u16 {
     }
 }
 
-/// As the kernel says. Not by trying: a process that another test is just beginning would hold the port for a moment longer.
+/// Checks the kernel's socket table. A trial bind would not do: a process that another test is
+/// forking would inherit the socket and briefly keep the port in use.
 fn is_taken(port: u16) -> bool {
     let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
     let own = format!(":{port:04X}");
@@ -53,7 +57,7 @@ fn is_taken(port: u16) -> bool {
 
 fn signal(child: &Child, signal: Signal) {
     let pid = Pid::from_raw(i32::try_from(child.id()).unwrap());
-    // One that is gone already needs none.
+    // The process may have exited already.
     let _ = kill(pid, signal);
 }
 
@@ -62,13 +66,13 @@ fn faketime() -> PathBuf {
     let libraries = std::fs::read_dir("/usr/lib").unwrap();
     let mut all = libraries.map(|dir| dir.unwrap().path().join(name));
     all.find(|path| path.exists())
-        .expect("a wrong clock: install the package libfaketime")
+        .expect("clock skew needs libfaketime: install the package libfaketime")
 }
 
-/// A process that can be killed, stopped, let go on, and started again.
+/// A child process that can be killed, suspended, resumed and restarted.
 pub struct Process {
     name: String,
-    /// By how many seconds its clock is wrong.
+    /// The offset of the process's wall clock, in seconds.
     clock: Mutex<i32>,
     make: Box<dyn Fn() -> Command + Send + Sync>,
     child: Mutex<Option<Child>>,
@@ -84,7 +88,7 @@ impl Process {
         }
     }
 
-    /// Starts it if it doesn't run.
+    /// Starts the process unless it is running.
     pub fn start(&self) {
         let wrong = *self.clock.lock().unwrap();
         let library = (wrong != 0).then(faketime);
@@ -96,18 +100,18 @@ impl Process {
         if gone {
             let mut command = (self.make)();
             if let Some(library) = library {
-                // Of the clocks only the one that tells the time of day: the other can't be set.
+                // Skew only the wall clock, because a real monotonic clock cannot be set.
                 command
                     .env("LD_PRELOAD", library)
                     .env("FAKETIME", format!("{wrong:+}s"))
                     .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
             }
             let spawned = command.spawn();
-            *child = Some(spawned.unwrap_or_else(|e| panic!("can't start {}: {e}", self.name)));
+            *child = Some(spawned.unwrap_or_else(|e| panic!("failed to start {}: {e}", self.name)));
         }
     }
 
-    /// Its clock is wrong by so much from its next start on.
+    /// Sets the wall clock offset, which takes effect at the next start.
     pub fn set_clock(&self, seconds: i32) {
         *self.clock.lock().unwrap() = seconds;
     }
@@ -116,7 +120,8 @@ impl Process {
         if let Some(mut child) = self.child.lock().unwrap().take() {
             signal(&child, Signal::SIGKILL);
             child.wait().unwrap();
-            // What a wrong clock leaves behind if it is killed, and would keep its successor from working.
+            // libfaketime leaves these files behind when killed, and they would break a later
+            // process with the same PID.
             for name in ["faketime_shm_", "sem.faketime_sem_"] {
                 let _ = std::fs::remove_file(format!("/dev/shm/{name}{}", child.id()));
             }
@@ -129,7 +134,7 @@ impl Process {
         }
     }
 
-    /// The most memory that it has had at a time, in KiB.
+    /// Returns the peak resident set size in KiB.
     pub fn most_memory(&self) -> u64 {
         let child = self.child.lock().unwrap();
         let status = format!("/proc/{}/status", child.as_ref().unwrap().id());
@@ -139,7 +144,8 @@ impl Process {
         number.parse().unwrap()
     }
 
-    /// Whether it ended by itself, and well.
+    /// Returns whether the process exited successfully, or `None` if it is running, was never
+    /// started, or was stopped with [`Self::kill`].
     pub fn ended(&self) -> Option<bool> {
         let mut child = self.child.lock().unwrap();
         let status = child.as_mut()?.try_wait().unwrap()?;
@@ -154,7 +160,7 @@ impl Drop for Process {
     }
 }
 
-/// A PostgreSQL server.
+/// A PostgreSQL server on a loopback port, with its Unix socket and its log in `dir`.
 pub struct Server {
     pub process: Process,
     pub dir: PathBuf,
@@ -190,7 +196,8 @@ impl Server {
         Self { process, dir, port }
     }
 
-    /// Starts it, again and again if what a kill left behind is in the way, until it answers.
+    /// Starts the server and waits until it accepts connections. Retries if the remaining processes
+    /// of a killed server make startup fail.
     pub async fn up(&self) {
         until("PostgreSQL is up", async || {
             self.process.start();
@@ -212,7 +219,7 @@ impl Server {
         Some(client)
     }
 
-    /// The superuser, over the Unix socket.
+    /// Connects as the superuser over the Unix socket, retrying for about 10 seconds.
     pub async fn admin(&self, database: &str) -> Client {
         for _ in 0..500 {
             if let Some(client) = self.try_admin(database).await {
@@ -220,14 +227,15 @@ impl Server {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        panic!("no connection to {database}");
+        panic!("failed to connect to {database}");
     }
 
     pub fn log(&self) -> String {
         read(&self.dir.join("log"))
     }
 
-    /// Takes away what a session reads instead of the catalogs, and writes if it isn't there. Whether there was any.
+    /// Removes the relation cache file (`pg_internal.init`) of every database, so that the next
+    /// session has to write it. Returns whether any file existed.
     pub fn forget_catalogs(&self) -> bool {
         let databases = std::fs::read_dir(self.dir.join("data/base")).unwrap();
         let removed =
@@ -248,7 +256,7 @@ fn read(path: &Path) -> String {
     String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
 }
 
-/// A worker.
+/// A worker process with its log file and its HTTP port.
 pub struct Worker {
     pub process: Process,
     pub log: PathBuf,
@@ -260,7 +268,8 @@ impl Worker {
         read(&self.log)
     }
 
-    /// A path of its HTTP port: status and body.
+    /// Sends a GET to the worker's HTTP port and returns the status and body. Returns `None` on an
+    /// error or after 2 seconds.
     pub async fn get(&self, path: &str) -> Option<(u16, String)> {
         use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
         let ask = async {
@@ -280,7 +289,8 @@ impl Worker {
         Some((status, body.to_owned()))
     }
 
-    /// The sum of a metric over all labels that contain `label`.
+    /// Returns the sum of the samples of a metric whose line contains `label`, or 0 if the worker
+    /// does not respond.
     pub async fn metric(&self, name: &str, label: &str) -> f64 {
         let Some((_, text)) = self.get("/metrics").await else {
             return 0.0;
@@ -292,7 +302,8 @@ impl Worker {
     }
 }
 
-/// Everything.
+/// All processes and files of one worker test. If the test panics, the logs are copied to the
+/// system's temporary directory.
 pub struct Bed {
     pub ledger: Server,
     pub shop: Server,
@@ -301,23 +312,27 @@ pub struct Bed {
     pub workers: Vec<Worker>,
     pub gateway: Process,
     pub gateway_port: u16,
-    /// The ways to the ledger, and of each worker to the shop and to Redis.
+    /// The relay that all ledger clients share. Each worker has its own relays to the shop and to
+    /// Redis.
     pub to_ledger: Relay,
     pub to_shop: Vec<Relay>,
     pub to_redis: Vec<Relay>,
-    /// What the ledger lies on; none where nobody may mount.
+    /// The volume that holds the ledger, or `None` if mounting is not permitted in this
+    /// environment.
     pub volume: Option<Volume>,
+    /// A ledger client with the gateway's role, for submitting requests without a gateway.
     pub filer: Ledger,
     pub waker: Waker,
     pub keyring: Keyring,
     pub config: PathBuf,
-    /// How much of each log was looked at.
+    /// The offset up to which [`Self::new_logs`] has read each log file.
     read: Mutex<BTreeMap<PathBuf, usize>>,
-    // Last, so that it goes last.
+    // Declared last, so that the directory is removed after the processes are killed.
     pub dir: TempDir,
 }
 
-/// Tables of people, and who may erase: `eraser_a` for the first worker, `eraser_b` for the second.
+/// The schema of the PostgreSQL target. The first worker connects as `eraser_a`, and the second as
+/// `eraser_b`.
 const SHOP: &str = "
     CREATE TABLE customers (id text PRIMARY KEY, email text, name text);
     CREATE TABLE orders (n bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
@@ -330,7 +345,8 @@ const SHOP: &str = "
     GRANT SELECT, DELETE ON customers, orders, mails TO eraser_a, eraser_b;";
 
 impl Bed {
-    /// `workers` of them, made but not started.
+    /// Starts the ledger and the targets. Configures the gateway and `worker_count` workers (at
+    /// most two), but does not start them.
     pub async fn new(workers: usize, targets: &serde_json::Value) -> Self {
         let dir = folder();
         let root = dir.path().to_owned();
@@ -374,7 +390,7 @@ impl Bed {
             Process::new("redis-server", move || {
                 let mut command = Command::new("redis-server");
                 command
-                    // On disk at once: what a kill loses of it would look like erased.
+                    // Sync every write, because data that Redis loses in a kill would look erased.
                     .args([
                         "--save",
                         "",
@@ -510,14 +526,14 @@ impl Bed {
         }
     }
 
-    /// Writes another set of targets, as the kubelet does: all at once.
+    /// Replaces the workflow's targets atomically, as the kubelet updates a mounted file.
     pub fn targets(&self, targets: &serde_json::Value) {
         let new = self.config.with_extension("new");
         std::fs::write(&new, workflow(self.to_ledger.port, targets).to_string()).unwrap();
         std::fs::rename(&new, &self.config).unwrap();
     }
 
-    /// A client of the gateway, known by its certificate.
+    /// Returns a gateway client that authenticates with a client certificate.
     pub fn desk(&self) -> Desk {
         let tls = self.dir.path().join("desk-tls");
         let text = |name: &str| std::fs::read_to_string(tls.join(name)).unwrap();
@@ -526,10 +542,11 @@ impl Bed {
         Desk::new(address, &text("ca.crt"), None, Some(pair))
     }
 
+    /// Connects to Redis directly. Returns `None` if it is not ready.
     pub async fn redis(&self) -> Option<redis::aio::MultiplexedConnection> {
         let url = format!("redis://:r-secret@127.0.0.1:{}", self.redis_port);
         let client = redis::Client::open(url).unwrap();
-        // It writes everything to the disk before it answers.
+        // Responses can be slow, because Redis syncs every write to disk first.
         let patient = redis::AsyncConnectionConfig::new().set_response_timeout(Some(PATIENCE));
         let connecting = client.get_multiplexed_async_connection_with_config(&patient);
         let connection = tokio::time::timeout(Duration::from_secs(2), connecting).await;
@@ -538,7 +555,7 @@ impl Bed {
         pong.ok().map(|_| connection)
     }
 
-    /// The ledger's own database, as the superuser.
+    /// Connects to the ledger database as the superuser.
     pub async fn ledger_admin(&self) -> Client {
         self.ledger.admin(&database(WORKFLOW)).await
     }
@@ -547,7 +564,7 @@ impl Bed {
         self.shop.admin("shop").await
     }
 
-    /// What gateway and workers have logged since this was asked last.
+    /// Returns what the gateway and the workers have logged since the previous call.
     pub fn logged_since(&self) -> String {
         let mut read = self.read.lock().unwrap();
         let all = self.workers.iter().map(|w| w.log.clone());
@@ -561,6 +578,7 @@ impl Bed {
         text
     }
 
+    /// Returns the complete logs of the workers and the gateway.
     pub fn logged(&self) -> String {
         let gateway = read(&self.dir.path().join("gateway.log"));
         let workers = self.workers.iter().map(Worker::logged);
@@ -590,7 +608,8 @@ impl Drop for Bed {
     }
 }
 
-/// A gateway that knows its clients by certificate, so that it needs no API server. Made but not started.
+/// Configures a gateway, without starting it, and returns it with its HTTPS port. It authenticates
+/// clients by certificate, so it needs no API server.
 fn gateway(authority: &Authority, root: &Path) -> (Process, u16) {
     authority.issue(&root.join("serving"), "localhost");
     authority.issue(&root.join("desk-tls"), "desk");
@@ -624,12 +643,14 @@ fn gateway(authority: &Authority, root: &Path) -> (Process, u16) {
     (process, port)
 }
 
-/// How a worker tells of it that has no name for it.
+/// The description by which a worker identifies the omission that the checker's trigger causes,
+/// since that omission has no name.
 const CHECKED: &str = "trigger checker of customers fills checker.effects, which may hold the same people: list it, or have \
                        the trigger leave them out";
 
+/// Returns the contents of `workflow.json`.
 pub fn workflow(port: u16, targets: &serde_json::Value) -> serde_json::Value {
-    // What the checker writes down of people isn't theirs to have erased.
+    // The checker's own records contain identifiers, but must not be erased.
     let accepted = ["checker.effects", CHECKED].map(|omission| {
         serde_json::json!({"target": "shop", "omission": omission, "reason": "NobodyInIt"})
     });
@@ -643,7 +664,7 @@ pub fn workflow(port: u16, targets: &serde_json::Value) -> serde_json::Value {
     })
 }
 
-/// The shop's tables, and a cache that is probed twice.
+/// Returns the shop target and a cache target with a settle time, which is therefore probed twice.
 pub fn shop_and_cache() -> serde_json::Value {
     serde_json::json!([shop(), cache(1)])
 }

@@ -1,4 +1,4 @@
-//! What changes while a request is open: the workflow's targets and rules, and the keys.
+//! Tests changes to a workflow's targets, rules and keys while requests are open.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::servers::until;
 use crate::{ALONE, drained, only};
 
 impl Bed {
-    /// Writes a later state of the workflow.
+    /// Atomically replaces the workflow configuration with the given revision.
     fn revise(&self, revision: i64, targets: &Value, keys_lost_at: Option<Timestamp>) {
         let mut workflow = workflow(self.to_ledger.port, targets);
         workflow["revision"] = revision.into();
@@ -29,6 +29,7 @@ impl Bed {
         self.filer.read(id).await.unwrap().unwrap()
     }
 
+    /// Waits until the requests have ended and returns the first one.
     async fn ended(&self, asked: &BTreeMap<Uuid, Person>) -> RequestView {
         drained(self, asked).await;
         self.view(only(asked)).await
@@ -45,7 +46,7 @@ async fn open_requests_follow_the_workflow_and_say_why_they_wait() {
     let _alone = ALONE.read().await;
     let wrong = json!({"name": "shop", "regions": [REGION], "system": {"type": "PostgreSQL", "erase": [
         {"table": "clients", "where": {"id": "customerId"}}]}});
-    // Nothing can be begun with it: its key has no end.
+    // The connector cannot be initialized, because the key pattern has an unclosed placeholder.
     let old = redis_target("old", 0, &["old:{customerId"]);
     let first = json!([wrong, old]);
     let bed = Bed::new(1, &first).await;
@@ -55,10 +56,10 @@ async fn open_requests_follow_the_workflow_and_say_why_they_wait() {
     plant(&db, &mut redis, &asks[..1]).await;
     bed.start();
 
-    // A table isn't there: whoever looks is told so, by its name.
+    // The step's detail names the missing table.
     let asked = file(&bed, &targets(&first), &asks[..1]).await;
     let id = only(&asked);
-    until("both say why they wait", async || {
+    until("both steps report why they are blocked", async || {
         let view = bed.view(id).await;
         let why = |target: &str| {
             let step = view.steps.iter().find(|step| step.target == target);
@@ -70,11 +71,11 @@ async fn open_requests_follow_the_workflow_and_say_why_they_wait() {
     })
     .await;
 
-    // The table's name is corrected, the old cache is gone, and another target has people, too.
+    // Correct the table name, remove the old cache and add a new one.
     let second = json!([shop(), cache(0)]);
     bed.revise(2, &second, None);
     until(
-        "the corrected target is done, and the old one known as gone",
+        "the corrected target is done and the removed one is marked retired",
         async || {
             let view = bed.view(id).await;
             outcome(&view, "shop").is_some() && view.steps.iter().any(|step| step.retired)
@@ -93,23 +94,25 @@ async fn open_requests_follow_the_workflow_and_say_why_they_wait() {
     assert_eq!(outcome(&view, "old"), &Some(Outcome::Retired));
     assert!(
         outcome(&view, "cache").is_some(),
-        "the target that came later"
+        "the added target must have a step"
     );
     let held = crate::checker::held(&db, &mut redis, &asks[0]).await;
     assert_eq!(held, (0, 0));
 
-    // A later state that nobody has any more, since the API server was restored, doesn't stay.
+    // After the API server is restored from a backup, the ledger can hold a newer revision than any
+    // worker. That revision must eventually be replaced.
     let ledger = bed.ledger_admin().await;
     let later = "UPDATE ledger.revision SET revision = 9, said_at = now() - interval '6 minutes'";
     ledger.execute(later, &[]).await.unwrap();
-    until("the worker has said its own again", async || {
+    until("the worker has recorded its own revision again", async || {
         let sql = "SELECT revision FROM ledger.revision";
         ledger.query_one(sql, &[]).await.unwrap().get::<_, i64>(0) == 2
     })
     .await;
 }
 
-/// A loan that no rule names refers to the person. Somebody mends that while the step waits for another hour.
+/// A table that no rule covers references the subject and blocks the erasure. The table is dropped
+/// while the step's next retry is an hour away.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_somebody_mends_is_tried_again_at_once() {
     let _alone = ALONE.read().await;
@@ -127,7 +130,7 @@ async fn what_somebody_mends_is_tried_again_at_once() {
     bed.start();
     let asked = file(&bed, &targets(&wanted), &asks[..1]).await;
     let id = only(&asked);
-    until("the step says which table it is", async || {
+    until("the step names the blocking table", async || {
         let view = bed.view(id).await;
         let detail = view.steps[0].detail.as_deref();
         detail.is_some_and(|words| words.contains("loans"))
@@ -135,7 +138,7 @@ async fn what_somebody_mends_is_tried_again_at_once() {
     .await;
     let ledger = bed.ledger_admin().await;
     until(
-        "so do the findings, for whoever asks nobody to be erased yet",
+        "the target's findings also name the table",
         async || {
             let sql = "SELECT findings::text FROM ledger.finding WHERE target = 'shop'";
             let rows = ledger.query(sql, &[]).await.unwrap();
@@ -144,7 +147,7 @@ async fn what_somebody_mends_is_tried_again_at_once() {
         },
     )
     .await;
-    until("it waits, as after many failures", async || {
+    until("the retry is postponed, as after many failures", async || {
         let sql =
             "UPDATE ledger.step SET due_at = now() + interval '1 hour' WHERE state = 'waiting'";
         ledger.execute(sql, &[]).await.unwrap() == 1
@@ -154,7 +157,8 @@ async fn what_somebody_mends_is_tried_again_at_once() {
     assert_eq!(bed.ended(&asked).await.state, State::Closed);
 }
 
-/// The Secret with the workflow's keys is gone for good, and somebody has decided to go on with new ones.
+/// The Secret with the workflow's keys is lost permanently, and an administrator confirms the loss
+/// in order to continue with new keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_that_nobody_can_read_end_by_a_persons_word() {
     let _alone = ALONE.read().await;
@@ -167,13 +171,13 @@ async fn requests_that_nobody_can_read_end_by_a_persons_word() {
     }
     bed.start();
     let id = only(&asked);
-    until("it is said that nobody can read it", async || {
+    until("the step reports unreadable identifiers", async || {
         let view = bed.view(id).await;
         let detail = view.steps[0].detail.as_deref();
         detail.is_some_and(|words| words.contains("failed to read the request's identifiers"))
     })
     .await;
-    // The key may come back, so nobody ends it by having filed the person anew.
+    // The key may still be recovered, so the request cannot be superseded by a new one yet.
     let superseded = bed.filer.act(id, "desk", &Act::Supersede).await;
     assert_eq!(superseded, Ok(Changed::TooLate));
     assert_eq!(bed.view(id).await.state, State::Open);
@@ -209,7 +213,8 @@ async fn a_worker_keeps_only_the_contact_address_in_a_workflow_with_a_desk() {
     assert!(!bed.workers[0].logged().contains(&subjects[0].email));
 }
 
-/// A stranger asks, whom no target knows; then a table is listed that was forgotten, and has people.
+/// The first subject has no data in any target. While the second subject's request is open, a
+/// forgotten table with their data is added to the rules.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stranger_ends_as_nobody_found_and_a_table_listed_late_is_read() {
     let _alone = ALONE.read().await;
@@ -228,7 +233,8 @@ async fn a_stranger_ends_as_nobody_found_and_a_table_listed_late_is_read() {
     }
     assert_eq!(bed.view(only(&asked)).await.decision, None);
 
-    // The cache settles while the rules of the shop, which is done, get another table.
+    // Add a table to the shop's rules after its step is done, while the cache's settle time keeps
+    // the request open.
     db.batch_execute(
         "CREATE TABLE parcel (id text PRIMARY KEY); GRANT SELECT, DELETE ON parcel TO PUBLIC",
     )
@@ -241,14 +247,14 @@ async fn a_stranger_ends_as_nobody_found_and_a_table_listed_late_is_read() {
     let slow = json!([shop(), cache(5)]);
     bed.revise(2, &slow, None);
     let ledger = bed.ledger_admin().await;
-    until("the worker knows that the cache settles", async || {
+    until("the worker has loaded the settle time", async || {
         let sql = "SELECT revision FROM ledger.revision";
         let row = ledger.query_one(sql, &[]).await.unwrap();
         row.get::<_, i64>(0) == 2
     })
     .await;
     let asked = file(&bed, &targets(&slow), &asks[1..2]).await;
-    until("the shop is done", async || {
+    until("the shop's step is done", async || {
         outcome(&bed.view(only(&asked)).await, "shop").is_some()
     })
     .await;
@@ -258,5 +264,5 @@ async fn a_stranger_ends_as_nobody_found_and_a_table_listed_late_is_read() {
     bed.revise(3, &wider, None);
     assert_eq!(bed.ended(&asked).await.state, State::Closed);
     let left = db.query("SELECT FROM parcel", &[]).await.unwrap();
-    assert!(left.is_empty(), "closed, and a row is there");
+    assert!(left.is_empty(), "the request is closed, but a row remains");
 }

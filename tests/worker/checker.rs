@@ -1,7 +1,9 @@
-//! Reads targets and ledger by itself, and finds what must never be. Shares no code with the worker.
+//! Checks the invariants of erasure by reading the targets and the ledger directly. Shares no code
+//! with the worker.
 //!
-//! Owns its own schema in both databases: what was done to a step, by whom, when; and which rows were deleted, by whom,
-//! when. Never: believes what the worker or the ledger's functions say.
+//! The checker installs triggers and its own schema in both databases, which record every step
+//! transition and every deletion of a customer or an order, with the actor and the time. It does
+//! not rely on what the worker or the ledger's functions report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +16,7 @@ use domicile::api::names::rights::database;
 use crate::bed::{Bed, WORKFLOW};
 use crate::people::Person;
 
-/// Every change of a step, by whichever connection.
+/// Records every update of a step, from any connection.
 const HISTORY: &str = "
     CREATE SCHEMA checker;
     CREATE TABLE checker.history (n bigint GENERATED ALWAYS AS IDENTITY, at timestamptz, caller text,
@@ -29,7 +31,8 @@ const HISTORY: &str = "
     END $$;
     CREATE TRIGGER checker AFTER UPDATE ON ledger.step FOR EACH ROW EXECUTE FUNCTION checker.write();";
 
-/// Every row that was deleted: when its statement reached the server, and who sent it.
+/// Records every deleted customer and order, with the time at which its statement reached the
+/// server and the role that sent it.
 const EFFECTS: &str = "
     CREATE SCHEMA checker;
     CREATE TABLE checker.effects (at timestamptz, who text, id text);
@@ -49,7 +52,7 @@ pub async fn install(bed: &Bed) {
     bed.shop_admin().await.batch_execute(EFFECTS).await.unwrap();
 }
 
-/// How many rows and keys there are of a person.
+/// Returns the number of rows and the number of Redis keys that the targets hold for a subject.
 pub async fn held(
     shop: &Client,
     redis: &mut redis::aio::MultiplexedConnection,
@@ -72,7 +75,7 @@ pub async fn held(
     (rows, keys)
 }
 
-/// Requests that are not ended, of these.
+/// Returns how many of the requests are still open.
 pub async fn open(ledger: &Client, ids: &[Uuid]) -> Result<i64, tokio_postgres::Error> {
     let row = ledger
         .query_one(
@@ -83,21 +86,21 @@ pub async fn open(ledger: &Client, ids: &[Uuid]) -> Result<i64, tokio_postgres::
     Ok(row.get(0))
 }
 
-/// What must hold of these acknowledged requests, each with its person, once nothing is left open. `bystanders` are
-/// people who asked for nothing.
+/// Asserts all invariants for the acknowledged `requests`, after they have ended. `bystanders` are
+/// subjects who submitted no request.
 pub async fn check(bed: &Bed, asked: &BTreeMap<Uuid, Person>, bystanders: &[Person]) {
     check_ends(bed, asked, bystanders).await;
     check_silence(bed, asked).await;
 }
 
-/// The same but for what was said of them.
+/// Like [`assert_invariants`], but does not search for leaked identifiers.
 pub async fn check_ends(bed: &Bed, asked: &BTreeMap<Uuid, Person>, bystanders: &[Person]) {
     let (ledger, shop) = (bed.ledger_admin().await, bed.shop_admin().await);
     let mut redis = bed.redis().await.unwrap();
     let ids: Vec<Uuid> = asked.keys().copied().collect();
     let text = |row: &tokio_postgres::Row, i: usize| row.get::<_, Option<String>>(i);
 
-    // Nothing that was acknowledged is lost, and nothing is left of its key or ciphertext.
+    // No acknowledged request is lost, and the open row with its key and ciphertext is deleted.
     let ended = ledger
         .query(
             "SELECT id, state, steps::text FROM ledger.closed WHERE id = ANY ($1)",
@@ -122,7 +125,7 @@ pub async fn check_ends(bed: &Bed, asked: &BTreeMap<Uuid, Person>, bystanders: &
         .get(0);
     assert_eq!(left, 0);
 
-    // Nothing was closed without proof, and the proof is true.
+    // Every request was closed with evidence, and the data is really gone.
     for row in &ended {
         let id: Uuid = row.get(0);
         assert_eq!(text(row, 1).as_deref(), Some("closed"));
@@ -145,24 +148,24 @@ pub async fn check_ends(bed: &Bed, asked: &BTreeMap<Uuid, Person>, bystanders: &
         assert_eq!(
             held(&shop, &mut redis, &asked[&id]).await,
             (0, 0),
-            "closed, and something is there"
+            "the request is closed, but data remains"
         );
     }
 
-    // Nobody else lost anything.
+    // No data of other subjects was erased.
     for person in bystanders {
         assert_eq!(
             held(&shop, &mut redis, person).await,
             person.planted(),
-            "data of somebody else was erased"
+            "data of another subject was erased"
         );
     }
 
     check_leases(&ledger, &shop, asked).await;
 }
 
-/// Every step was carried out once, and its result taken once. More than once only after a lease ran out, as on a machine that
-/// stands still for seconds.
+/// Asserts that each step's result was recorded once, and that each step ran once. A step may run
+/// again only after its lease expired, as happens when the machine stalls for seconds.
 pub async fn check_once(bed: &Bed, asked: &BTreeMap<Uuid, Person>) {
     let ledger = bed.ledger_admin().await;
     let ids: Vec<Uuid> = asked.keys().copied().collect();
@@ -175,7 +178,7 @@ pub async fn check_once(bed: &Bed, asked: &BTreeMap<Uuid, Person>) {
         .await
         .unwrap()
         .get(0);
-    assert_eq!(twice, 0, "results were taken twice");
+    assert_eq!(twice, 0, "results were recorded twice");
     let steps = ledger
         .query(
             "SELECT s FROM ledger.closed c, jsonb_array_elements(c.steps) s WHERE c.id = ANY ($1)",
@@ -199,14 +202,15 @@ pub async fn check_once(bed: &Bed, asked: &BTreeMap<Uuid, Person>) {
         let evidence = &step["evidence"];
         assert_eq!(
             evidence["found"], true,
-            "somebody had erased it before: {step}"
+            "the data had already been erased: {step}"
         );
         assert_eq!(evidence["erased"].as_array().unwrap().len(), 1, "{step}");
     }
-    println!("leases that ran out: {ran_out}");
+    println!("expired leases: {ran_out}");
 }
 
-/// No result by anybody but the holder, and no effect outside of a lease.
+/// Asserts that only the lease holder recorded a step's result, and that every deletion happened
+/// under a lease.
 async fn check_leases(ledger: &Client, shop: &Client, asked: &BTreeMap<Uuid, Person>) {
     let wrong = ledger
         .query(
@@ -224,7 +228,7 @@ async fn check_leases(ledger: &Client, shop: &Client, asked: &BTreeMap<Uuid, Per
     let wrong: Vec<String> = wrong.iter().map(|row| row.get(0)).collect();
     assert!(
         wrong.is_empty(),
-        "results of somebody who didn't hold the step: {wrong:?}"
+        "results recorded by a worker without the lease: {wrong:?}"
     );
     let taken: i64 = ledger
         .query_one(
@@ -234,7 +238,7 @@ async fn check_leases(ledger: &Client, shop: &Client, asked: &BTreeMap<Uuid, Per
         .await
         .unwrap()
         .get(0);
-    assert_eq!(taken, 0, "a lease was taken over without having ended");
+    assert_eq!(taken, 0, "a lease was taken over before it had ended");
 
     let by_id: BTreeMap<&str, Uuid> = asked.iter().map(|(id, p)| (p.id.as_str(), *id)).collect();
     let mut leases: BTreeMap<(Uuid, String), Vec<(Timestamp, Timestamp)>> = BTreeMap::new();
@@ -266,12 +270,13 @@ async fn check_leases(ledger: &Client, shop: &Client, asked: &BTreeMap<Uuid, Per
         let held = leases.get(&(*request, worker.clone()));
         assert!(
             held.is_some_and(|held| held.iter().any(|(from, to)| *from <= at && at <= *to)),
-            "worker {worker} erased at {at} under no lease; it had {held:?}"
+            "worker {worker} erased at {at} without a lease; its leases were {held:?}"
         );
     }
 }
 
-/// No identifier anywhere but in the targets: all that was logged, and all that the ledger holds.
+/// Asserts that no identifier appears in the logs, the metrics or a dump of the ledger, either as
+/// text or in hexadecimal.
 async fn check_silence(bed: &Bed, asked: &BTreeMap<Uuid, Person>) {
     let mut places = vec![
         ("the logs".to_owned(), bed.logged_since()),

@@ -1,4 +1,4 @@
-//! Somebody asks for a copy of their data: the real gateway, a real worker and real targets. Nobody is erased.
+//! Tests access requests (data exports) with a real gateway, worker and targets.
 
 use std::io::{Cursor, Read as _};
 
@@ -13,12 +13,13 @@ use crate::client::{Client as Desk, post};
 use crate::people::{Person, people, plant};
 use crate::servers::until;
 
-/// Files for a copy, once the gateway takes requests. Where the request is.
+/// Submits an access request, retrying until the gateway accepts it. Returns the URL path of the
+/// request.
 pub async fn ask(desk: &mut Desk, person: &Person) -> String {
     let identifiers = json!({"customerId": person.id, "email": person.email});
     let body = json!({"kind": "access", "identifiers": identifiers});
     let mut path = String::new();
-    until("it is filed", async || {
+    until("the access request is accepted", async || {
         let answer = desk
             .try_ask(post("/v1/requests", Some("copy"), &body))
             .await;
@@ -34,13 +35,13 @@ pub async fn ask(desk: &mut Desk, person: &Person) -> String {
 }
 
 pub async fn ready(desk: &mut Desk, path: &str) {
-    until("the copy is ready", async || {
+    until("the export is ready", async || {
         desk.get(path).await.body["state"] == "ready"
     })
     .await;
 }
 
-/// A file of an archive.
+/// Returns the contents of a file in a ZIP archive.
 fn file(archive: &[u8], name: &str) -> Vec<u8> {
     let mut zip = zip::ZipArchive::new(Cursor::new(archive)).unwrap();
     let mut bytes = Vec::new();
@@ -53,8 +54,11 @@ fn records(archive: &[u8], name: &str) -> Vec<Value> {
     serde_json::from_slice(&file(archive, name)).unwrap()
 }
 
-/// A table with so many rows of 10,000 letters of the person, and others of somebody else. No other has a column by that name, or each
-/// target would tell that its rules leave the others out.
+/// Replaces the shop's tables with one that has `rows` rows of about 10 kB for the subject, and ten
+/// rows for another subject.
+///
+/// The identifier column is named after the table. If tables shared a column name, each target
+/// would report the other tables as omissions.
 async fn fill(shop: &Postgres, table: &str, person: &Person, rows: i32) {
     shop.batch_execute(&format!(
         "DROP TABLE IF EXISTS mails, orders, customers;
@@ -68,7 +72,7 @@ async fn fill(shop: &Postgres, table: &str, person: &Person, rows: i32) {
     .unwrap();
 }
 
-/// A target that is this table, reached as the shop is.
+/// Returns a target for `table`, and gives it the shop's credentials.
 fn target(bed: &Bed, table: &str) -> Value {
     let credentials = bed.dir.path().join("targets-a");
     let url = std::fs::read(credentials.join("shop/url")).unwrap();
@@ -103,7 +107,7 @@ async fn who_asks_for_a_copy_gets_everything_and_loses_nothing() {
     let manifest: Value = serde_json::from_slice(&file(&archive, "manifest.json")).unwrap();
     assert_eq!(manifest["targets"][0]["target"], "cache");
     assert_ne!(manifest["targets"][0]["records"], 0, "{manifest}");
-    until("it is closed", async || {
+    until("the request is closed", async || {
         desk.get(&path).await.body["state"] == "closed"
     })
     .await;
@@ -177,11 +181,12 @@ async fn an_archive_withholds_secrets_and_lists_its_omissions() {
     assert_eq!(manifest["omitted"][1], withheld);
 }
 
-/// Who is held up by `hold_up`, in this database.
+/// A `FROM` clause that selects the sessions in this database that [`block_chunk`] is blocking.
 const HELD_UP: &str = "pg_locks WHERE locktype = 'advisory' AND objid = 1 AND NOT granted
     AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
 
-/// Whoever brings this piece of a copy to the ledger waits, until `let_go`.
+/// Makes any session that inserts export chunk number `chunk` into the ledger wait until
+/// [`abort_blocked_chunk`] is called.
 async fn hold_up(ledger: &Postgres, piece: i32) {
     ledger
         .batch_execute(&format!(
@@ -200,7 +205,7 @@ async fn held_up(ledger: &Postgres) -> bool {
     ledger.query_one(&anybody, &[]).await.unwrap().get(0)
 }
 
-/// The piece that is held up never arrives; later ones do.
+/// Terminates the blocked session, so that its chunk is never stored, and removes the block.
 async fn let_go(ledger: &Postgres) {
     ledger
         .batch_execute(&format!(
@@ -226,7 +231,7 @@ async fn a_worker_that_dies_in_the_middle_leaves_nothing_half() {
     hold_up(&ledger, 3).await;
     bed.start();
     for next in [Some(12), None] {
-        until("the worker is in the middle", async || {
+        until("the worker is blocked on the chunk", async || {
             held_up(&ledger).await
         })
         .await;
@@ -247,9 +252,10 @@ async fn a_worker_that_dies_in_the_middle_leaves_nothing_half() {
     assert_eq!(all, (1..=1_200).collect::<Vec<_>>());
 }
 
-/// What no worker should need for a person: memory for all of them.
+/// The worker must stream an export instead of holding all of it in memory. `scripts/bench` selects
+/// this test by name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "make soak: a copy of a hundred megabytes from eight targets"]
+#[ignore = "make soak: an export of a hundred megabytes from eight targets"]
 async fn a_hundred_megabytes_from_eight_targets_take_little_memory() {
     let _alone = ALONE.write().await;
     let bed = Bed::new(1, &json!([])).await;
@@ -264,7 +270,7 @@ async fn a_hundred_megabytes_from_eight_targets_take_little_memory() {
     bed.gateway.start();
     bed.start();
     let mut desk = bed.desk();
-    until("the worker knows the targets", async || {
+    until("the worker has loaded the targets", async || {
         bed.logged().matches("processing the target").count() >= 8
     })
     .await;
@@ -275,7 +281,7 @@ async fn a_hundred_megabytes_from_eight_targets_take_little_memory() {
     let took = began.elapsed();
     let most = bed.workers[0].process.most_memory();
     println!(
-        "100 MB from 8 targets ready after {} ms; the worker had {} MiB at most, {} before",
+        "100 MB from 8 targets ready after {} ms; worker peak RSS {} MiB, baseline {} MiB",
         took.as_millis(),
         most >> 10,
         before >> 10
@@ -283,13 +289,14 @@ async fn a_hundred_megabytes_from_eight_targets_take_little_memory() {
     let archive = desk.get(&format!("{path}/archive")).await.bytes;
     println!("fetched after {} ms", began.elapsed().as_millis());
     println!(
-        "the gateway had {} MiB at most",
+        "gateway peak RSS {} MiB",
         bed.gateway.most_memory() >> 10
     );
     for table in &tables {
         let records = records(&archive, &format!("{table}/{table}.json"));
         assert_eq!(records.len(), 1_250);
     }
-    // Of a build without optimisation the program itself takes more than all copies.
+    // Compare with the baseline, because an unoptimized binary itself uses more memory than the
+    // exports.
     assert!(most - before < 30 << 10, "{before} KiB, then {most}");
 }

@@ -1,4 +1,4 @@
-//! What goes wrong, when, for how long: drawn from a seed.
+//! Generates random fault schedules from a seed, and injects their faults.
 
 use std::time::Duration;
 
@@ -9,47 +9,49 @@ use rand::seq::IndexedRandom as _;
 use crate::bed::Bed;
 use crate::relay::Relay;
 
+/// A fault to inject. Each lasts for [`Fault::duration`] and is then reverted. A `usize` is the
+/// index of the affected worker.
 #[derive(Clone, Copy, Debug)]
 pub enum What {
-    /// A worker is killed, and started again after the time.
+    /// Kills a worker.
     KillWorker(usize),
-    /// A worker stands still for the time, longer than its leases perhaps, and goes on as if nothing had been.
+    /// Suspends a worker, possibly for longer than its leases. It then resumes, unaware of the
+    /// pause.
     FreezeWorker(usize),
-    /// The ledger's PostgreSQL is killed, and started again after the time.
+    /// Kills the ledger's PostgreSQL.
     KillLedger,
-    /// The target's PostgreSQL is.
+    /// Kills the target's PostgreSQL.
     KillShop,
-    /// Redis is.
     KillRedis,
-    /// The gateway is, while clients file.
+    /// Kills the gateway while clients submit requests.
     KillGateway,
-    /// What gateway and workers send to the ledger, and what it answers, arrives after the time.
+    /// Holds back all traffic to and from the ledger, and delivers it when the fault ends.
     CutLedger,
-    /// Of one worker to the shop.
+    /// Holds back the traffic between one worker and the shop.
     CutShop(usize),
-    /// Of one worker to Redis.
+    /// Holds back the traffic between one worker and Redis.
     CutRedis(usize),
-    /// The volume under the ledger is full.
+    /// Fills the ledger's volume.
     FillLedger,
-    /// A worker's clock is wrong by an hour, this way or that.
+    /// Restarts a worker with its wall clock one hour ahead (`true`) or behind (`false`).
     SetClock(usize, bool),
-    /// Redis stands still for the time.
+    /// Suspends Redis.
     FreezeRedis,
-    /// Somebody holds a lock on a table.
+    /// Holds an exclusive lock on a target table.
     LockTable,
-    /// A table is away under another name.
+    /// Renames a target table, so that it appears to be missing.
     RenameTable,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct Fault {
     pub what: What,
-    /// From the beginning of the schedule.
+    /// The delay from the start of the schedule.
     pub begins: Duration,
     pub lasts: Duration,
 }
 
-/// Up to six faults, which may coincide. One worker at least is always left alone by the first of them.
+/// Returns one to six random faults, which may overlap in time.
 pub fn draw(rng: &mut impl Rng) -> Vec<Fault> {
     let all = [
         What::KillWorker(0),
@@ -73,7 +75,7 @@ pub fn draw(rng: &mut impl Rng) -> Vec<Fault> {
         What::SetClock(1, false),
     ];
     let number = rng.random_range(1..=6);
-    // Each at most once: a server that is killed while it is started again is not what is to be seen here.
+    // Use each fault at most once, because killing a server while it restarts is out of scope.
     let drawn: Vec<What> = all.choose_multiple(rng, number).copied().collect();
     drawn
         .into_iter()
@@ -90,7 +92,7 @@ pub fn draw(rng: &mut impl Rng) -> Vec<Fault> {
         .collect()
 }
 
-/// Lets a fault happen, and mends what it broke.
+/// Waits for the fault's start time, injects the fault, and reverts it after its duration.
 pub async fn happen(bed: &Bed, fault: Fault) {
     tokio::time::sleep(fault.begins).await;
     let lasts = tokio::time::sleep(fault.lasts);
@@ -130,13 +132,13 @@ pub async fn happen(bed: &Bed, fault: Fault) {
         What::CutRedis(n) => cut(&bed.to_redis[n], lasts).await,
         What::FillLedger => {
             let Some(volume) = &bed.volume else {
-                println!("  nobody here may mount: the ledger's volume isn't filled");
+                println!("  skipped filling the ledger's volume: mounting is not permitted here");
                 return;
             };
             tokio::task::block_in_place(|| volume.fill());
             lasts.await;
             volume.empty();
-            // It stops where it can't write its log any more.
+            // PostgreSQL shuts down when it cannot write WAL.
             bed.ledger.up().await;
         }
         What::SetClock(n, ahead) => {
@@ -156,7 +158,7 @@ pub async fn happen(bed: &Bed, fault: Fault) {
         }
         What::LockTable => {
             let shop = bed.shop_admin().await;
-            // The server may be killed meanwhile: then so is the lock.
+            // Another fault may kill the server meanwhile, which also releases the lock.
             let locked = shop
                 .batch_execute("BEGIN; LOCK TABLE orders IN ACCESS EXCLUSIVE MODE")
                 .await;
@@ -179,7 +181,8 @@ async fn cut(way: &Relay, lasts: tokio::time::Sleep) {
     way.cut(false);
 }
 
-/// Until it is so, whatever happens to the server.
+/// Renames a table, retrying until the rename is confirmed, because another fault may kill the
+/// server.
 async fn rename(bed: &Bed, from: &str, to: &str) {
     loop {
         let shop = bed.shop_admin().await;

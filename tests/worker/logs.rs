@@ -1,4 +1,5 @@
-//! What became of a request is found in the logs by its id. Whom it is about isn't there, whatever fails and wherever somebody writes it.
+//! Tests that a request can be traced through the logs by its ID, and that the logs never contain a
+//! subject's identifiers, even after failures or when a client sends them in the wrong field.
 
 use axum::body::Body;
 use axum::http::Request;
@@ -16,12 +17,13 @@ use crate::people::{Person, ask, plant};
 use crate::servers::until;
 use crate::{ALONE, drained, only};
 
-/// In everything that the people here are known by.
+/// A marker that is part of every identifier in these tests.
 const CANARY: &str = "kanarienvogel";
-/// Somebody's number, which could be a request's.
+/// A subject identifier that looks like a request ID.
 const NUMBER: &str = "0198a5c2-7d1e-7b40-9c55-3f0e6a81d2b7";
 
-/// A word as programs write it: plainly, in hexadecimal, escaped for URLs and JSON, as a list of bytes. In small letters.
+/// Returns the lowercased `needle` as plain text, in hexadecimal, URL-escaped, JSON-escaped and as
+/// a list of bytes.
 fn spellings(word: &str) -> Vec<String> {
     let each = |write: fn(u8) -> String, between: &str| {
         let all: Vec<String> = word.to_lowercase().bytes().map(write).collect();
@@ -37,7 +39,8 @@ fn spellings(word: &str) -> Vec<String> {
     ]
 }
 
-/// What base64 makes of a word, wherever in a text it stands.
+/// Returns the Base64 substrings that `needle` produces at each of the three byte alignments, in
+/// both alphabets.
 fn in_base64(word: &str) -> Vec<String> {
     let at = |before: usize| {
         let text = format!("{}{word}", " ".repeat(before));
@@ -48,7 +51,7 @@ fn in_base64(word: &str) -> Vec<String> {
     (0..3).flat_map(at).collect()
 }
 
-/// The lines in which a word is.
+/// Returns the lines that contain `needle` in any encoding.
 fn telling<'a>(log: &'a str, word: &str) -> Vec<&'a str> {
     let (plain, encoded) = (spellings(word), in_base64(word));
     let tells = |line: &&str| {
@@ -66,7 +69,7 @@ fn a_word_is_found_however_it_is_written() {
         r"\u006b\u0061\u006e\u0061\u0072\u0069\u0065\u006e\u0076\u006f\u0067\u0065\u006c",
         r"\x6b616e617269656e766f67656c",
         "[107, 97, 110, 97, 114, 105, 101, 110, 118, 111, 103, 101, 108]",
-        // {"customerId":"kanarienvogel"}, with no, one and two spaces before it.
+        // {"customerId":"kanarienvogel"}, preceded by zero, one and two spaces.
         "eyJjdXN0b21lcklkIjoia2FuYXJpZW52b2dlbCJ9",
         "IHsiY3VzdG9tZXJJZCI6ImthbmFyaWVudm9nZWwifQ==",
         "ICB7ImN1c3RvbWVySWQiOiJrYW5hcmllbnZvZ2VsIn0=",
@@ -76,7 +79,7 @@ fn a_word_is_found_however_it_is_written() {
     assert!(telling("kanarien, vogel", CANARY).is_empty());
 }
 
-/// Writes a person wherever a client may by mistake.
+/// Sends the canary in every part of a request where a client might put an identifier by mistake.
 async fn write_in_wrong_places(bed: &Bed, desk: &mut Desk) {
     let bare = |method: &str, path: &str| {
         Request::builder()
@@ -138,7 +141,8 @@ async fn write_in_wrong_places(bed: &Bed, desk: &mut Desk) {
         let answer = desk.ask(request).await;
         assert!(answer.status >= 400, "{what}: {answer:?}");
     }
-    // Neither HTTP nor TLS. How it ends is the gateway's affair.
+    // Send bytes that are not HTTP, then bytes that are not TLS. It does not matter how the gateway
+    // closes these connections.
     let mut stream = desk.raw().await.unwrap();
     let _ = stream
         .write_all(format!("{CANARY}\r\n\r\n").as_bytes())
@@ -152,7 +156,7 @@ async fn write_in_wrong_places(bed: &Bed, desk: &mut Desk) {
     let _ = stream.read_to_end(&mut Vec::new()).await;
 }
 
-/// All lines, but for one that is on its way.
+/// Parses the JSON log lines, skipping one that is only partly written.
 fn lines(log: &str) -> Vec<Value> {
     let lines = log.lines();
     lines
@@ -160,7 +164,7 @@ fn lines(log: &str) -> Vec<Value> {
         .collect()
 }
 
-/// Lines about a request.
+/// Returns the log lines that mention the request `id`.
 fn about(bed: &Bed, id: &str) -> Vec<Value> {
     let mut lines = lines(&bed.logged());
     lines.retain(|line| {
@@ -172,7 +176,7 @@ fn about(bed: &Bed, id: &str) -> Vec<Value> {
 
 async fn says(bed: &Bed, id: &str, message: &str, target: &str) {
     until(
-        &format!("{message} is said of {id} at {target}"),
+        &format!("{message} is logged for request {id} and target {target}"),
         async || {
             let mut lines = about(bed, id).into_iter();
             lines.any(|line| line["message"] == message && line["target"] == target)
@@ -198,7 +202,8 @@ async fn a_request_is_followed_by_its_id_and_nobody_is_named() {
         &[refused.clone(), erased.clone(), copied.clone()],
     )
     .await;
-    // One target is away, and another refuses this person, and says whom.
+    // One target is unreachable. Another rejects the deletion for this subject, and quotes the
+    // identifiers in its error.
     shop.batch_execute(&format!(
         "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
              RAISE EXCEPTION 'no: %', OLD.id USING DETAIL = OLD.email; END $$;
@@ -286,14 +291,14 @@ async fn a_request_is_followed_by_its_id_and_nobody_is_named() {
                     .all(|one| ids.iter().any(|id| id == one))
         };
         let lacks = all.find(|line| !whole(line));
-        assert_eq!(lacks, None, "it doesn't say of whom");
+        assert_eq!(lacks, None, "a log line lacks the workflow, the target or the request ID");
     }
 
     let log = bed.logged();
     for word in [CANARY, NUMBER, &NUMBER.replace('-', "")] {
         assert_eq!(telling(&log, word), Vec::<&str>::new());
     }
-    // What was written in wrong places was logged, too.
+    // The malformed requests were logged too, so the search above covers them.
     for said in [
         "malformed-request",
         "\"route\":\"unknown\"",

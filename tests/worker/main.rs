@@ -1,6 +1,7 @@
-//! Workers against a real ledger and real targets, while everything that can fail fails.
+//! Tests worker processes against a real ledger and real targets, including under injected faults.
 //!
-//! `DOMICILE_SCHEDULES` (3): how many schedules of faults; `DOMICILE_SEED`: the first one's seed, printed at the start.
+//! `DOMICILE_SCHEDULES` sets the number of fault schedules (default: 3). `DOMICILE_SEED` sets the
+//! seed of the first schedule; each schedule prints its seed when it starts.
 
 #![allow(
     clippy::unwrap_used,
@@ -8,7 +9,7 @@
     clippy::panic,
     clippy::indexing_slicing,
     clippy::large_futures,
-    reason = "a test that can't go on should say so and stop; and each is one future, polled where it lies"
+    reason = "tests fail by panicking, and each test is a single future that is polled in place"
 )]
 
 #[path = "../rights/gateway/client.rs"]
@@ -49,26 +50,29 @@ use checker::held;
 use people::{Person, ask, file, people, plant, targets};
 use servers::until;
 
-/// Written by tests that judge times, which have the cores to themselves; read by the others.
+/// Tests that assert on durations take the write lock, so that they have the CPU to themselves. All
+/// others take the read lock.
 static ALONE: RwLock<()> = RwLock::const_new(());
 
-/// This process logs nothing: what counts is what gateway and workers log.
+/// Starts the mount helper before the process drops root. Logging is not set up, because the tests
+/// only inspect the logs of the gateway and the workers.
 fn prepare(user: Option<&User>) {
     if let Some(user) = user {
         volume::prepare(user.uid.as_raw(), user.gid.as_raw());
     }
 }
 
+/// Waits until none of the requests is open, and returns the time that took.
 async fn drained(bed: &Bed, asked: &BTreeMap<Uuid, Person>) -> Duration {
     let ids: Vec<Uuid> = asked.keys().copied().collect();
     let ledger = bed.ledger_admin().await;
-    until("nothing is left open", async || {
+    until("no request is open", async || {
         checker::open(&ledger, &ids).await.unwrap() == 0
     })
     .await
 }
 
-/// One line of the checker's history, for a failure's sake.
+/// Returns the target, state and failure count of each step of a request, ordered by target.
 async fn state(bed: &Bed, id: Uuid) -> Vec<(String, String, i32)> {
     let rows = bed
         .ledger_admin()
@@ -126,7 +130,8 @@ async fn one_person_is_gone_with_proof_at_once() {
     assert_eq!(worker.get("/livez").await.unwrap().0, 200);
 }
 
-/// A late writer: the cache is filled again after it was erased and read as empty.
+/// A late writer repopulates the cache after the worker has erased it and verified that it is
+/// empty.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cache_that_is_filled_again_is_erased_again() {
     let _alone = ALONE.read().await;
@@ -177,12 +182,12 @@ async fn a_target_that_is_away_starves_nobody_and_is_found_again_at_once() {
         ledger.query_one(sql, &[&target]).await.unwrap().get(0)
     };
     let people = i64::try_from(asked.len()).unwrap();
-    let took = until("the others are done", async || {
+    let took = until("the reachable targets are done", async || {
         done("shop").await + done("cache").await == 2 * people
     })
     .await;
     println!(
-        "{people} people gone from two targets, a third being away, in {} ms",
+        "{people} subjects erased from two targets, with a third unreachable, in {} ms",
         took.as_millis()
     );
     assert_eq!(done("nowhere").await, 0);
@@ -200,22 +205,23 @@ async fn a_target_that_is_away_starves_nobody_and_is_found_again_at_once() {
         .get(0);
     assert_eq!(
         failures, 0,
-        "nobody's failure is counted while the target is away"
+        "an unreachable target must not count as a step failure"
     );
     let why = "SELECT trouble || ': ' || detail FROM ledger.lane
                WHERE target = 'nowhere' AND troubled_until > now()";
-    until("whoever looks at them is told why they wait", async || {
+    until("the ledger records why the steps are waiting", async || {
         let rows = ledger.query(why, &[]).await.unwrap();
         rows.first()
             .is_some_and(|row| row.get::<_, String>(0).starts_with("unreachable: "))
     })
     .await;
-    // It is there again: somebody corrects the URL. Credentials are read whenever a connection is made.
+    // Correct the URL to make the target reachable. The worker reads the credentials for every new
+    // connection.
     let url = format!("redis://:r-secret@127.0.0.1:{}", bed.redis_port);
     std::fs::write(bed.dir.path().join("targets-a/nowhere/url"), url).unwrap();
     let took = drained(&bed, &asked).await;
     println!(
-        "all closed {} ms after the target came back",
+        "all closed {} ms after the target became reachable",
         took.as_millis()
     );
     assert!(took < Duration::from_secs(15));
@@ -244,21 +250,21 @@ async fn a_person_who_makes_the_target_fail_holds_up_nobody() {
         asked.into_iter().partition(|(_, p)| p.id == poison.id);
     let took = drained(&bed, &good).await;
     println!(
-        "{} people gone beside one who can't be, in {} ms",
+        "{} subjects erased despite one failing subject, in {} ms",
         good.len(),
         took.as_millis()
     );
     let id = only(&bad);
     until(
-        "the one who can't be has failed more than once",
+        "the failing step has failed more than once",
         async || state(&bed, id).await[0].2 > 1,
     )
     .await;
     assert!(
         !bed.logged().contains(&poison.id),
-        "the server quoted the value, and it was passed on"
+        "the worker logged an identifier that the server's error quoted"
     );
-    // Others aren't slowed down by it either.
+    // The failing step does not block later requests either.
     let (more, _) = people("after", 5);
     plant(&shop, &mut redis, &more).await;
     let asked = file(&bed, &targets(&wanted), &more).await;
@@ -285,7 +291,7 @@ async fn targets_come_and_go_without_a_restart() {
     let (asks, _) = people("come", 3);
     let asked = file(&bed, &targets(&both), &asks[..1]).await;
     let id = only(&asked);
-    until("the target that the worker knows is done", async || {
+    until("the step for the configured target is done", async || {
         state(&bed, id).await[0].1 == "done"
     })
     .await;
@@ -293,30 +299,31 @@ async fn targets_come_and_go_without_a_restart() {
     bed.targets(&both);
     drained(&bed, &asked).await;
 
-    // Of another region from now on: what was filed for that region isn't touched.
+    // Move the target to another region. The worker must not process steps that are submitted for
+    // that region.
     bed.targets(&elsewhere);
-    until("the target is let go of", async || {
+    until("the worker stops processing the target", async || {
         bed.logged().contains("stopped processing the target")
     })
     .await;
     let asked = file(&bed, &targets(&elsewhere), &asks[1..2]).await;
     let id = only(&asked);
-    until("the target that is left is done", async || {
+    until("the step for the remaining target is done", async || {
         state(&bed, id).await[0].1 == "done"
     })
     .await;
-    // Whoever had claimed it would have done so by now: it polls every second.
+    // The worker polls every second, so it would have claimed the step within this time.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     assert_eq!(state(&bed, id).await[1].1, "ready");
-    // What is wrong is said once, and what was read before stays in force.
+    // An invalid configuration is logged once, and the previous configuration stays in effect.
     std::fs::write(&bed.config, "{").unwrap();
-    until("it is said", async || {
+    until("the configuration error is logged", async || {
         bed.logged().contains("failed to load the configuration")
     })
     .await;
     let asked = file(&bed, &targets(&one), &asks[2..]).await;
     let id = only(&asked);
-    until("it is carried out all the same", async || {
+    until("the step is done despite the invalid configuration", async || {
         state(&bed, id).await[0].1 == "done"
     })
     .await;
@@ -328,7 +335,7 @@ async fn targets_come_and_go_without_a_restart() {
     );
 }
 
-/// A worker that is asked to end gives back what it has: nobody waits for its leases.
+/// A worker releases its leases on SIGTERM, so that other workers need not wait for them to expire.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_worker_that_is_asked_to_end_holds_nothing() {
     let _alone = ALONE.read().await;
@@ -337,7 +344,7 @@ async fn a_worker_that_is_asked_to_end_holds_nothing() {
     let (asks, _) = people("stop", 200);
     let (shop, mut redis) = (bed.shop_admin().await, bed.redis().await.unwrap());
     plant(&shop, &mut redis, &asks).await;
-    // So that something is under way for long enough.
+    // Lock a table so that steps are still in progress when the signal arrives.
     shop.batch_execute("BEGIN; LOCK TABLE mails IN ACCESS EXCLUSIVE MODE")
         .await
         .unwrap();
@@ -348,16 +355,16 @@ async fn a_worker_that_is_asked_to_end_holds_nothing() {
         let sql = "SELECT count(*) FROM ledger.step WHERE state = 'leased'";
         ledger.query_one(sql, &[]).await.unwrap().get(0)
     };
-    until("steps are held", async || leased().await > 0).await;
+    until("steps are leased", async || leased().await > 0).await;
     let began = Instant::now();
     bed.workers[0].process.signal(Signal::SIGTERM);
-    until("the worker has ended", async || {
+    until("the worker has exited", async || {
         bed.workers[0].process.ended().is_some()
     })
     .await;
     assert_eq!(bed.workers[0].process.ended(), Some(true));
     println!(
-        "ended {} ms after it was asked to",
+        "exited {} ms after SIGTERM",
         began.elapsed().as_millis()
     );
     assert_eq!(leased().await, 0);
@@ -366,15 +373,16 @@ async fn a_worker_that_is_asked_to_end_holds_nothing() {
     drained(&bed, &asked).await;
 }
 
-/// A session that begins while the disk is full ends with an error of PostgreSQL's own, which says nothing about what was to
-/// be filed: nobody may be told that his request can't be taken.
+/// A ledger session that starts on a full disk fails with a PostgreSQL error that is unrelated to
+/// the submitted request. The gateway must report that as a temporary failure and not reject the
+/// request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn while_no_session_can_begin_nobody_is_refused() {
     let _alone = ALONE.read().await;
     let wanted = serde_json::json!([cache(0)]);
     let bed = Bed::new(1, &wanted).await;
     let Some(volume) = &bed.volume else {
-        println!("nobody here may mount: the ledger's volume isn't filled");
+        println!("skipped: mounting a volume is not permitted here");
         return;
     };
     bed.gateway.start();
@@ -383,7 +391,9 @@ async fn while_no_session_can_begin_nobody_is_refused() {
     let mut asked = ask(&mut desk, &asks[..1]).await;
     bed.ledger.process.kill();
     bed.ledger.up().await;
-    // The first session in a database writes this file, and whoever is connected to the ledger may have been faster.
+    // The first session in a database writes the relation cache file, and a ledger client may have
+    // reconnected already. Removing the file frees space, so repeat until the volume is full and no
+    // file remains.
     tokio::task::block_in_place(|| {
         loop {
             volume.fill();
@@ -393,7 +403,7 @@ async fn while_no_session_can_begin_nobody_is_refused() {
         }
     });
     let room = async {
-        until("a session ended for that", async || {
+        until("a session fails on the full disk", async || {
             bed.ledger.log().contains("could not write init file")
         })
         .await;
@@ -417,7 +427,7 @@ async fn whatever_fails_again_and_again() {
     fail(20).await;
 }
 
-/// So many schedules of faults, one after another.
+/// Runs the given number of fault schedules in sequence, and checks the invariants after each.
 async fn fail(schedules: u64) {
     let _alone = ALONE.write().await;
     let number =
@@ -442,7 +452,7 @@ async fn fail(schedules: u64) {
         for some in [&asks, &others, &last] {
             plant(&shop, &mut redis, some).await;
         }
-        // Half of them first; the others in the middle of it, a few at a time.
+        // Submit half of the requests before the faults, and the rest in small batches during them.
         let later = asks.split_off(asks.len() / 2);
         let mut asked = ask(&mut desk, &asks).await;
         let filing = async {
@@ -457,33 +467,33 @@ async fn fail(schedules: u64) {
         let (more, _) = tokio::join!(filing, happening);
         asked.extend(more);
 
-        // The faults have ended: one more is as fast as ever, and nothing is left open.
+        // With the faults over, a new request must complete, and so must all earlier ones.
         bed.start();
         let one_more = ask(&mut desk, &last[..1]).await;
         let normal = drained(&bed, &one_more).await;
         let rest = drained(&bed, &asked).await;
         println!(
-            "  after the faults: one more closed after {} ms (its cache settles for 1000), all after {} ms",
+            "  after the faults: a new request closed after {} ms (including 1000 ms of cache settle time), all after {} ms",
             normal.as_millis(),
             (normal + rest).as_millis()
         );
         slowest = slowest.max(normal + rest);
         asked.extend(one_more);
         checker::check(&bed, &asked, &others).await;
-        assert_eq!(bed.gateway.ended(), None, "the gateway ended by itself");
+        assert_eq!(bed.gateway.ended(), None, "the gateway exited unexpectedly");
         for worker in &bed.workers {
             zombies += worker.metric("rights_outdated_results_total", "").await;
         }
     }
     println!(
-        "{schedules} schedules; slowest end of all after faults: {} ms; results that came too late (summed, so far): {zombies}",
+        "{schedules} schedules; slowest recovery: {} ms; outdated results (cumulative): {zombies}",
         slowest.as_millis()
     );
-    // Five seconds are the promise, of which this machine may make more.
+    // The recovery objective is five seconds. The bound leaves a margin for a slow machine.
     assert!(slowest < Duration::from_secs(45));
 }
 
-/// Not asserted: how fast they are carried out, by a build without optimisation.
+/// Prints the throughput but does not assert on it, because the build is not optimized.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make soak: five thousand requests at once"]
 async fn five_thousand_requests() {
@@ -501,7 +511,7 @@ async fn five_thousand_requests() {
     for some in asks.chunks(500) {
         asked.extend(file(&bed, &filed_for, some).await);
     }
-    println!("5000 requests filed in {} ms", began.elapsed().as_millis());
+    println!("5000 requests submitted in {} ms", began.elapsed().as_millis());
     bed.start();
     let began = Instant::now();
     drained(&bed, &asked).await;

@@ -1,4 +1,5 @@
-//! People, what is held of them, and their requests.
+//! Synthetic data subjects, their data in the targets, and helpers that submit their erasure
+//! requests.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -30,7 +31,7 @@ impl Person {
         }
     }
 
-    /// Two keys, of which one is found by walking.
+    /// Returns the subject's two Redis keys. The worker can find the second one only by scanning.
     pub fn keys(&self) -> Vec<String> {
         vec![
             format!("profile:{}", self.id),
@@ -38,7 +39,7 @@ impl Person {
         ]
     }
 
-    /// Rows and keys that [`plant`] makes.
+    /// Returns the number of rows and of Redis keys that [`seed_data`] creates.
     pub fn planted(&self) -> (i64, i64) {
         (4, 2)
     }
@@ -60,7 +61,10 @@ impl Person {
     }
 }
 
-/// People of a schedule, and others whose names look like theirs. Some of those who ask have names that are patterns.
+/// Returns subjects who request erasure, and bystanders whose identifiers resemble theirs.
+///
+/// The first list has `count` ordinary subjects, followed by five whose identifiers contain
+/// wildcards or SQL.
 pub fn people(prefix: &str, number: usize) -> (Vec<Person>, Vec<Person>) {
     let name = |what: &str| Person::new(format!("canary-{prefix}-{what}"));
     let mut asks: Vec<Person> = (0..number).map(|n| name(&format!("{n:03}"))).collect();
@@ -78,6 +82,7 @@ pub fn people(prefix: &str, number: usize) -> (Vec<Person>, Vec<Person>) {
     (asks, others)
 }
 
+/// Inserts a customer, two orders, a mail and two Redis keys for each subject.
 pub async fn plant(
     shop: &Client,
     redis: &mut redis::aio::MultiplexedConnection,
@@ -124,7 +129,8 @@ pub fn sealed(bed: &Bed, person: &Person) -> SealedFiling {
     bed.keyring.seal(&filing, None, answer_by).unwrap()
 }
 
-/// Files for these people until it is acknowledged, whatever happens to the ledger meanwhile.
+/// Submits erasure requests directly to the ledger, retrying until it acknowledges them. Returns
+/// the subjects by request ID.
 pub async fn file(bed: &Bed, targets: &[Target], people: &[Person]) -> BTreeMap<Uuid, Person> {
     let filings: Vec<SealedFiling> = people.iter().map(|p| sealed(bed, p)).collect();
     loop {
@@ -142,8 +148,9 @@ pub async fn file(bed: &Bed, targets: &[Target], people: &[Person]) -> BTreeMap<
     }
 }
 
-/// Files for these people at the gateway, each with a key of its own, until it is answered for, whatever happens to gateway
-/// and ledger meanwhile. The ids are the gateway's.
+/// Submits an erasure request for each subject to the gateway, each with its own idempotency key,
+/// and retries through gateway and ledger failures. Returns the subjects by the request ID that the
+/// gateway assigned.
 pub async fn ask(desk: &mut Desk, people: &[Person]) -> BTreeMap<Uuid, Person> {
     let mut asked = BTreeMap::new();
     for person in people {
@@ -152,7 +159,7 @@ pub async fn ask(desk: &mut Desk, people: &[Person]) -> BTreeMap<Uuid, Person> {
         let key = Uuid::now_v7().to_string();
         let began = Instant::now();
         let id = loop {
-            assert!(began.elapsed() < PATIENCE, "the gateway takes nothing");
+            assert!(began.elapsed() < PATIENCE, "timed out waiting for the gateway to accept the request");
             let answer = desk.try_ask(post("/v1/requests", Some(&key), &body)).await;
             match answer {
                 Ok(answer) if [200, 201].contains(&answer.status) => break answer.id(),
@@ -162,7 +169,8 @@ pub async fn ask(desk: &mut Desk, people: &[Person]) -> BTreeMap<Uuid, Person> {
                     answer.status,
                     answer.text
                 ),
-                // No answer: it may have been filed, and is asked for again under the same key.
+                // Without a response, the request may or may not have been stored. Retry with the
+                // same key.
                 Err(_) => {}
             }
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -1,8 +1,8 @@
-//! A way to a server that can be cut.
+//! A TCP relay that simulates a network partition.
 //!
-//! Owns one listener and what goes through it. Nothing is lost in a cut: what was sent waits, in both directions, and
-//! arrives after it, however long ago its sender has given up; new connections are made only then. So everything that
-//! can come late does.
+//! A partition loses nothing. Data in both directions is held back and delivered when the partition
+//! ends, even if the sender has given up, and new connections reach the server only then.
+//! Everything that can arrive late therefore does.
 
 use std::net::Ipv4Addr;
 
@@ -18,6 +18,7 @@ pub struct Relay {
 }
 
 impl Relay {
+    /// Listens on a free loopback port and forwards connections to `server_port`.
     pub async fn to(server: u16) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let port = listener.local_addr().unwrap().port();

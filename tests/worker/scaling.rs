@@ -1,4 +1,4 @@
-//! Workers that come and go while requests are carried out, as in a pool that follows the deadlines.
+//! Tests starting and stopping workers while requests are in progress, as the autoscaler does.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -16,10 +16,10 @@ use crate::people::{Person, file, plant, targets};
 use crate::servers::until;
 use crate::{ALONE, checker, drained};
 
-/// So many people ask whenever nothing is left to do.
+/// The number of requests that are submitted whenever the backlog is empty.
 const ASKING: usize = 24;
 
-/// Whatever is erased takes a moment, so that who is asked to end is in the middle of something.
+/// Slows down every deletion, so that SIGTERM reaches a worker in the middle of a batch.
 const SLOW: &str = "
     CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_sleep(0.1); RETURN NULL; END $$;
     CREATE TRIGGER slow BEFORE DELETE ON customers FOR EACH STATEMENT EXECUTE FUNCTION slow();";
@@ -30,16 +30,17 @@ async fn who_is_asked_to_end_loses_nothing_and_has_nothing_done_twice() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "make soak: a thousand workers end in the middle of something"]
+#[ignore = "make soak: a thousand workers are stopped in the middle of a batch"]
 async fn a_thousand_are_asked_to_end() {
     scale_in(1_000).await;
 }
 
+/// The state shared by the loops that restart the two workers.
 struct Crowd<'a> {
     bed: &'a Bed,
     ledger: Client,
     asked: Mutex<BTreeMap<Uuid, Person>>,
-    /// How many workers are still to be asked to end.
+    /// The number of shutdowns that remain.
     left: AtomicUsize,
 }
 
@@ -70,13 +71,14 @@ async fn scale_in(times: usize) {
     bed.start();
     drained(&bed, &asked).await;
     println!(
-        "{times} workers ended within {:.1} s, while {} people were erased from two targets",
+        "{times} workers stopped within {:.1} s, while {} subjects were erased from two targets",
         took.as_secs_f64(),
         asked.len()
     );
     checker::check_ends(&bed, &asked, &others).await;
     checker::check_once(&bed, &asked).await;
-    // From what they said of their batches the next number of workers is reckoned.
+    // The workers must have reported their batch durations, from which the autoscaler computes the
+    // number of workers.
     let sql = "SELECT longest FROM ledger.pace WHERE target = 'shop' AND spent > 0 AND fresh > 0";
     let longest: f64 = bed
         .ledger_admin()
@@ -85,11 +87,11 @@ async fn scale_in(times: usize) {
         .await
         .unwrap()
         .get(0);
-    assert!(longest >= 0.1, "{longest} s, and no batch takes less");
+    assert!(longest >= 0.1, "{longest} s, but every batch takes at least 0.1 s");
 }
 
 impl Crowd<'_> {
-    /// One worker after another in the same place: asked to end while it has steps in hand.
+    /// Repeatedly starts the worker at `index`, and sends it SIGTERM while it holds leases.
     async fn come_and_go(&self, place: usize, seed: u64) {
         let mut dice = StdRng::seed_from_u64(seed);
         let worker = &self.bed.workers[place];
@@ -97,7 +99,7 @@ impl Crowd<'_> {
         let counted = |left: usize| left.checked_sub(1);
         loop {
             worker.process.start();
-            until("it has something in hand", async || {
+            until("the worker holds a lease", async || {
                 self.see_to_work().await;
                 self.left.load(Ordering::Relaxed) == 0 || self.held(name).await > 0
             })
@@ -106,15 +108,15 @@ impl Crowd<'_> {
             if self.left.fetch_update(order.0, order.1, counted).is_err() {
                 return;
             }
-            // Another moment of its batch each time.
+            // Vary the point in the batch at which the signal arrives.
             tokio::time::sleep(Duration::from_millis(dice.random_range(0..120))).await;
             worker.process.signal(Signal::SIGTERM);
-            until("it has ended", async || worker.process.ended().is_some()).await;
-            assert_eq!(worker.process.ended(), Some(true), "it ended well");
+            until("the worker has exited", async || worker.process.ended().is_some()).await;
+            assert_eq!(worker.process.ended(), Some(true), "the worker must exit successfully");
             assert_eq!(
                 self.held(name).await,
                 0,
-                "what it had is done or given back"
+                "the worker must complete or release its steps"
             );
         }
     }
@@ -124,7 +126,7 @@ impl Crowd<'_> {
         self.ledger.query_one(sql, &[&name]).await.unwrap().get(0)
     }
 
-    /// People ask if nobody waits any more.
+    /// Submits more requests if all steps are done.
     async fn see_to_work(&self) {
         let sql = "SELECT count(*) FROM ledger.step WHERE state <> 'done'";
         let open: i64 = self.ledger.query_one(sql, &[]).await.unwrap().get(0);

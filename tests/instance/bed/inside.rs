@@ -1,4 +1,5 @@
-//! The superuser's sessions over an instance's Unix socket: no process for each look, of which tests take thousands.
+//! Runs SQL as the superuser over an instance's Unix socket. Tests poll thousands of times, so this
+//! avoids spawning `psql` for each query.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use tracing::subscriber::NoSubscriber;
 
 use super::PORT;
 
-/// What the statements give, as `psql` shows it without headings; or what was said instead.
+/// Runs the statements and returns their rows as unaligned `psql` output without headers, or the
+/// error message.
 pub async fn ask(run: &Path, database: &str, sql: &str) -> Result<String, String> {
     let mut config = Config::new();
     config
@@ -19,14 +21,15 @@ pub async fn ask(run: &Path, database: &str, sql: &str) -> Result<String, String
         .dbname(database);
     let (client, connection) = tokio::time::timeout(Duration::from_secs(5), config.connect(NoTls))
         .await
-        .map_err(|_| "no answer to a new session".to_owned())?
+        .map_err(|_| "timed out connecting".to_owned())?
         .map_err(|e| words(&e))?;
     let driver = tokio::spawn(connection);
-    // The client would write the statement into the log, in which tests look for what the product gives away.
+    // Without this, the client would log the statement, and tests search the log for data that the
+    // product leaks.
     let answer = client.simple_query(sql);
     let answer = answer.with_subscriber(NoSubscriber::new()).await;
     drop(client);
-    // It has said goodbye then.
+    // Wait until the connection has sent its Terminate message.
     let _ = driver.await;
     let rows = answer.map_err(|e| words(&e))?.into_iter().filter_map(row);
     Ok(rows.collect::<Vec<_>>().join("\n").trim().to_owned())

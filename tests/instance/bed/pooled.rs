@@ -1,4 +1,4 @@
-//! A pooler in front of the bed's instances, and clients of it.
+//! Runs a pooler in front of the fixture's instances, and clients that write through it.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -14,9 +14,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::writer::connect;
 use super::{Bed, Node, PASSWORD, PORT, until};
 
-/// Where the pooler is, on the bed's network.
+/// Host number of the pooler in the fixture's subnet.
 pub const HOST: u8 = 20;
-/// Where [`bare`] is.
+/// Host number of the PgBouncer that [`start_plain_pgbouncer`] starts.
 pub const BARE: u8 = 21;
 const CLIENTS: usize = 8;
 
@@ -27,12 +27,12 @@ pub struct Pooler {
 }
 
 impl Pooler {
-    /// Starts one with so many connections to PostgreSQL.
+    /// Starts a pooler with a pool of `connections` server connections.
     pub fn start(bed: &Bed, instances: u8, connections: u32) -> Self {
         Self::start_with(bed, instances, HOST, |args| args.connections = connections)
     }
 
-    /// Starts one at the address `host`, with arguments that `adjust` may change.
+    /// Starts a pooler at the address numbered `host`, with arguments that `adjust` may change.
     pub fn start_with(bed: &Bed, instances: u8, host: u8, adjust: impl FnOnce(&mut Args)) -> Self {
         let program = std::process::Command::new("pgbouncer")
             .arg("--version")
@@ -74,7 +74,7 @@ impl Pooler {
         adjust(&mut args);
         let stop = CancellationToken::new();
         let pooler = run(args, stop.clone());
-        // On one thread of its own, as in its pod.
+        // Use a dedicated single-threaded runtime, as in the pooler's pod.
         let task = tokio::task::spawn_blocking(|| {
             let mut runtime = tokio::runtime::Builder::new_current_thread();
             runtime.enable_all().build()?.block_on(pooler)
@@ -91,7 +91,8 @@ impl Pooler {
     }
 }
 
-/// PgBouncer alone, configured as the pooler's, with nothing between it and the primary.
+/// Starts PgBouncer with the pooler's configuration, but connected directly to the primary instead
+/// of through the proxy.
 pub fn bare(bed: &Bed, primary: &Node) -> tokio::process::Child {
     let (from, place) = (
         bed.dir.path().join(format!("pooler-{HOST}/run")),
@@ -118,7 +119,7 @@ pub fn bare(bed: &Bed, primary: &Node) -> tokio::process::Child {
     command.arg(&file).kill_on_drop(true).spawn().unwrap()
 }
 
-/// A statement that came to nothing.
+/// A statement that returned an error.
 #[derive(Debug)]
 pub struct Failed {
     pub begun: Instant,
@@ -126,14 +127,15 @@ pub struct Failed {
     pub words: String,
 }
 
-/// What became of the clients' statements.
+/// The results of one client's statements.
 struct Outcome {
     done: Vec<i64>,
     failed: Vec<Failed>,
     longest: Duration,
 }
 
-/// Clients who each insert one row after the other, and don't connect again unless they have to.
+/// Clients that each insert rows one at a time through the pooler, and reconnect only after an
+/// error.
 pub struct Clients {
     stop: watch::Sender<bool>,
     tasks: JoinSet<Outcome>,
@@ -141,7 +143,7 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Each begins a statement so long after the last one.
+    /// Starts the clients. Each one sleeps for `interval` between statements.
     pub fn start(bed: &Bed, pause: Duration) -> Self {
         let (stop, stopped) = watch::channel(false);
         let (mut tasks, written) = (JoinSet::new(), Arc::new(AtomicI64::new(0)));
@@ -167,7 +169,8 @@ impl Clients {
                     let Some(session) = &client else { continue };
                     let (key, begun) =
                         (written.fetch_add(1, Ordering::Relaxed) + 1, Instant::now());
-                    // Not prepared: sessions are one transaction long.
+                    // Use the simple protocol, because transaction pooling does not keep prepared
+                    // statements.
                     match session
                         .simple_query(&format!("INSERT INTO t VALUES ({key})"))
                         .await
@@ -197,7 +200,7 @@ impl Clients {
         }
     }
 
-    /// Until they have written so many more.
+    /// Waits until the clients have started `count` more statements.
     pub async fn until_more(&self, count: i64) {
         let begin = self.written.load(Ordering::Relaxed);
         until("clients write", async || {
@@ -206,7 +209,8 @@ impl Clients {
         .await;
     }
 
-    /// Stops them. Every row that was acknowledged is there. What failed, and the longest time that a statement took.
+    /// Stops the clients and asserts that every acknowledged row exists. Returns the failed
+    /// statements and the highest latency.
     pub async fn finish(self, node: &Node) -> (Vec<Failed>, Duration) {
         self.stop.send_replace(true);
         let all = self.tasks.join_all().await;
@@ -219,7 +223,7 @@ impl Clients {
             .iter()
             .flat_map(|o| &o.done)
             .find(|key| !there.contains(key));
-        assert_eq!(lost, None, "acknowledged and lost");
+        assert_eq!(lost, None, "an acknowledged row was lost");
         let longest = all.iter().map(|o| o.longest).max().unwrap();
         (all.into_iter().flat_map(|o| o.failed).collect(), longest)
     }

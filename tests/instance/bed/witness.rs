@@ -1,4 +1,5 @@
-//! The witness's object in memory: compare-and-swap by uid and resourceVersion, and an API server that can be away.
+//! In-memory witness ConfigMap, with compare-and-swap on UID and resourceVersion and a simulated
+//! API server outage.
 
 use std::sync::{Arc, Mutex};
 
@@ -30,7 +31,7 @@ impl State {
 }
 
 impl Witness {
-    /// As the operator makes it: empty.
+    /// Creates an empty ConfigMap, as the operator does.
     pub fn make(&self, uid: &str) {
         let mut state = self.0.lock().unwrap();
         let mut object = ConfigMap::default();
@@ -39,12 +40,12 @@ impl Witness {
         state.object = Some(object);
     }
 
-    /// While away, the API server refuses.
+    /// Makes reads and writes fail with "connection refused", or succeed again.
     pub fn away(&self, away: bool) {
         self.0.lock().unwrap().away = away;
     }
 
-    /// Reads and writes so far.
+    /// Returns the number of reads and of writes so far.
     pub fn count(&self) -> (u64, u64) {
         let state = self.0.lock().unwrap();
         (state.reads, state.writes)

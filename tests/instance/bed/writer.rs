@@ -1,7 +1,7 @@
-//! A client that writes through whoever takes it, and knows what was acknowledged.
+//! A client that writes to whichever instance is primary and records which rows were acknowledged.
 //!
-//! Owns the table `t`'s rows while it runs: keys from 1 on, each tried once. Never: repeats a key, so that what is there
-//! twice was written twice by the store.
+//! It inserts keys from 1 upward into the table `t` and tries each key once, so a duplicate row can
+//! only come from the store.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -11,19 +11,19 @@ use tokio::task::JoinHandle;
 
 use super::{Bed, Node, PASSWORD, PORT};
 
-/// One that writes a row every few milliseconds.
+/// A background client that inserts a row every few milliseconds.
 pub struct Writer {
     stop: watch::Sender<bool>,
     task: JoinHandle<(Vec<i64>, Duration)>,
 }
 
 impl Writer {
-    /// Begins, through whichever of so many instances is primary.
+    /// Starts writing to the primary among instances 1 to `instances`.
     pub fn start(bed: &Bed, instances: u8) -> Self {
         Self::over(bed, 1..=instances)
     }
 
-    /// The same of instances with these numbers.
+    /// Starts writing to the primary among the instances with these numbers.
     pub fn over(bed: &Bed, instances: impl IntoIterator<Item = u8>) -> Self {
         let (stop, stopped) = watch::channel(false);
         let instances = instances.into_iter();
@@ -34,7 +34,8 @@ impl Writer {
         Self { stop, task }
     }
 
-    /// Stops it; every row that was acknowledged is there, once. The longest time in which none was.
+    /// Stops the writer and asserts that every acknowledged row exists exactly once. Returns the
+    /// longest gap between acknowledgments.
     pub async fn finish(self, what: &str, node: &Node) -> Duration {
         self.stop.send_replace(true);
         let (acknowledged, gap) = self.task.await.unwrap();
@@ -47,8 +48,8 @@ impl Writer {
             .iter()
             .filter(|k| there.binary_search(k).is_err())
             .collect();
-        assert!(lost.is_empty(), "acknowledged and lost: {lost:?}");
-        assert!(there.windows(2).all(|w| w[0] < w[1]), "twice");
+        assert!(lost.is_empty(), "acknowledged rows were lost: {lost:?}");
+        assert!(there.windows(2).all(|w| w[0] < w[1]), "a row was written twice");
         gap
     }
 }
@@ -91,7 +92,7 @@ async fn write(
     (acknowledged, gap)
 }
 
-/// A TLS connector that trusts `ca`.
+/// Returns a TLS connector that trusts `ca`.
 pub fn tls_connector(ca: &[u8]) -> tokio_postgres_rustls::MakeRustlsConnect {
     use rustls::pki_types::pem::PemObject as _;
     let mut roots = rustls::RootCertStore::empty();
@@ -104,7 +105,8 @@ pub fn tls_connector(ca: &[u8]) -> tokio_postgres_rustls::MakeRustlsConnect {
     tokio_postgres_rustls::MakeRustlsConnect::new(tls)
 }
 
-/// A session with a primary at this address, over TLS.
+/// Opens a TLS session as the application. Returns `None` unless the server accepts writes and
+/// responds in time.
 pub async fn connect(name: &str, address: IpAddr, ca: &[u8]) -> Option<tokio_postgres::Client> {
     let mut config = tokio_postgres::Config::new();
     config

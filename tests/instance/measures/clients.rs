@@ -1,4 +1,5 @@
-//! What a store's clients notice behind a pooler: `make bench-clients`, described in docs/dev/benchmark-methods.md.
+//! Benchmarks errors and latency of clients behind a pooler during switchovers and failovers
+//! (`make bench-clients`), described in docs/dev/benchmark-methods.md.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +16,7 @@ use crate::bed::{Bed, Node, PASSWORD, PORT, bin, until, with_children};
 use crate::failover;
 use crate::pooler::hand_over;
 
-/// Eight clients make some 200 statements a second.
+/// With this interval, eight clients run about 200 statements per second.
 const PAUSE: Duration = Duration::from_millis(40);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -26,7 +27,7 @@ async fn clients() {
     let mut primary = failover::settled(&nodes, 2).await;
     let pooler = Pooler::start(&bed, 3, 20);
     let ca = std::fs::read(bed.path(1, "tls/ca.crt")).unwrap();
-    until("the pooler serves", async || {
+    until("the pooler accepts clients", async || {
         connect("s-pooler", bed.address(HOST), &ca).await.is_some()
     })
     .await;
@@ -67,7 +68,7 @@ async fn clients() {
             println!("{run}: from {begun} to {ended} ms: {words}");
         }
         println!(
-            "{run}: {} failed, {} of them needlessly; the longest wait was {longest:?}",
+            "{run}: {} failed, {} of them avoidably; the longest wait was {longest:?}",
             failed.len(),
             late.len()
         );
@@ -84,7 +85,7 @@ async fn clients() {
     write(&all);
 }
 
-/// How long a session waits for its error whose primary stands still.
+/// Measures how long a session waits for an error when its primary is frozen.
 async fn frozen(bed: &Bed, nodes: &[Option<Node>], mut primary: usize) -> Figure {
     let mut took = Vec::new();
     for _ in 0..5 {
@@ -96,7 +97,7 @@ async fn frozen(bed: &Bed, nodes: &[Option<Node>], mut primary: usize) -> Figure
         for process in with_children(postmaster) {
             let _ = kill(Pid::from_raw(process), Signal::SIGSTOP);
         }
-        until("another takes over", async || {
+        until("another instance is primary", async || {
             let others = nodes.iter().enumerate().filter(|(n, _)| *n != primary);
             for (_, node) in others {
                 let status = node.as_ref().unwrap().status().await;
@@ -117,13 +118,14 @@ async fn frozen(bed: &Bed, nodes: &[Option<Node>], mut primary: usize) -> Figure
     Figure::new("frozen", "s", &took).unwrap()
 }
 
-/// Transactions a second by the pooler, and by PgBouncer alone, of those without. In turn.
+/// Measures throughput through the pooler and through plain PgBouncer, relative to direct
+/// connections. The three alternate.
 async fn ratios(bed: &Bed, node: &Node) -> [Figure; 2] {
     let direct = node.config.address.to_string();
     pgbench(&direct, &["--initialize", "--quiet"]).await;
     let _bare = bare(bed, node);
     let ca = std::fs::read(bed.path(1, "tls/ca.crt")).unwrap();
-    until("PgBouncer serves", async || {
+    until("PgBouncer accepts clients", async || {
         connect("s-pooler", bed.address(BARE), &ca).await.is_some()
     })
     .await;
@@ -139,7 +141,7 @@ async fn ratios(bed: &Bed, node: &Node) -> [Figure; 2] {
         let by_pooler = pgbench(&bed.address(HOST).to_string(), &load).await;
         let by_pgbouncer = pgbench(&bed.address(BARE).to_string(), &load).await;
         println!(
-            "transactions a second: {by_pooler:.0} by the pooler, {by_pgbouncer:.0} by PgBouncer alone, {without:.0} without"
+            "transactions per second: {by_pooler:.0} through the pooler, {by_pgbouncer:.0} through plain PgBouncer, {without:.0} direct"
         );
         pooler.push(by_pooler / without);
         alone.push(by_pgbouncer / without);
@@ -148,7 +150,7 @@ async fn ratios(bed: &Bed, node: &Node) -> [Figure; 2] {
         .map(|(name, ratios)| Figure::new(name, "times", &ratios).unwrap())
 }
 
-/// Transactions a second, as the application over TLS.
+/// Runs pgbench as the application over TLS and returns the transactions per second.
 async fn pgbench(host: &str, arguments: &[&str]) -> f64 {
     let mut command = Command::new(bin().join("pgbench"));
     let (port, uri) = (PORT, "dbname=app user=app sslmode=require");
@@ -156,7 +158,7 @@ async fn pgbench(host: &str, arguments: &[&str]) -> f64 {
         .args(arguments)
         .arg(format!("{uri} host={host} port={port}"))
         .env("PGPASSWORD", PASSWORD)
-        // Root's own may not be read.
+        // Root's home directory is not readable after dropping privileges.
         .env("HOME", "/");
     let output = command.output().await.unwrap();
     assert!(

@@ -1,4 +1,5 @@
-//! pgBackRest beside a PostgreSQL of its own, as its manual sets it up: asynchronous, compressed, encrypted, into the same bucket.
+//! Baseline for the archiving benchmark: a separate PostgreSQL with pgBackRest set up as its manual
+//! describes (asynchronous, compressed, encrypted), using the same bucket.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -13,7 +14,7 @@ use crate::servers::folder;
 
 const SERVER_PORT: u16 = 15450;
 
-/// A running PostgreSQL, and how pgBackRest finds it.
+/// A running PostgreSQL and its pgBackRest configuration.
 pub struct PgBackRest {
     dir: TempDir,
 }
@@ -49,7 +50,7 @@ impl PgBackRest {
     pub async fn start(minio: &Minio) -> Self {
         let this = Self { dir: folder() };
         let dir = this.dir.path().display();
-        // It knows no certificate of an address.
+        // TLS verification is off because pgBackRest cannot verify a certificate for an IP address.
         let config = format!(
             "[global]\nrepo1-type=s3\nrepo1-path=/pgbackrest\nrepo1-s3-bucket={BUCKET}\nrepo1-s3-endpoint={}\n\
              repo1-s3-region=us-west-2\nrepo1-s3-key={KEY}\nrepo1-s3-key-secret={SECRET}\nrepo1-s3-uri-style=path\n\
@@ -102,9 +103,9 @@ impl PgBackRest {
         psql(&at(self.dir.path()), sql).await.unwrap()
     }
 
-    /// Megabytes a second of a backlog.
+    /// Builds up a WAL backlog, archives it, and returns the throughput in MB/s.
     pub async fn archive(&self) -> f64 {
-        // Without a command the log waits.
+        // WAL accumulates while `archive_command` is empty.
         self.sql("ALTER SYSTEM SET archive_command = ''").await;
         self.sql("SELECT pg_reload_conf()").await;
         let position = "SELECT pg_current_wal_lsn() - '0/0'";
@@ -117,7 +118,7 @@ impl PgBackRest {
         self.sql(&format!("ALTER SYSTEM SET archive_command = '{push}'"))
             .await;
         self.sql("SELECT pg_reload_conf()").await;
-        until("pgBackRest has the log", async || {
+        until("pgBackRest has archived the WAL", async || {
             let sql = "SELECT coalesce(max(last_archived_wal), '') FROM pg_stat_archiver";
             self.sql(sql).await >= last
         })

@@ -1,4 +1,4 @@
-//! What restores bring back, how soon they do, and what they lose.
+//! Benchmarks restores: erased data subjects that reappear, restore time, and data loss (RPO).
 
 use std::time::{Duration, Instant};
 
@@ -13,12 +13,13 @@ use crate::bed::{Bed, Node, PORT, bin, until};
 use crate::restore::{Backups, erase, erase_all, time};
 use crate::rights::{ask, table, wanted};
 
-/// Rounds of a store's history. In each, one customer is erased and another one comes.
+/// Rounds in the store's history. Each round adds one customer and erases another.
 const ROUNDS: usize = 12;
-/// How many are erased between a backup and its restore.
+/// Number of data subjects erased between a backup and its restore.
 const PEOPLE: i64 = 10_000;
 
-/// Erased people whom restores to any moment bring back: across failovers, two base backups and a ledger that got lost.
+/// Counts erased data subjects that reappear after a PITR, over a history with two failovers, two
+/// base backups and a lost ledger.
 pub async fn resurrected(restores: usize) -> Figure {
     let bed = Bed::new(2, "Preferred");
     let backups = Backups::new(&bed, 2).await;
@@ -34,7 +35,7 @@ pub async fn resurrected(restores: usize) -> Figure {
     first.app_sql(&all).await.unwrap();
     ask(&bed, wanted(vec![table("customer", true, &[])]));
     let listed = "SELECT count(*) FROM domicile.erased";
-    until("the list of the erased is there", async || {
+    until("the erasure journal exists", async || {
         first.sql_in("app", listed).await.is_ok()
     })
     .await;
@@ -70,7 +71,7 @@ pub async fn resurrected(restores: usize) -> Figure {
     let mut found = Vec::new();
     for (moment, round) in moments.iter().cycle().take(restores) {
         let (_bed, node, record) = backups.store(*moment, &[]).await;
-        // Who wasn't erased by the end of the history is there, too.
+        // Customers that were never erased must be restored.
         let kept = "SELECT count(*) FROM customer WHERE id LIKE 'kept-%'";
         let kept = node.app_sql(kept).await.unwrap();
         assert_eq!(kept, (round + 1).to_string(), "{moment:?}: {record:?}");
@@ -79,21 +80,21 @@ pub async fn resurrected(restores: usize) -> Figure {
         );
         let back: f64 = node.app_sql(&gone).await.unwrap().parse().unwrap();
         if back > 0.0 {
-            println!("{back} came back with {moment:?}: {record:?}");
+            println!("{back} erased subjects reappeared at {moment:?}: {record:?}");
         }
         found.push(back);
     }
     Figure::new("resurrected", "people", &found).unwrap()
 }
 
-/// Lets the other instance lead. Which one that is.
+/// Switches over to the other instance and returns its index.
 async fn fail_over(bed: &Bed, nodes: &mut [Option<Node>; 2], leader: usize) -> usize {
     let next = 1 - leader;
     nodes[leader].take().unwrap().stop().await;
-    // Alone, the other one would have no majority.
+    // The standby needs the old primary's vote for a majority.
     nodes[leader] = Some(bed.start(if leader == 0 { 1 } else { 2 }));
     let new = nodes[next].as_ref().unwrap();
-    until("the standby leads", async || {
+    until("the standby is promoted", async || {
         new.sql("SELECT pg_is_in_recovery()").await.as_deref() == Ok("f")
             && new.app_sql("SELECT 1").await.is_ok()
     })
@@ -102,7 +103,8 @@ async fn fail_over(bed: &Bed, nodes: &mut [Option<Node>; 2], leader: usize) -> u
     next
 }
 
-/// How far the newest commit of a store that is lost whole was ahead of what its bucket gives back.
+/// Measures the RPO: the seconds between the last commit of a store that is lost entirely and the
+/// last commit restored from its bucket.
 pub async fn lost_seconds(runs: usize) -> Figure {
     let bed = Bed::new(1, "Preferred");
     let backups = Backups::new(&bed, 1).await;
@@ -125,16 +127,16 @@ pub async fn lost_seconds(runs: usize) -> Figure {
             .arg("app")
             .kill_on_drop(true);
         let mut writer = writer.spawn().unwrap();
-        // At another moment between two objects of the log each time.
+        // Kill the instance at a different point of the partial WAL upload interval in each run.
         tokio::time::sleep(Duration::from_millis(10_000 + 3_700 * run as u64 % 10_000)).await;
         node.kill().await;
         writer.wait().await.unwrap();
         let (_bed, restored, _) = backups.store(Moment::Latest, &[]).await;
         let back: f64 = restored.app_sql(newest).await.unwrap().parse().unwrap();
-        // Its volume, which a real loss takes too, says what it had committed.
+        // The volume, which a real disaster would destroy too, shows the last commit.
         node = bed.start(1);
         let mut had = None;
-        until("the killed instance serves again", async || {
+        until("the killed instance accepts queries again", async || {
             let newest = node.app_sql(newest).await;
             had = newest.ok().and_then(|at| at.parse::<f64>().ok());
             had.is_some()
@@ -145,7 +147,8 @@ pub async fn lost_seconds(runs: usize) -> Figure {
     Figure::new("lost-seconds", "s", &samples).unwrap()
 }
 
-/// From the order to restore a gigabyte to before 10,000 people were erased until it takes writes without them.
+/// Measures the time to restore 1 GB to a point before 10,000 erasures, replay those erasures, and
+/// accept writes.
 pub async fn restore_latency(runs: usize) -> Figure {
     let bed = Bed::new(1, "Preferred");
     let backups = Backups::new(&bed, 1).await;
@@ -161,7 +164,7 @@ pub async fn restore_latency(runs: usize) -> Figure {
         .unwrap();
     ask(&bed, wanted(vec![table("customer", true, &[])]));
     let listed = "SELECT count(*) FROM domicile.erased";
-    until("the list of the erased is there", async || {
+    until("the erasure journal exists", async || {
         node.sql_in("app", listed).await.is_ok()
     })
     .await;

@@ -1,7 +1,8 @@
-//! Backups written by earlier releases restore, with their erasure journal replayed and their ledger migrated.
+//! Tests that backups written by earlier releases restore, with their erasure journal replayed and
+//! their ledger migrated.
 //!
-//! `released/COMMIT/backup.zip` holds the objects of a store's bucket folder, the test-only key that decrypts them, and the recovery
-//! target. The data is synthetic.
+//! `released/COMMIT/backup.zip` holds the objects under a store's bucket prefix, the test-only key
+//! that decrypts them, and the recovery target. The data is synthetic.
 
 use std::io::{Cursor, Read as _, Write as _};
 

@@ -1,8 +1,9 @@
-//! May a CRD replace the released one? Every object that the old one accepted must be accepted by the new one
-//! and keep all its fields; what merged by a key must still merge by it.
+//! Checks that the current CRDs can replace the released ones. Every object that a released CRD
+//! accepted must still be accepted and keep all its fields, and lists must keep their merge keys.
 //!
-//! Released definitions are kept in `crds/released/`, as they were published, a folder for each release. The file of its name in
-//! `differences/` lists, by their reason, the findings that lose none of its objects.
+//! `crds/released/` has a directory for each release, with its CRDs as published.
+//! `differences/<release>.yaml` lists the findings that invalidate no object of that release,
+//! grouped by reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,7 +16,7 @@ use proptest::test_runner::TestRunner;
 use regex::Regex;
 use serde_json::{Value, json};
 
-/// What each release defined.
+/// Each release, with the plural names of its CRDs.
 const RELEASES: [(&str, &[&str]); 3] = [
     (
         "1344a96",
@@ -49,7 +50,7 @@ const RELEASES: [(&str, &[&str]); 3] = [
     ),
 ];
 
-/// Everything by which the new definition would break what the old one promised.
+/// Returns every change in the `new` CRD that is incompatible with the `old` one.
 fn breaks(old: &Value, new: &Value) -> Vec<String> {
     let mut out = Vec::new();
     for what in [
@@ -97,7 +98,7 @@ fn breaks(old: &Value, new: &Value) -> Vec<String> {
 }
 
 fn compare(path: &str, old: &Value, new: &Value, out: &mut Vec<String>) {
-    // Whoever wrote a text, or a number, still may.
+    // Widening a string or an integer to int-or-string is compatible.
     let either = new["x-kubernetes-int-or-string"] == true
         && (old["type"] == "string" || old["type"] == "integer");
     if !either {
@@ -116,7 +117,7 @@ fn compare(path: &str, old: &Value, new: &Value, out: &mut Vec<String>) {
         "x-kubernetes-preserve-unknown-fields",
         "x-kubernetes-embedded-resource",
     ] {
-        // A default where there was none is no break, if the field was optional and stays so.
+        // Adding a default is compatible, provided that the field stays optional.
         let added = keyword == "default" && old.get(keyword).is_none();
         if !added && old.get(keyword) != new.get(keyword) {
             out.push(format!("{path}: {keyword} changed"));
@@ -180,16 +181,16 @@ fn compare(path: &str, old: &Value, new: &Value, out: &mut Vec<String>) {
     }
 }
 
-/// Whether the new pattern matches what the old one did, as far as some hundred texts show.
+/// Returns whether the `new` pattern matches 500 strings generated from the `old` pattern.
 fn allows_all_of(new: &str, old: &str) -> bool {
-    // Texts are made for a pattern without its anchors.
+    // The generator does not support anchors.
     let inner = old.strip_prefix('^').and_then(|old| old.strip_suffix('$'));
     let (Some(Ok(texts)), Ok(new)) = (inner.map(string_regex), Regex::new(new)) else {
         return false;
     };
     let mut runner = TestRunner::deterministic();
     (0..500).all(|_| {
-        let text = texts.new_tree(&mut runner).expect("a text of the pattern");
+        let text = texts.new_tree(&mut runner).expect("a string that matches the pattern");
         new.is_match(&text.current())
     })
 }
@@ -221,7 +222,7 @@ fn bounds(path: &str, old: &Value, new: &Value, out: &mut Vec<String>) {
     }
 }
 
-/// Where today's kinds may refuse what a release accepted.
+/// Returns the breaking changes between the released CRDs in `dir` and the current ones.
 fn found(folder: &Path, kinds: &[&str], today: &[Value]) -> anyhow::Result<BTreeSet<String>> {
     let mut found = BTreeSet::new();
     for plural in kinds {
@@ -231,13 +232,14 @@ fn found(folder: &Path, kinds: &[&str], today: &[Value]) -> anyhow::Result<BTree
         let new = today
             .iter()
             .find(|crd| crd["metadata"]["name"] == old["metadata"]["name"])
-            .with_context(|| format!("nothing defines {plural} any more"))?;
+            .with_context(|| format!("the CRD for {plural} was removed"))?;
         found.extend(breaks(&old, new).iter().map(|b| format!("{plural}: {b}")));
     }
     Ok(found)
 }
 
-/// Those of which the release's file says why no object is lost. There is none while nothing differs.
+/// Returns the findings that the release's differences file explains as harmless. The file does not
+/// exist if there are none.
 fn explained(release: &str) -> anyhow::Result<BTreeSet<String>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/manifests/api/differences");
     let text = fs::read_to_string(folder.join(format!("{release}.yaml"))).unwrap_or_default();
@@ -262,15 +264,15 @@ fn nothing_released_is_broken() -> anyhow::Result<()> {
         let folder = folder.join(release);
         let found = found(&folder, kinds, &today)?;
         let explained = explained(release)?;
-        // As the file would have them.
+        // Format the findings as they would appear in the differences file.
         let lines = |some: &BTreeSet<String>, others| -> String {
             let some = some.difference(others);
             some.map(|finding| format!("- {finding:?}\n")).collect()
         };
         assert!(
             found == explained,
-            "Objects of {release} may be refused:\n{}Soften the change, or make a new version of the API. If no object is lost, say \
-             why in tests/manifests/api/differences/{release}.yaml. There, and not found any more:\n{}",
+            "Objects of {release} may be rejected:\n{}Relax the change, or add a new API version. If no object is lost, say \
+             why in tests/manifests/api/differences/{release}.yaml. Listed there but no longer found:\n{}",
             lines(&found, &explained),
             lines(&explained, &found)
         );
@@ -278,7 +280,7 @@ fn nothing_released_is_broken() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A small definition to plant changes in.
+/// Returns a small CRD for the tests to modify.
 fn released() -> Value {
     json!({
         "spec": {
@@ -311,7 +313,8 @@ fn released() -> Value {
 
 const SPEC: &str = "/spec/versions/0/schema/openAPIV3Schema/properties/spec";
 
-/// `released` with the value at a place (below [`SPEC`] unless it begins with "//") set, or removed if null.
+/// Returns [`baseline_crd`] with the value at `pointer` replaced, or removed if `value` is null.
+/// The pointer is relative to [`SPEC_POINTER`] unless it starts with `//`.
 fn planted(at: &str, value: Value) -> Value {
     let mut crd = released();
     let full = match at.strip_prefix('/') {

@@ -1,21 +1,22 @@
-//! Every schema follows the conventions of Kubernetes.
+//! Checks that every CRD schema follows the Kubernetes API conventions.
 //!
-//! They are those of <https://github.com/kubernetes/community/blob/main/contributors/devel/sig-architecture/api-conventions.md>
-//! and of kube-api-linter. Each is one entry of [`conventions`], with an example that breaks it.
+//! The conventions come from
+//! <https://github.com/kubernetes/community/blob/main/contributors/devel/sig-architecture/api-conventions.md>
+//! and from kube-api-linter. Each is an entry of [`conventions`], with an example that violates it.
 
 use regex::Regex;
 use serde_json::{Value, json};
 
 use super::crds;
 
-/// A schema and where it is.
+/// A subschema and its position in the CRD.
 pub struct Node<'a> {
-    /// As in `kubectl explain`, with "[]" for items and "{}" for values of a map.
+    /// The path as in `kubectl explain`, with `[]` for list items and `{}` for map values.
     path: String,
     schema: &'a Value,
-    /// For a property: its name, and whether it is required.
+    /// The name and whether it is required, if this is a property.
     property: Option<(&'a str, bool)>,
-    /// The schema that has it as property, items or values.
+    /// The schema that contains this one as a property, as its items or as its values.
     parent: Option<&'a Value>,
 }
 
@@ -24,7 +25,7 @@ impl Node<'_> {
         self.schema["type"] == kind
     }
 
-    /// An amount, which people write as a number, too.
+    /// Returns whether this is a quantity or a similar value that users may also write as a number.
     fn is_int_or_string(&self) -> bool {
         self.schema["x-kubernetes-int-or-string"] == true
     }
@@ -72,10 +73,10 @@ fn walk<'a>(node: Node<'a>, out: &mut Vec<Node<'a>>) {
     out.push(node);
 }
 
-/// What is wrong with a schema, if anything.
+/// Returns a description of the violation, if the node has one.
 type Check = fn(&Node<'_>) -> Option<String>;
 
-/// Booleans that will never need a third value, and why.
+/// Boolean fields that will never need a third value, each with the reason.
 const BOOLEANS: [(&str, &str); 22] = [
     (
         "BackupLocation.status.seen.versions",
@@ -87,7 +88,7 @@ const BOOLEANS: [(&str, &str); 22] = [
     ),
     (
         "PrivacyDataStore.status.backup.lastDrill.passed",
-        "an observation: the store came back whole or didn't",
+        "an observation: the restore test passed or failed",
     ),
     (
         "PrivacyDataStore.status.rights[].tables[].referenced",
@@ -95,7 +96,7 @@ const BOOLEANS: [(&str, &str); 22] = [
     ),
     (
         "PrivacyDataStore.status.rights[].drill",
-        "the workflow is a drill's twin or isn't",
+        "the workflow is a drill's shadow workflow or isn't",
     ),
     (
         "PrivacyDataStore.status.rights[].ledger",
@@ -143,7 +144,7 @@ const BOOLEANS: [(&str, &str); 22] = [
     ),
     (
         "PrivacyDataStore.status.instances[].noPrimary",
-        "an observation: it hears of a primary or doesn't",
+        "an observation: the instance knows of a primary or doesn't",
     ),
     (
         "PrivacyDataStore.status.instances[].fenced",
@@ -155,19 +156,19 @@ const BOOLEANS: [(&str, &str); 22] = [
     ),
     (
         "PrivacyDataStore.status.instances[].rightsTroubles[].blocks",
-        "an observation: requests can end without a person's help or can't",
+        "an observation: requests can complete without manual action or can't",
     ),
     (
         "PrivacyDataStore.status.instances[].mayBePrimary",
-        "a permission: policies permit or don't, and doubt is no",
+        "a permission: policies permit or don't, and unknown counts as no",
     ),
     (
         "PrivacyDataStore.status.instances[].leaving",
-        "an intent: it is to stay or to go",
+        "an intent: the instance is being removed or isn't",
     ),
 ];
 
-/// Enums whose values are somebody else's names.
+/// Enums whose values are defined elsewhere and are therefore not PascalCase, each with the reason.
 const FOREIGN_ENUMS: [(&str, &str); 2] = [
     (
         "RightsWorkflow.spec.desk.secondPerson[]",
@@ -179,17 +180,18 @@ const FOREIGN_ENUMS: [(&str, &str); 2] = [
     ),
 ];
 
-/// Phases, though conditions tell more, and why.
+/// Fields that may be named `phase` although the conventions prefer conditions, each with the
+/// reason.
 const PHASES: [(&str, &str); 1] = [(
     "FailoverDrill.status.phase",
     "steps of one run, always in the same order; how it ended is a condition",
 )];
 
-/// Alternatives without a discriminator, and why.
+/// Mutually exclusive fields that have no discriminator, each with the reason.
 const PLAIN_ALTERNATIVES: [(&str, &str); 2] = [
     (
         "PrivacyDataStore.spec",
-        "placement or clusters, which have a placement each: an older version refuses what it doesn't know for the lack of the first",
+        "placement or clusters, which have a placement each: an older version rejects a store with clusters because placement is missing",
     ),
     (
         "RightsWorkflow.spec.targets[].postgresql",
@@ -201,12 +203,13 @@ fn listed(list: &[(&str, &str)], node: &Node<'_>) -> bool {
     list.iter().any(|(path, _)| *path == node.path)
 }
 
-/// Name, check, and a property that breaks it: planted as `bad` below the root of an otherwise good schema.
+/// Returns each convention's name, its check, and a property that violates it when added to an
+/// otherwise valid spec.
 fn conventions() -> Vec<(&'static str, Check, Value)> {
     let text = json!({"type": "string", "maxLength": 9});
     vec![
         (
-            "a list says how it merges, and by which keys",
+            "a list declares its list type and merge keys",
             |node| {
                 if !node.is("array") {
                     return None;
@@ -289,7 +292,7 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
             json!({"type": "integer", "format": "uint32", "minimum": 0, "maximum": 2}),
         ),
         (
-            "every schema has a plain type and no way around it",
+            "every schema has a plain type and no keyword that bypasses it",
             |node| {
                 let escapes = [
                     "nullable",
@@ -304,7 +307,7 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
                 let plain = ["object", "array", "string", "integer", "number", "boolean"];
                 let kind = node.schema["type"].as_str().unwrap_or_default();
                 if let Some(escape) = escapes.iter().find(|keyword| node.has(keyword)) {
-                    Some(format!("{escape} isn't used here"))
+                    Some(format!("{escape} is not allowed"))
                 } else {
                     (!plain.contains(&kind) && !node.is_int_or_string())
                         .then(|| "type is missing".to_owned())
@@ -316,12 +319,12 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
             "a boolean has a reason not to be an enum",
             |node| {
                 (node.is("boolean") && !listed(&BOOLEANS, node))
-                    .then(|| "use an enum, or list it in BOOLEANS".to_owned())
+                    .then(|| "use an enum, or list it in ALLOWED_BOOLEANS".to_owned())
             },
             json!({"type": "boolean"}),
         ),
         (
-            "a name is camelCase and says Ref, not Reference, and never Timestamp or phase",
+            "a name is camelCase and uses Ref, not Reference, and never Timestamp or phase",
             |node| {
                 let (name, _) = node.property?;
                 let camel = name.starts_with(|c: char| c.is_ascii_lowercase())
@@ -330,7 +333,7 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
                     .iter()
                     .find(|end| name.ends_with(**end));
                 if !camel || (name == "phase" && !listed(&PHASES, node)) {
-                    Some("not such a name".to_owned())
+                    Some("the name is not camelCase, or is phase".to_owned())
                 } else {
                     bad_end.map(|end| format!("a name shouldn't end in {end}"))
                 }
@@ -338,7 +341,7 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
             json!({"type": "object", "properties": {"phase": {"type": "string", "maxLength": 9, "description": "Where it is in its life."}}}),
         ),
         (
-            "a reference is called so and is an object with a name",
+            "a reference ends in Ref and is an object with a name",
             |node| {
                 let (name, _) = node.property?;
                 let fields: Vec<_> = node.schema["properties"]
@@ -406,7 +409,7 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
             json!({"type": "string", "maxLength": 4, "description": "the name"}),
         ),
         (
-            "what has a default is not required",
+            "a field with a default is not required",
             |node| {
                 (node.has("default") && node.property.is_some_and(|(_, required)| required))
                     .then(|| "it is required".to_owned())
@@ -414,11 +417,11 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
             json!({"type": "string", "maxLength": 4, "default": "a", "required": true}),
         ),
         (
-            "what is in a list of a spec has no default, or an object would differ from its file for ever",
+            "a field inside a spec list has no default, or the object would always differ from its manifest",
             |node| {
                 let listed = node.path.contains(".spec.") && node.path.contains("[]");
                 (listed && node.has("default"))
-                    .then(|| "say in its description what absent means".to_owned())
+                    .then(|| "document in its description what applies if it is unset".to_owned())
             },
             json!({"type": "array", "maxItems": 1, "x-kubernetes-list-type": "atomic", "items": {
                 "type": "object", "properties": {"size": {"type": "string", "maxLength": 4, "default": "a", "description": "How large it is."}}}}),
@@ -433,7 +436,7 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
                 let bad = Node::strings(node.schema, "enum")
                     .into_iter()
                     .find(pascal)?;
-                (!listed(&FOREIGN_ENUMS, node)).then(|| format!("{bad} isn't"))
+                (!listed(&FOREIGN_ENUMS, node)).then(|| format!("{bad} is not PascalCase"))
             },
             json!({"type": "string", "enum": ["on-off"]}),
         ),
@@ -444,12 +447,12 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
                 let whole = pattern.starts_with('^')
                     && pattern.ends_with('$')
                     && Regex::new(pattern).is_ok();
-                (!whole).then(|| format!("{pattern} isn't"))
+                (!whole).then(|| format!("{pattern} is invalid or not anchored"))
             },
             json!({"type": "string", "maxLength": 4, "pattern": "[a-z]+"}),
         ),
         (
-            "a rule says in words what is wrong and what to do",
+            "a rule's message explains the problem and the remedy",
             |node| {
                 node.rules().find_map(|rule| {
                     let text = rule["message"]
@@ -463,7 +466,7 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
             json!({"type": "string", "maxLength": 4, "x-kubernetes-validations": [{"rule": "self != 'a'", "message": "no"}]}),
         ),
         (
-            "a rule about the old value can't be got round by removing the field",
+            "a transition rule cannot be bypassed by removing the field",
             |node| {
                 let about_old = |rule: &Value| {
                     rule["rule"]
@@ -504,7 +507,7 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
                     });
                     is_object(block) && !required.contains(&block.as_str()) && ruled
                 });
-                (!whole || !required.contains(&"type")).then(|| "the union isn't whole".to_owned())
+                (!whole || !required.contains(&"type")).then(|| "the union is incomplete".to_owned())
             },
             json!({"type": "object", "required": ["type"], "properties": {
                 "type": {"type": "string", "enum": ["Disk", "Tape"], "description": "What it is kept on."},
@@ -518,7 +521,7 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
                     .rules()
                     .any(|rule| rule["rule"].as_str().is_some_and(|r| exclusive.is_match(r)));
                 (bare && !listed(&PLAIN_ALTERNATIVES, node))
-                    .then(|| "give it a type, or list it in PLAIN_ALTERNATIVES".to_owned())
+                    .then(|| "give it a type, or list it in UNDISCRIMINATED_UNIONS".to_owned())
             },
             json!({"type": "object", "properties": {},
                    "x-kubernetes-validations": [{"rule": "has(self.a) != has(self.b)", "message": "give either a or b, and not both of them"}]}),
@@ -544,7 +547,7 @@ fn every_schema_follows_the_conventions() {
             walk(root, &mut nodes);
         }
     }
-    assert!(nodes.len() > 200, "the schemas are walked");
+    assert!(nodes.len() > 200, "too few schema nodes were collected");
     let found: Vec<String> = conventions()
         .iter()
         .flat_map(|(convention, check, _)| {
@@ -555,7 +558,7 @@ fn every_schema_follows_the_conventions() {
         .collect();
     assert!(
         found.is_empty(),
-        "{} breaches:\n{}",
+        "{} violations:\n{}",
         found.len(),
         found.join("\n")
     );
@@ -568,13 +571,15 @@ fn every_schema_follows_the_conventions() {
     {
         assert!(
             nodes.iter().any(|node| node.path == *path),
-            "{path} ({why}) is no more: take it off its list"
+            "{path} ({why}) no longer exists: remove its exemption"
         );
     }
 }
 
-/// What a check finds in a kind whose spec has this one property; `propertyName` and `required: true` in it say
-/// how it is called and that it is required.
+/// Runs `check` on a CRD whose spec has only `property`, and returns the paths that violate it.
+///
+/// The pseudo-keywords `propertyName` and `required: true` in `property` set its name and make it
+/// required.
 fn planted(check: Check, mut property: Value) -> Vec<String> {
     let fields = property.as_object_mut().expect("a schema is an object");
     let name = match fields.remove("propertyName") {
@@ -616,12 +621,12 @@ fn a_breach_of_each_convention_is_found_where_it_is() {
         let good = json!({"type": "string", "maxLength": 9});
         assert!(
             planted(check, good).is_empty(),
-            "a good schema is against: {convention}"
+            "a valid schema violates: {convention}"
         );
         let found = planted(check, bad);
         assert!(
             found.len() == 1 && found[0].starts_with("Planted.spec."),
-            "against {convention}: {found:?}"
+            "expected one violation of {convention}: {found:?}"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! What every definition has beside its schemas: names, a status, columns, and rules for what can't change.
+//! Checks the CRD-level conventions: names, scope, status, printer columns and immutability rules.
 
 use std::collections::BTreeMap;
 
@@ -95,7 +95,7 @@ fn status_follows_the_conventions(kind: &str, status: &Value) {
 fn columns_follow_the_conventions(kind: &str, columns: &Value, schema: &Value) {
     let columns = columns.as_array().cloned().unwrap_or_default();
     let name = |column: &Value| column["name"].as_str().unwrap_or_default().to_owned();
-    // What runs and ends is never Ready.
+    // A drill runs to completion, so it has no Ready column.
     let first = if kind == "FailoverDrill" {
         "Store"
     } else {
@@ -148,16 +148,16 @@ fn columns_follow_the_conventions(kind: &str, columns: &Value, schema: &Value) {
         }
         assert!(
             at.is_object(),
-            "{kind}: column {name} shows {path}, which no field is"
+            "{kind}: column {name} shows {path}, which is not a field"
         );
     }
 }
 
-/// Where a rule guards what could not be kept otherwise.
+/// Immutable fields need a CEL transition rule, because nothing else prevents a change.
 #[test]
 fn what_can_not_change_has_a_rule() {
     let immutable = [
-        // Until a backup is restored, its names may be put right.
+        // The database name and owner can still be corrected until a restore has completed.
         (
             "PrivacyDataStore",
             "",

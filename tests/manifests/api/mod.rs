@@ -1,5 +1,7 @@
-//! The definitions of the kinds: their schemas follow the conventions of Kubernetes, samples survive a round trip, the rules
-//! refuse what they should, and nothing released is broken. Here: the files in `crds/` are what the types generate.
+//! Tests the CRDs: their schemas follow the Kubernetes API conventions, samples survive a round
+//! trip, validation rules reject invalid objects, and released versions stay compatible.
+//!
+//! The tests in this file check that the files in `crds/` match what the Rust types generate.
 
 mod compatibility;
 mod conventions;
@@ -12,14 +14,14 @@ use std::path::Path;
 
 use serde_json::Value;
 
-/// Every definition, as JSON.
+/// Returns all generated CRDs as JSON.
 pub fn crds() -> Vec<Value> {
-    let all = domicile::api::crds::all().expect("the definitions are generated");
+    let all = domicile::api::crds::all().expect("the CRDs are generated");
     let values = all
         .into_iter()
         .map(serde_json::to_value)
         .collect::<Result<_, _>>();
-    values.expect("a definition is JSON")
+    values.expect("a CRD is JSON")
 }
 
 #[test]
@@ -40,7 +42,7 @@ fn the_files_are_what_the_types_generate() {
     }
     assert!(
         wrong.is_empty(),
-        "not what src/api generates: {}. Run `make generate`.",
+        "out of date with src/api: {}. Run `make generate`.",
         wrong.join(", ")
     );
 }
@@ -64,9 +66,9 @@ fn the_files_say_the_same_as_the_types() {
 
 #[test]
 fn writing_replaces_what_is_old_and_leaves_the_rest() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let target = folder.path().join("crds");
-    fs::create_dir_all(target.join("released")).expect("a folder");
+    fs::create_dir_all(target.join("released")).expect("a directory");
     for name in [
         "domicile.dev_old.yaml",
         "domicile.dev_regions.yaml",
@@ -76,7 +78,7 @@ fn writing_replaces_what_is_old_and_leaves_the_rest() {
     }
     domicile::cli::crds::write_dir(&target).expect("the files are written");
     let mut left: Vec<String> = fs::read_dir(&target)
-        .expect("the folder is there")
+        .expect("the directory exists")
         .map(|entry| {
             entry
                 .expect("an entry")

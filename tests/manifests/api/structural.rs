@@ -1,12 +1,14 @@
-//! Does a value satisfy a structural schema, as an API server would find with strict field validation?
+//! Validates a value against a structural schema, as the API server does with strict field
+//! validation.
 //!
-//! A structural schema is a small part of JSON Schema. The crate `jsonschema` knows all of it, but its features
-//! make cargo build serde_json, and with it every client crate, a second time for the tests.
+//! Structural schemas are a small subset of JSON Schema. The `jsonschema` crate supports all of it,
+//! but its features would make Cargo build `serde_json`, and every crate that depends on it, a
+//! second time for the tests.
 
 use regex::Regex;
 use serde_json::Value;
 
-/// Everything in which the value differs from the schema, unknown fields included.
+/// Returns every violation of the schema, including unknown fields.
 pub fn errors(schema: &Value, value: &Value) -> Vec<String> {
     let mut out = Vec::new();
     check("", schema, value, &mut out);
@@ -97,7 +99,7 @@ fn check(path: &str, schema: &Value, value: &Value, out: &mut Vec<String>) {
     }
 }
 
-/// What makes an item of a set or map unique.
+/// Returns a function that extracts the key by which the items of a set or map list must be unique.
 fn identity(schema: &Value) -> Option<impl Fn(&Value) -> Value> {
     let kind = schema["x-kubernetes-list-type"].as_str()?;
     let keys = match kind {

@@ -1,7 +1,8 @@
-//! The admission policy refuses what the operator refuses, in the same words.
+//! Checks that the admission policies reject the same objects as the operator, with the same
+//! messages.
 //!
-//! Its expressions are evaluated here; that an API server accepts them, and what they cost there, is for the tests
-//! on a real one.
+//! The CEL expressions are evaluated in process. Whether the API server accepts them, and their
+//! cost, is left to the end-to-end tests.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ use std::sync::LazyLock;
 
 use super::{documents, find, names, read, samples};
 
-/// A policy, with its expressions ready to run.
+/// A `ValidatingAdmissionPolicy` with its expressions compiled.
 pub(super) struct Policy {
     conditions: Vec<Program>,
     variables: Vec<(String, Program)>,
@@ -62,10 +63,11 @@ impl Policy {
         }
     }
 
-    /// What it says with these variables: nothing, or its refusal.
+    /// Evaluates the policy with the given CEL variables. Returns the message of the first failed
+    /// validation, or `None` if the request is admitted.
     pub(super) fn says(&self, given: &[(&'static str, &Value)]) -> Option<String> {
         let mut context = Context::default().with_all();
-        // The API server's CEL has it; without types there is nothing for it to do.
+        // The API server's CEL has `dyn`. Without type checking, it is the identity function.
         context.add_function("dyn", |value: Cel| Ok::<Cel, ExecutionError>(value));
         for (name, value) in given {
             context
@@ -92,7 +94,7 @@ impl Policy {
             .find(|(rule, _)| run(rule, &context) != Cel::Bool(true));
         failed.map(|(_, message)| match run(message, &context) {
             Cel::String(text) => text.to_string(),
-            other => panic!("a message that is no text: {other:?}"),
+            other => panic!("the message is not a string: {other:?}"),
         })
     }
 }
@@ -103,7 +105,7 @@ fn run(program: &Program, context: &Context<'_>) -> Cel {
         .unwrap_or_else(|error| panic!("{error}: {program:?}"))
 }
 
-/// What admission says of a store: nothing, or its refusal.
+/// Returns the placement policy's rejection message for a store, if any.
 fn admission(new: &Value, old: &Value, policy: &Value, namespace: &Value) -> Option<String> {
     PLACEMENT.says(&[
         ("object", new),
@@ -152,6 +154,7 @@ fn it_refuses_the_samples_that_it_should_in_the_words_given() {
     assert!(seen >= 4);
 }
 
+/// Returns the sample store, its residency policy and its namespace.
 fn lawful() -> (Value, Value, Value) {
     let (policy, _) = samples::law();
     let store = samples::store("config/samples/30-privacy-data-store.yaml");
@@ -162,6 +165,8 @@ fn lawful() -> (Value, Value, Value) {
     )
 }
 
+/// Like [`compliant_sample`], but the store has a standby in a region that the policy does not
+/// permit.
 fn unlawful() -> (Value, Value, Value) {
     let (mut store, policy, ns) = lawful();
     store["spec"]["placement"][1]["region"] = json!("eu-central");
@@ -182,7 +187,8 @@ fn only_the_policy_that_the_store_names_has_a_say() {
     assert_eq!(admission(&store, &Value::Null, &policy, &ns), None);
 }
 
-/// A store that has become unlawful can be looked after, mended and deleted.
+/// A store that already violates its policy can still have its metadata updated, be fixed and be
+/// deleted.
 #[test]
 fn what_is_unlawful_already_is_not_stuck() {
     let (old, policy, ns) = unlawful();
@@ -193,12 +199,12 @@ fn what_is_unlawful_already_is_not_stuck() {
     new["spec"]["failover"]["detectionSeconds"] = json!(9);
     assert!(
         admission(&new, &old, &policy, &ns).is_some(),
-        "its spec must be mended first"
+        "a spec change must fix the violation"
     );
     new["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
     assert_eq!(admission(&new, &old, &policy, &ns), None, "being deleted");
     let (mended, ..) = lawful();
-    assert_eq!(admission(&mended, &old, &policy, &ns), None, "mended");
+    assert_eq!(admission(&mended, &old, &policy, &ns), None, "fixed");
 }
 
 #[test]
@@ -218,7 +224,7 @@ fn it_says_nothing_of_jurisdictions_that_are_not_resolved_for_this_generation() 
     assert_eq!(
         admission(&store, &Value::Null, &policy, &ns),
         None,
-        "of another generation"
+        "status of an earlier generation"
     );
     policy["status"]["observedGeneration"] = json!(2);
     assert!(admission(&store, &Value::Null, &policy, &ns).is_some());
@@ -249,15 +255,15 @@ fn a_pod_that_is_not_bound_and_a_nodes_image_of_a_static_pod_are_not_asked_about
     pod["spec"]["nodeName"] = json!("n");
     assert!(
         says(&pod, &["people"]).is_some(),
-        "anybody can write an annotation"
+        "any user can set the mirror annotation"
     );
     assert_eq!(says(&pod, &["system:nodes"]), None);
     pod["metadata"]["annotations"] = json!({});
     assert!(says(&pod, &["system:nodes"]).is_some());
 }
 
-/// A message with a line break or of more than 5 kB would be dropped by the API server, and one in its place
-/// would say nothing of the region.
+/// The API server discards a message that has a line break or exceeds 5 kB, and its fallback
+/// message would not name the region.
 #[test]
 fn the_message_is_one_line_of_at_most_5_kb() {
     let (mut store, mut policy, ns) = unlawful();
@@ -265,7 +271,7 @@ fn the_message_is_one_line_of_at_most_5_kb() {
     store["spec"]["placement"] = (0..9)
         .map(|i| json!({ "region": format!("r{i}"), "instances": 1 }))
         .collect();
-    let words = admission(&store, &Value::Null, &policy, &ns).expect("refused");
+    let words = admission(&store, &Value::Null, &policy, &ns).expect("the store is rejected");
     assert!(!words.contains('\n') && words.len() < 5000, "{words}");
     assert!(words.starts_with("region r0 is not permitted for Standby"));
 }
@@ -324,7 +330,7 @@ fn any_labels() -> impl Strategy<Value = BTreeMap<String, String>> {
     )
 }
 
-/// A policy as it is after the operator has looked at it.
+/// Returns a policy with the status that the operator would write for it.
 fn resolved(
     name: &str,
     spec: &Value,
@@ -357,7 +363,7 @@ fn any_nodes() -> impl Strategy<Value = Vec<NodeFacts>> {
             proptest::option::of(proptest::sample::select(&REGIONS[..]))
                 .prop_map(move |value| value.map(|v| (key.to_owned(), v.to_owned())))
         };
-        // "a" is the witness of the Regions drawn here; the other is what admission sees.
+        // The generated Regions match on the label "a". Admission sees only the topology label.
         (label("a"), label("topology.kubernetes.io/region")).prop_map(move |(a, b)| NodeFacts {
             name: name.to_owned(),
             labels: a.into_iter().chain(b).collect(),
@@ -367,7 +373,7 @@ fn any_nodes() -> impl Strategy<Value = Vec<NodeFacts>> {
     ["n1", "n2", "n3"].map(node).to_vec()
 }
 
-/// How a pod comes to be on a node.
+/// The API call that assigns a pod to a node.
 #[derive(Clone, Copy, Debug)]
 enum Way {
     Bound,
@@ -379,8 +385,9 @@ enum Way {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
-    /// Whatever the policy, the Regions, the namespace and the store: admission and operator say the same, to the
-    /// letter. (Where a permitted Region doesn't exist the operator waits for it, and admission has no say.)
+    /// For any policy, Regions, namespace and store, admission and the operator produce identical
+    /// messages. The exception is a permitted Region that does not exist: the operator waits for
+    /// it, and admission ignores it.
     #[test]
     fn admission_and_operator_say_the_same(
         permits in any_permits(),
@@ -419,7 +426,8 @@ proptest! {
         });
         prop_assert_eq!(said, operator.filter(|words| !words.is_empty()));
     }
-    /// Workers are refused where the policy doesn't permit them, in the words of every refusal.
+    /// Worker pools in a region that the policy does not permit are rejected with the standard
+    /// residency message.
     #[test]
     fn workers_are_refused_in_the_same_words(
         permits in any_permits(),
@@ -445,8 +453,8 @@ proptest! {
         prop_assert_eq!(said, (!words.is_empty()).then(|| words.join("; ")));
     }
 
-    /// Whatever the policy, the Regions, the nodes and what they claim: whoever puts a pod on a node by whatever way,
-    /// and invents whatever region, gets the operator's answer, to the letter.
+    /// For any policy, Regions and node labels, admission produces exactly the operator's message,
+    /// however the pod is assigned to the node and even if the client forges the region label.
     #[test]
     fn bind_time_and_operator_say_the_same(
         permits in any_permits(),
@@ -470,7 +478,8 @@ proptest! {
         if let Some(status) = policy.status.as_mut().filter(|_| unnamed) {
             status.nodes = None;
         }
-        // The API server's part: the node's own label on pods and on Bindings to a Node, over what the sender wrote.
+        // Emulate the API server, which copies the node's region label onto pods and onto Bindings
+        // to a Node, overwriting the client's value.
         let own = nodes.iter().find(|n| n.name == node)
             .and_then(|n| n.labels.get("topology.kubernetes.io/region").map(String::as_str));
         let labelled = matches!(way, Way::Bound | Way::Created { .. });

@@ -1,4 +1,5 @@
-//! What Helm makes of the chart. Runs where `DOMICILE_HELM` names the program, as `make test` does.
+//! Tests the rendered Helm chart. The tests run only if `DOMICILE_HELM` names the Helm binary, as
+//! in `make test`.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -7,21 +8,22 @@ use serde_json::{Value, json};
 
 use super::{documents, kustomize, names, path, read};
 
-/// The program, or nothing if these tests aren't asked for. Asked for and missing is a failure.
+/// Returns the Helm binary, or `None` if `DOMICILE_HELM` is unset. Panics if it is set but the
+/// binary does not run.
 fn program() -> Option<String> {
     let Ok(program) = std::env::var("DOMICILE_HELM") else {
-        eprintln!("skipped: DOMICILE_HELM names no helm");
+        eprintln!("skipped: DOMICILE_HELM is not set");
         return None;
     };
     let version = Command::new(&program).args(["version", "--short"]).output();
     assert!(
         version.is_ok_and(|output| output.status.success()),
-        "DOMICILE_HELM={program} is no helm that runs: give the path of one, or unset it to leave out these tests"
+        "DOMICILE_HELM={program} is not a working Helm binary: fix the path, or unset it to skip these tests"
     );
     Some(program)
 }
 
-/// Runs Helm: its output, or its complaint.
+/// Runs Helm and returns its stdout, or its stderr if it fails.
 fn helm(program: &str, arguments: &[&str]) -> Result<String, String> {
     let output = Command::new(program)
         .args(arguments)
@@ -54,7 +56,7 @@ fn key(object: &Value) -> String {
     format!("{} {}", object["kind"], object["metadata"]["name"])
 }
 
-/// By kind and name, without what tells who installed it.
+/// Indexes objects by kind and name, and removes the labels and annotations that only Helm adds.
 fn objects(objects: Vec<Value>) -> BTreeMap<String, Value> {
     let comparable = objects.into_iter().map(|mut object| {
         let metadata = &mut object["metadata"];
@@ -94,7 +96,7 @@ fn config_is_what_the_chart_makes_of_its_defaults() {
     let mut config = objects(kustomize("config"));
     config
         .remove("\"Namespace\" \"domicile-system\"")
-        .expect("config brings the namespace along");
+        .expect("config includes the namespace");
     for (name, object) in &chart {
         assert_eq!(config.get(name), Some(object), "{name}");
     }
@@ -116,7 +118,7 @@ fn definitions_are_upgraded_and_never_removed() {
             "keep"
         );
     }
-    let without = template(&program, &["crds.install=false"]).expect("without definitions");
+    let without = template(&program, &["crds.install=false"]).expect("the chart renders without CRDs");
     assert!(
         without
             .iter()
@@ -155,11 +157,12 @@ fn switches_leave_out_what_they_say() {
         assert!(has(&all, name) && !has(&unguarded, name), "{name}");
     }
     assert!(has(&unguarded, "domicile-node-stamp") && has(&unguarded, "domicile-binding"));
-    // Where kubelets set region and zone themselves no node could join with it.
+    // Off by default: on clusters where kubelets set their own region and zone, this policy would
+    // prevent nodes from joining.
     let guarded = template(&program, &["admission.guardNodeRegistration=true"]).expect("a switch");
     let name = "domicile-node-registration";
     assert!(has(&guarded, name) && !has(&all, name));
-    // The operator can't begin a drill then, and knows it.
+    // With drills disabled, the operator lacks the role for them and is configured accordingly.
     let calm = template(&program, &["drills.enabled=false"]).expect("a switch");
     let told = |objects: &[Value]| {
         let mut deployments = objects.iter().filter(|o| o["kind"] == "Deployment");
@@ -258,7 +261,8 @@ fn the_operator_is_told_of_its_platform() {
     ] {
         assert!(environment.contains(&json!({ "name": name, "value": value })));
     }
-    // In a namespace that admits nothing, the operator couldn't reach the API server otherwise.
+    // Without an egress rule, the operator could not reach the API server from a default-deny
+    // namespace.
     let policy = made.iter().find(|o| o["kind"] == "NetworkPolicy");
     let policy = &policy.expect("a NetworkPolicy")["spec"];
     assert_eq!(policy["policyTypes"], json!(["Ingress", "Egress"]));
@@ -286,11 +290,11 @@ fn nothing_is_left_of_the_templates_in_what_is_installed() {
     let chart = path("charts/domicile").display().to_string();
     let text =
         helm(&program, &["template", "x", &chart, "--namespace", "y"]).expect("another name");
-    // Definitions aren't templates, and say how to write braces.
+    // Skip the CRDs, which are not templates and whose descriptions explain how to escape braces.
     let made = text.split("\n---\n");
     let mut made = made.filter(|part| !part.contains("kind: CustomResourceDefinition"));
     assert!(made.all(|part| !part.contains("{{") && !part.contains("<no value>")));
-    // Everything with a namespace says which, so that the output can be applied as it is.
+    // Every namespaced object must set its namespace, so that the output can be applied unchanged.
     for object in documents(&text) {
         let scoped = [
             "ClusterRole",

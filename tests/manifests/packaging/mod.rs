@@ -1,8 +1,10 @@
-//! What people install is what the code needs: the chart, `config/` and the samples.
+//! Checks the Helm chart, `config/` and the samples against the code.
 //!
-//! The chart and `config/` carry the generated definitions; what both carry is the same; the operator's rights are
-//! those that its code uses and no more; the samples are read in full, and those that are refused are refused in the
-//! words of the operator. Needs no cluster. What needs Helm runs where `DOMICILE_HELM` names the program.
+//! The chart and `config/` must contain the generated CRDs and agree with each other. The operator
+//! must have exactly the RBAC permissions that its code uses. Samples must parse without unknown
+//! fields, and rejected samples must quote the operator's error message.
+//!
+//! No cluster is needed. Tests that need Helm run only if `DOMICILE_HELM` names the binary.
 
 mod admission;
 mod helm;
@@ -19,7 +21,7 @@ use std::path::{Path, PathBuf};
 use clap::Args as _;
 use serde_json::{Value, json};
 
-/// A path in the repository.
+/// Returns the absolute path of a file in the repository.
 fn path(relative: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(relative)
 }
@@ -28,7 +30,7 @@ pub fn read(relative: &str) -> String {
     fs::read_to_string(path(relative)).unwrap_or_else(|error| panic!("{relative}: {error}"))
 }
 
-/// The documents of a YAML stream.
+/// Parses the documents of a YAML stream, skipping empty ones.
 fn documents(text: &str) -> Vec<Value> {
     text.split("\n---\n")
         .map(|document| document.strip_prefix("---\n").unwrap_or(document))
@@ -43,12 +45,12 @@ fn documents(text: &str) -> Vec<Value> {
         .collect()
 }
 
-/// The names of the files of a folder that end so, sorted.
+/// Returns the sorted names of the files in `dir` that end with `suffix`.
 fn names(folder: &str, ending: &str) -> Vec<String> {
     let entries = fs::read_dir(path(folder)).unwrap_or_else(|error| panic!("{folder}: {error}"));
     let mut names: Vec<String> = entries
         .map(|entry| {
-            let entry = entry.expect("the folder is readable");
+            let entry = entry.expect("the directory is readable");
             entry.file_name().to_string_lossy().into_owned()
         })
         .filter(|name| name.ends_with(ending))
@@ -57,7 +59,7 @@ fn names(folder: &str, ending: &str) -> Vec<String> {
     names
 }
 
-/// The documents of a kustomization and of those it names.
+/// Builds a kustomization like `kustomize build`, but supports only `resources` and `patches`.
 fn kustomize(folder: &str) -> Vec<Value> {
     let kustomization: Value = serde_yaml::from_str(&read(&format!("{folder}/kustomization.yaml")))
         .expect("a kustomization is YAML");
@@ -76,20 +78,20 @@ fn kustomize(folder: &str) -> Vec<Value> {
     for patch in kustomization["patches"].as_array().into_iter().flatten() {
         let file = format!("{folder}/{}", patch["path"].as_str().expect("a file"));
         let change: Value = serde_yaml::from_str(&read(&file)).expect("a patch is YAML");
-        // One without a target is a part of an object, and says itself of which.
+        // A patch without a target is a partial object, whose kind and name identify the target.
         let (kind, name) = match patch["target"].as_object() {
             Some(target) => (&target["kind"], &target["name"]),
             None => (&change["kind"], &change["metadata"]["name"]),
         };
         let mut targets = objects.iter_mut();
         let target = targets.find(|o| o["kind"] == *kind && o["metadata"]["name"] == *name);
-        let target = target.expect("what is patched");
+        let target = target.expect("the patch target exists");
         if change.is_object() {
             json_patch::merge(target, &change);
         } else {
             let operations: json_patch::Patch =
                 serde_json::from_value(change).expect("a list of operations");
-            json_patch::patch(target, &operations).expect("it fits");
+            json_patch::patch(target, &operations).expect("the patch applies");
         }
     }
     objects
@@ -122,7 +124,8 @@ fn chart_and_config_carry_the_generated_definitions() {
     );
 }
 
-/// The template adds an annotation there; elsewhere it would do nothing, or harm.
+/// The chart template inserts an annotation after the `metadata:` line, so that line must be unique
+/// and the CRD must have no annotations.
 #[test]
 fn the_chart_finds_the_metadata_of_a_definition() {
     for name in names("crds", ".yaml") {
@@ -174,7 +177,6 @@ fn find<'a>(objects: &'a [Value], kind: &str, name: &str) -> &'a Value {
         .unwrap_or_else(|| panic!("no {kind} {name}"))
 }
 
-/// The variables set in the Deployment are those that the operator reads.
 #[test]
 fn the_operator_gets_the_environment_that_it_reads() {
     let command = domicile::operator::Args::augment_args(clap::Command::new("operator"));
@@ -216,7 +218,8 @@ fn the_operator_gets_the_environment_that_it_reads() {
     assert_eq!(container["args"], json!(["operator"]));
 }
 
-/// The store pods are what `config/samples` says they are: restricted. So is the operator.
+/// The operator meets the `restricted` Pod Security Standard, like the store pods in
+/// `config/samples`.
 #[test]
 fn the_operator_meets_the_restricted_standard() {
     let objects = kustomize("config/manager");
@@ -248,10 +251,10 @@ fn the_versions_agree() {
     assert_eq!(manager["images"][0]["newTag"], env!("CARGO_PKG_VERSION"));
 }
 
-/// Values whose content is Kubernetes' own: documented as a whole.
+/// Chart values that are passed through to Kubernetes, and are therefore documented as a whole.
 const WHOLE: [&str; 3] = ["nodeSelector", "podSecurityContext", "securityContext"];
 
-/// Every value as a dotted path.
+/// Collects the dotted path of every chart value.
 fn values(at: &str, value: &Value, out: &mut BTreeSet<String>) {
     match value {
         Value::Object(map) if !map.is_empty() && !WHOLE.contains(&at) => {
@@ -278,7 +281,7 @@ fn every_value_is_documented_and_in_the_schema() {
     values("", &parsed, &mut paths);
     assert!(paths.len() > 30);
 
-    // A comment stands right above each.
+    // Each value must have a comment directly above it.
     let (mut stack, mut above): (Vec<String>, bool) = (Vec::new(), false);
     for line in text.lines() {
         let trimmed = line.trim_start();
@@ -313,7 +316,7 @@ fn every_value_is_documented_and_in_the_schema() {
             }
             let known = here["properties"].get(key);
             here = known.unwrap_or(&here["additionalProperties"]);
-            assert!(here.is_object(), "values.schema.json doesn't know {at}");
+            assert!(here.is_object(), "values.schema.json does not define {at}");
         }
         assert!(
             readme.contains(&format!("\n| `{at}` |")),
@@ -329,7 +332,7 @@ fn argo_cd_gets_the_script_for_every_kind() {
     let data = map["data"].as_object().expect("data");
     let script = read("config/argocd/health.lua");
     let kinds: Vec<String> = domicile::api::crds::all()
-        .expect("the definitions are generated")
+        .expect("the CRDs are generated")
         .into_iter()
         .map(|crd| {
             format!(

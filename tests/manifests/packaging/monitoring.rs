@@ -1,11 +1,13 @@
-//! Alerts and dashboards speak of metrics that exist, and every alert has its runbook.
+//! Checks that alerts and dashboards use only metrics that exist, and that every alert has a
+//! runbook.
 
 use regex::Regex;
 use serde_json::Value;
 
 use super::read;
 
-/// The pages that list every metric; tests beside the metrics compare them with what is served.
+/// Returns the page that lists every metric. Unit tests next to each registry compare it with the
+/// metrics that are served.
 fn documented() -> String {
     read("docs/metrics.md")
 }
@@ -20,7 +22,7 @@ fn unknown(expression: &str, pages: &str) -> Vec<String> {
     let end = Regex::new("_(total|bucket|count|sum)$").expect("a pattern");
     name.find_iter(expression)
         .map(|found| end.replace(found.as_str(), "").into_owned())
-        // The worker's page leaves the prefix out.
+        // The documentation of the worker's metrics omits the prefix.
         .filter(|metric| {
             let short = metric.strip_prefix("rights_").unwrap_or(metric);
             !pages.contains(metric.as_str()) && !pages.contains(&format!("`{short}"))

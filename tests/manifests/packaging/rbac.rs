@@ -1,4 +1,4 @@
-//! The operator's rights are those that its code uses, and no more.
+//! Checks that the operator has exactly the RBAC permissions that its code uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 
 use super::{find, kustomize, read, samples};
 
-/// What the code uses: group, resource, verbs, where. A call that is added or removed changes this line.
+/// The API calls of the operator: group, resource, verbs and calling modules. Update this list when
+/// a call is added or removed.
 const USED: [(&str, &str, &str, &str); 39] = [
     (
         "domicile.dev",
@@ -66,7 +67,7 @@ const USED: [(&str, &str, &str, &str); 39] = [
         "domicile.dev",
         "residencypolicies",
         "get list watch",
-        "geography::start; get: geography::execute (Bind), asked for by the API server",
+        "geography::start; get: geography::execute (Bind), required by the API server",
     ),
     (
         "domicile.dev",
@@ -78,7 +79,7 @@ const USED: [(&str, &str, &str, &str); 39] = [
         "domicile.dev",
         "rightsworkflows",
         "get list watch create patch delete",
-        "geography::start, rights/observe, rights/apply (finalizer), store/observe (who keeps requests here); create, delete (twins): domicile-operator-drills",
+        "geography::start, rights/observe, rights/apply (finalizer), store/observe (workflows with a ledger in the store); create, delete (shadow workflows): domicile-operator-drills",
     ),
     (
         "domicile.dev",
@@ -97,7 +98,7 @@ const USED: [(&str, &str, &str, &str); 39] = [
         "",
         "nodes",
         "list watch patch",
-        "geography::start, geography::execute (stamp)",
+        "geography::start, geography::execute (verified region label)",
     ),
     (
         "",
@@ -127,7 +128,7 @@ const USED: [(&str, &str, &str, &str); 39] = [
         "",
         "pods",
         "get list watch create patch delete",
-        "store/mod, store/observe, store/apply, rights/mod, rights/apply (outside); patch: rights/scaling (busy workers)",
+        "store/mod, store/observe, store/apply, rights/mod, rights/apply (residency violations); patch: rights/scaling (busy workers)",
     ),
     (
         "",
@@ -218,7 +219,7 @@ const USED: [(&str, &str, &str, &str); 39] = [
         "rbac.authorization.k8s.io",
         "clusterroles",
         "bind",
-        "rights/apply (domicile-rights-gateway alone), asked for by the API server",
+        "rights/apply (domicile-rights-gateway alone), required by the API server",
     ),
     (
         "events.k8s.io",
@@ -234,6 +235,7 @@ const USED: [(&str, &str, &str, &str); 39] = [
     ),
 ];
 
+/// Verbs by API group and resource.
 type Rights = BTreeMap<(String, String), BTreeSet<String>>;
 
 fn texts(value: &Value) -> impl Iterator<Item = &str> {
@@ -284,7 +286,8 @@ fn the_operator_may_do_what_its_code_does_and_no_more() {
     assert_eq!(granted(), used);
 }
 
-/// Nobody may grant what he hasn't: what the operator puts into an instance's Role, it must hold.
+/// RBAC prevents privilege escalation, so the operator must hold every permission that it puts into
+/// an instance's Role.
 #[test]
 fn the_operator_holds_what_it_grants() {
     let store: PrivacyDataStore = samples::store("config/samples/30-privacy-data-store.yaml");
@@ -314,7 +317,7 @@ fn every_kind_of_child_can_be_made_and_kept() {
     let of_workflows = RightsKind::ALL.map(RightsKind::resource);
     for resource in &of_workflows {
         let verbs = &granted[&(resource.group.clone(), resource.plural.clone())];
-        // What is deleted comes back at once.
+        // The watch lets the operator recreate a deleted child immediately.
         assert!(verbs.contains("watch"), "watch {}", resource.plural);
     }
     for resource in ChildKind::ALL
@@ -323,7 +326,7 @@ fn every_kind_of_child_can_be_made_and_kept() {
         .chain(of_workflows)
     {
         let verbs = granted.get(&(resource.group.clone(), resource.plural.clone()));
-        let verbs = verbs.unwrap_or_else(|| panic!("no right to {}", resource.plural));
+        let verbs = verbs.unwrap_or_else(|| panic!("no permission for {}", resource.plural));
         for verb in ["get", "list", "create", "patch"] {
             assert!(verbs.contains(verb), "{verb} {}", resource.plural);
         }
@@ -347,7 +350,8 @@ fn no_role_has_a_wildcard_or_a_way_to_more() {
             for verb in ["escalate", "impersonate"] {
                 assert!(texts(&rule["verbs"]).all(|v| v != verb), "{rule}");
             }
-            // One role may be bound without being held: it only asks.
+            // The only role that the operator may bind without holding it is the gateway's, which
+            // permits only token and access reviews.
             if texts(&rule["verbs"]).any(|v| v == "bind") {
                 assert_eq!(rule["resourceNames"], json!(["domicile-rights-gateway"]));
                 assert_eq!(rule["resources"], json!(["clusterroles"]));
@@ -367,7 +371,6 @@ fn no_role_has_a_wildcard_or_a_way_to_more() {
     assert_eq!(bound, 1);
 }
 
-/// What may be bound to a gateway lets it ask, and nothing else.
 #[test]
 fn a_gateway_may_ask_and_nothing_else() {
     let objects = kustomize("config/rbac");
@@ -381,7 +384,8 @@ fn a_gateway_may_ask_and_nothing_else() {
     }
 }
 
-/// Each rule has its reason above it, in both places, and the rules are the same text.
+/// The chart and `config/` must have the same text, with a comment above each rule that gives its
+/// reason.
 #[test]
 fn chart_and_config_give_the_same_rights_with_the_same_reasons() {
     for (file, config, kind) in [
@@ -414,7 +418,8 @@ fn chart_and_config_give_the_same_rights_with_the_same_reasons() {
     }
 }
 
-/// What people get: reading and changing of namespaced kinds in Kubernetes' own roles, nothing of the status.
+/// The user roles aggregate into the built-in `view`, `edit` and `admin` roles. They cover the
+/// namespaced kinds, but not their status subresources.
 #[test]
 fn people_get_what_the_names_say() {
     let objects = kustomize("config/rbac");
@@ -433,7 +438,7 @@ fn people_get_what_the_names_say() {
     assert_eq!(aggregated("domicile-drills"), ["admin"]);
     assert!(
         aggregated("domicile-status").is_empty(),
-        "it reaches every port of every pod"
+        "domicile-status reaches every port of every pod, so it must not be aggregated"
     );
     for (resource, verbs) in rights(rules(role("domicile-view"))) {
         assert!(
@@ -444,7 +449,7 @@ fn people_get_what_the_names_say() {
         );
     }
     let namespaced: BTreeSet<String> = domicile::api::crds::all()
-        .expect("the definitions are generated")
+        .expect("the CRDs are generated")
         .into_iter()
         .filter(|crd| crd.spec.scope == "Namespaced")
         .map(|crd| crd.spec.names.plural)
@@ -454,7 +459,7 @@ fn people_get_what_the_names_say() {
         rights.map(|(_, resource)| resource).collect()
     };
     assert_eq!(named("domicile-view"), namespaced);
-    // Whoever may only edit a namespace can't break the stores in it on purpose.
+    // A user who can only edit a namespace must not be able to disrupt its stores with a drill.
     let mut edited = namespaced;
     assert!(edited.remove("failoverdrills"));
     assert_eq!(named("domicile-edit"), edited);

@@ -1,4 +1,5 @@
-//! What Kustomize must know of the names that Domicile's objects hold: config/kustomize/names.yaml has every one of them.
+//! Checks that `config/kustomize/names.yaml` lists every CRD field that references another object
+//! by name.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +7,7 @@ use serde_json::Value;
 
 use super::{documents, names, read};
 
-/// Which kind of object a field names, if it names one.
+/// Returns the kind that the field at `path` references, if any.
 fn named(path: &[&str]) -> Option<&'static str> {
     match path {
         [.., "buckets", "regions"] => None,
@@ -56,7 +57,7 @@ fn kustomize_knows_every_name_that_an_object_holds() {
         }
     }
     assert!(held.len() > 20, "{held:?}");
-    let text = |value: &Value| value.as_str().expect("a text").to_owned();
+    let text = |value: &Value| value.as_str().expect("a string").to_owned();
     let mut known = BTreeSet::new();
     for file in documents(&read("config/kustomize/names.yaml")) {
         for reference in file["nameReference"].as_array().expect("a list") {

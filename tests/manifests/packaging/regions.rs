@@ -1,7 +1,8 @@
-//! A change of a Region or a policy is refused or warned of exactly where copies would be outside by it.
+//! Checks that admission rejects or warns about a change to a Region or a policy exactly if it
+//! would cause a residency violation.
 //!
-//! What the operator publishes goes into the expressions of the admission policies; whether they are right is asked of the
-//! same code that locates nodes.
+//! The admission policies are evaluated on the status that the operator publishes. The expected
+//! result comes from the code that locates nodes.
 
 use std::sync::{Arc, LazyLock};
 
@@ -34,7 +35,7 @@ fn typed<T: serde::de::DeserializeOwned>(value: &Value) -> Arc<T> {
     Arc::new(serde_json::from_value(value.clone()).unwrap_or_else(|e| panic!("{e}: {value}")))
 }
 
-/// A store with an instance on each of these nodes; the first is the primary.
+/// Returns a store with an instance on each of the nodes. The first is the primary.
 fn store(name: &str, nodes: &[&str]) -> Arc<PrivacyDataStore> {
     let mut store = object(
         "PrivacyDataStore",
@@ -65,7 +66,8 @@ fn node(name: &str, region: &str, zone: &str, id: &str) -> NodeFacts {
     }
 }
 
-/// The nodes w1 and w2 in two zones of us-west-2, c1 elsewhere; a store on w1 and w2.
+/// Returns a cluster with the nodes w1 and w2 in two zones of us-west-2, c1 in another region, and
+/// a store on w1 and w2.
 fn world(region: &Value, policy: &Value) -> ClusterSeen {
     ClusterSeen {
         regions: vec![typed::<Region>(region)],
@@ -80,7 +82,7 @@ fn world(region: &Value, policy: &Value) -> ClusterSeen {
     }
 }
 
-/// The object with the status that the operator writes.
+/// Returns the object with the status that the operator would write.
 fn published(object: &Value, seen: &ClusterSeen) -> Value {
     let mut object = object.clone();
     for write in plan(seen, Timestamp::UNIX_EPOCH) {
@@ -114,7 +116,7 @@ fn records() -> Value {
     )
 }
 
-/// What is said when `west` becomes this.
+/// Returns the rejection message, if any, for applying a merge patch to the Region `west`.
 fn change(patch: &Value) -> Option<String> {
     let old = published(&west(), &world(&west(), &records()));
     let mut new = old.clone();
@@ -139,7 +141,7 @@ fn a_mistyped_label_is_refused_with_the_stores_that_it_hits() {
         change(&patch)
     };
     assert_eq!(confirmed("3"), None);
-    assert!(confirmed("2").is_some(), "of an earlier change");
+    assert!(confirmed("2").is_some(), "the confirmation is for an earlier generation");
 }
 
 #[test]
@@ -176,7 +178,7 @@ fn every_witness_is_looked_at_and_what_keeps_all_copies_inside_passes() {
     );
     let jurisdictions = |all: &[&str]| change(&json!({ "spec": { "jurisdictions": all } }));
     assert_eq!(jurisdictions(&["US", "US-WA"]), None);
-    let said = jurisdictions(&["US-OR"]).expect("a standby is there because it is in the US");
+    let said = jurisdictions(&["US-OR"]).expect("the standby is permitted only through jurisdiction US");
     assert!(
         said.contains("a policy permits them in this Region only through jurisdiction US"),
         "{said}"
@@ -198,7 +200,7 @@ fn a_region_that_would_claim_the_nodes_of_copies_in_another_is_refused() {
             ("params", &there),
         ])
     };
-    let said = new(json!({ "labels": { REGION: "us-west-2" } })).expect("it claims the same");
+    let said = new(json!({ "labels": { REGION: "us-west-2" } })).expect("the new Region matches the same nodes");
     assert!(
         said.starts_with("Region copied would also match nodes of Region west on which stores run (ns/consumers). A node that matches"),
         "{said}"
@@ -217,7 +219,7 @@ fn a_region_that_would_claim_the_nodes_of_copies_in_another_is_refused() {
         ("oldObject", &Value::Null),
         ("params", &there),
     ]);
-    assert_eq!(own, None, "it is no other Region");
+    assert_eq!(own, None, "a Region does not overlap itself");
 }
 
 #[test]
@@ -240,7 +242,7 @@ fn whoever_narrows_a_policy_is_told_whose_copies_are_outside() {
     let said = narrowed(json!([primary, { "data": "Standby", "regions": ["west"] }]));
     assert!(
         said.is_some_and(|words| !words.contains("no longer permitted")),
-        "it permits less, and nobody is hit"
+        "the policy is narrower, but no store is affected"
     );
 }
 
@@ -271,8 +273,8 @@ fn witnesses() -> impl Strategy<Value = Value> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
-    /// Whatever the witnesses were and become, and wherever the copies are: a change is refused exactly if by the new
-    /// ones a copy's node is in the Region no longer.
+    /// For any old and new node criteria and any placement, a change is rejected exactly if a node
+    /// with an instance would leave the Region.
     #[test]
     fn a_change_is_refused_exactly_if_a_copy_would_be_outside(
         before in witnesses(),
@@ -295,7 +297,7 @@ proptest! {
             locate(node, [region.as_ref()]).region().is_some()
         };
         let lost = seen.nodes.iter().any(|n| is_in(&before, n) && !is_in(&after, n));
-        // A Region without a witness is refused by its definition.
+        // The CRD rejects a Region that has neither labels nor a provider ID prefix.
         prop_assume!(after.get("labels").is_some() || after.get("providerIDPrefix").is_some());
         prop_assert_eq!(said.is_some(), lost, "{:?}", said);
     }

@@ -1,4 +1,5 @@
-//! The samples are read in full and are lawful; those in `refused/` are refused in the words they give.
+//! Checks that the samples parse without unknown fields and comply with their policy, and that
+//! those in `refused/` are rejected with the message that they quote.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use serde_json::Value;
 
 use super::{documents, kustomize, names, read};
 
-/// Reads a value into its type, and fails if something of it got lost on the way.
+/// Deserializes a value, and panics if a field is lost in a round trip.
 fn strictly<T: DeserializeOwned + Serialize>(value: &Value) -> T {
     let typed: T =
         serde_json::from_value(value.clone()).unwrap_or_else(|error| panic!("{error}: {value}"));
@@ -64,7 +65,7 @@ fn check(object: &Value) {
         )),
         "Deployment" => drop(strictly::<k8s_openapi::api::apps::v1::Deployment>(object)),
         "RoleBinding" => drop(strictly::<k8s_openapi::api::rbac::v1::RoleBinding>(object)),
-        other => panic!("a sample of {other}"),
+        other => panic!("unexpected sample kind {other}"),
     }
 }
 
@@ -75,12 +76,12 @@ fn of<T: DeserializeOwned>(objects: &[Value], kind: &str) -> Vec<T> {
         .collect()
 }
 
-/// The store in a file.
+/// Returns the first store in a file.
 pub fn store(file: &str) -> PrivacyDataStore {
     of(&documents(&read(file)), "PrivacyDataStore").remove(0)
 }
 
-/// The sample's policy and Regions.
+/// Returns the samples' residency policy and Regions.
 pub fn law() -> (ResidencyPolicy, Vec<Region>) {
     let objects = kustomize("config/samples");
     (
@@ -89,7 +90,8 @@ pub fn law() -> (ResidencyPolicy, Vec<Region>) {
     )
 }
 
-/// What the operator says of a store: nothing, or its refusal.
+/// Returns the operator's validation errors for a store, joined into one message, or `None` if
+/// there are none.
 pub fn refusal(
     store: &PrivacyDataStore,
     policy: Option<&ResidencyPolicy>,
@@ -105,7 +107,7 @@ pub fn refusal(
         witness: None,
         namespace_ending: false,
         policy: policy.cloned().map(Arc::new),
-        // The samples' namespace names the samples' policy.
+        // The samples' namespace has the samples' policy as its ceiling.
         ceiling: ceiling.or(policy).cloned().map(Arc::new),
         storage_class: StorageClassSeen::NotNeeded,
         growable: BTreeMap::new(),
@@ -142,7 +144,7 @@ pub fn refusal(
     (!words.is_empty()).then(|| words.join("; "))
 }
 
-/// The labels of the namespace that a file, or the samples, define.
+/// Returns the labels of a namespace that is defined in the samples or in `objects`.
 pub fn labels_of(namespace: Option<&str>, objects: &[Value]) -> BTreeMap<String, String> {
     let mut all = kustomize("config/samples");
     all.extend_from_slice(objects);
@@ -152,7 +154,7 @@ pub fn labels_of(namespace: Option<&str>, objects: &[Value]) -> BTreeMap<String,
         .unwrap_or_default()
 }
 
-/// The words that a file in `refused/` gives.
+/// Returns the rejection message that a file in `refused/` quotes.
 pub fn words(text: &str) -> String {
     let line = text
         .lines()
@@ -160,7 +162,7 @@ pub fn words(text: &str) -> String {
     line.expect("a line '# Refused: …'").to_owned()
 }
 
-/// What is said of a pod that names node c1 of the test bed, in eu-central-1.
+/// Returns the rejection message for a pod on the test bed's node c1, in eu-central-1.
 fn pod_refusal(pod: &Value, policy: &ResidencyPolicy, regions: &[Region]) -> Option<String> {
     let node = |name: &str, region: &str| NodeFacts {
         name: name.to_owned(),
@@ -266,7 +268,7 @@ fn the_sample_store_is_lawful() {
     assert_eq!(refusal(&store, Some(&policy), None, &regions, labels), None);
 }
 
-/// Whoever changes the words of a refusal changes them everywhere.
+/// Keeps the messages quoted in the samples in sync with the code.
 #[test]
 fn what_is_refused_is_refused_in_the_words_given() {
     let (policy, regions) = law();
@@ -281,13 +283,13 @@ fn what_is_refused_is_refused_in_the_words_given() {
         if text.contains("Rejected by the CustomResourceDefinition") {
             assert!(
                 definitions.contains(&words),
-                "{name}: no rule of a definition says so"
+                "{name}: no CRD rule has this message"
             );
             continue;
         }
         assert!(
             text.contains("Rejected by admission"),
-            "{name} says who refuses"
+            "{name} must state which component rejects it"
         );
         let objects = documents(&text);
         if text.contains("Rejected by admission when the pod is bound") {

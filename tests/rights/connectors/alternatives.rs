@@ -1,4 +1,5 @@
-//! A collection that is listed twice is searched by whichever identifier the request carries.
+//! Tests that a table or collection with two rules is searched by whichever identifier the request
+//! contains.
 
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::{Connector, Presence, Reason};
@@ -10,7 +11,8 @@ use super::mysql::MariaDb;
 use super::postgres::world;
 use super::suite::{World as _, erase, erased, exported, identifiers, probe};
 
-/// The identifiers are computed, because the driver logs this text and the suite searches the log for them.
+/// The identifiers are computed in SQL, because the driver logs this text and the suite searches
+/// the logs for them.
 const SCHEMA: &str = "CREATE TABLE customer (id int PRIMARY KEY, email varchar(40)); \
     CREATE TABLE orders (id int PRIMARY KEY, customer_id int, FOREIGN KEY (customer_id) REFERENCES customer (id)); \
     INSERT INTO customer VALUES (8406000 + 1, CONCAT('ada', '@either.example')), \
@@ -26,7 +28,8 @@ fn table_rules() -> Vec<TableErasure> {
     .unwrap()
 }
 
-/// Exports and erases the first customer by e-mail address and the second by id. Each has this many records.
+/// Exports and erases the first customer by email address and the second by ID. Each customer has
+/// `record_count` records.
 async fn erase_by_either(c: &dyn Connector, records: usize) {
     let subjects = [
         identifiers(&[("email", "ada@either.example")]),
@@ -41,7 +44,7 @@ async fn erase_by_either(c: &dyn Connector, records: usize) {
     let seen = probe(c, &subjects, &[]).await.unwrap();
     assert_eq!(seen, [Ok(Presence::StillThere), Ok(Presence::StillThere)]);
 
-    // Alone, one rule has no value at all to search for.
+    // With only the first subject in the batch, one of the rules has no value to search for.
     let mut evidence = erased(c, &subjects[..1]).await;
     evidence.push(erased(c, &subjects).await.remove(1));
     for evidence in &evidence {

@@ -1,5 +1,5 @@
-//! Rules against foreign keys in both directions, on PostgreSQL and MariaDB: wrong joins, shared parent rows, coverage findings
-//! and the export of cascading tables.
+//! Tests rules against foreign keys in both directions, on PostgreSQL and MariaDB: incorrect joins,
+//! shared parent rows, coverage findings and the export of cascading tables.
 
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::Connector;
@@ -35,7 +35,7 @@ impl Server {
         }
     }
 
-    /// The values of a text column that are not NULL, sorted.
+    /// Returns the non-NULL values of a text column, sorted and joined by spaces.
     async fn values(&self, table: &str, column: &str) -> String {
         match self {
             Self::PostgreSql(world) => {
@@ -51,7 +51,7 @@ impl Server {
         }
     }
 
-    /// Leaves the worker only the privileges to erase from `users`.
+    /// Revokes all of the worker's privileges except those needed to erase from `users`.
     async fn restrict_to_users(&self) {
         match self {
             Self::PostgreSql(world) => {
@@ -74,7 +74,7 @@ fn subjects(ids: &[&str]) -> Vec<Identifiers> {
         .collect()
 }
 
-/// The names of the omissions, sorted.
+/// Returns the sorted names of the omissions, and asserts that the check reports no errors.
 async fn omissions(connector: &dyn Connector) -> Vec<String> {
     let findings = connector.check().await.unwrap();
     assert!(
@@ -89,7 +89,7 @@ async fn omissions(connector: &dyn Connector) -> Vec<String> {
     names
 }
 
-/// `table:value` for the `label` column of each exported row, sorted.
+/// Returns `table:value` for the `label` column of each exported row, sorted.
 fn labels(pieces: &[Piece], label: &str) -> Vec<String> {
     let records = pieces.iter().filter_map(|piece| match piece {
         Piece::Record(table, record) => Some(format!("{table}:{}", record.get(label)?.as_str()?)),
@@ -100,7 +100,7 @@ fn labels(pieces: &[Piece], label: &str) -> Vec<String> {
     labels
 }
 
-/// Customers 3 and 4 share an address, and customer 5 shares one with a member of staff.
+/// Customers 3 and 4 share an address, and customer 5 shares one with a staff member.
 const ADDRESSES: &str = "
     CREATE TABLE address (address_id int PRIMARY KEY, street varchar(50));
     CREATE TABLE customer (customer_id int PRIMARY KEY, address_id int, FOREIGN KEY (address_id) REFERENCES address (address_id));
@@ -174,7 +174,7 @@ async fn a_join_by_an_auto_increment_key_is_refused_without_any_foreign_key() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_referenced_row_is_erased_with_the_last_data_subject_who_shares_it() {
-    // In two transactions, and in one.
+    // Erase the two subjects who share an address in separate transactions, and in a single one.
     for (clear, batches) in [
         (json!(["street"]), vec![vec!["3"], vec!["4"]]),
         (json!([]), vec![vec!["3", "4"]]),
@@ -225,7 +225,7 @@ async fn concurrent_erasures_do_not_both_keep_a_shared_row() {
         json!([customer(), {"table": "address", "referencedBy": {"address_id": "customer"}}]);
     for server in Server::both(&schema).await {
         let (one, other) = (server.connector(&rules), server.connector(&rules));
-        // A lock timeout on a busy machine is retried, as a worker would.
+        // Retry after a lock timeout on a loaded machine, as a worker would.
         let erase_fully = async |connector: &dyn Connector, id: i32| {
             let subject = subjects(&[&id.to_string()]);
             crate::servers::until("the erasure succeeds", async || {
@@ -383,7 +383,7 @@ async fn a_sellers_export_omits_the_orders_of_buyers() {
     }
 }
 
-/// Pagila declares the foreign keys of `payment` on its partitions.
+/// The Pagila sample database declares the foreign keys of `payment` on its partitions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_foreign_key_of_a_partition_counts_as_its_tables() {
     let server = Server::PostgreSql(Box::new(

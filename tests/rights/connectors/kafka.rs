@@ -1,7 +1,8 @@
-//! Kafka, for the suite.
+//! The Kafka fixture for the conformance suite.
 //!
-//! `make soak` fetches the server and says by DOMICILE_TEST_KAFKA where it is. It has four doors: one where nobody has to log in, for the
-//! tests themselves; one for itself; and two that ask who it is, one of them with TLS.
+//! `make soak` downloads Kafka and sets `DOMICILE_TEST_KAFKA` to its directory. The broker has four
+//! listeners: an unauthenticated one for the tests' own client, one for the controller, and two
+//! that require SASL, one of them over TLS.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -24,7 +25,7 @@ use crate::servers::{Authority, folder, until};
 use crate::subnet::Subnet;
 
 const PASSWORD: &str = "worker-pass-word";
-/// The cleaner waits for a minute at most, and removes tombstones at once.
+/// Topic settings under which compaction is due within a minute and tombstones are not retained.
 pub const CLEANED: [(&str, &str); 3] = [
     ("cleanup.policy", "compact"),
     ("max.compaction.lag.ms", "60000"),
@@ -42,7 +43,7 @@ pub fn topic(name: &str, key: Option<&str>) -> Topic {
     }
 }
 
-/// The folder of the server's libraries.
+/// Returns the directory that contains Kafka's JAR files.
 fn libraries() -> PathBuf {
     let missing = "DOMICILE_TEST_KAFKA names no folder with Kafka 4: `make soak` fetches one by Maven; or unpack the archive of \
                    kafka.apache.org, and name its folder";
@@ -54,7 +55,7 @@ fn libraries() -> PathBuf {
     libraries
 }
 
-/// A broker that is its own controller.
+/// A single Kafka process that acts as both broker and controller.
 pub struct Server {
     pub address: String,
     pub dir: TempDir,
@@ -152,10 +153,10 @@ impl Server {
             .spawn()
             .unwrap();
         *self.process.lock().unwrap() = Some(child);
-        until("Kafka answers", async || {
+        until("Kafka is ready", async || {
             let ended = self.process.lock().unwrap().as_mut().unwrap().try_wait();
             let log = || std::fs::read_to_string(self.dir.path().join("log"));
-            assert!(ended.unwrap().is_none(), "it ended: {}", log().unwrap());
+            assert!(ended.unwrap().is_none(), "Kafka exited:{}", log().unwrap());
             self.client().create("mails", &CLEANED).await
         })
         .await;
@@ -225,7 +226,7 @@ impl Kafka {
         connect_within(target, none, folder, "x", limits).unwrap()
     }
 
-    /// For other topics.
+    /// Returns a connector for the given topics instead of the suite's.
     pub fn connector_with(&self, topics: &[Topic], limits: Limits) -> Box<dyn Connector> {
         self.write("other", PASSWORD);
         let target = self.target("other", SaslMechanism::ScramSha256, false, topics);
@@ -233,7 +234,7 @@ impl Kafka {
     }
 }
 
-/// The keys of a person, by topic.
+/// Returns the subject's record key in each topic.
 fn keys(person: &Identifiers) -> [(&'static str, String); 3] {
     let of = |name: &str| person.values(name).first().cloned().unwrap_or_default();
     [
@@ -244,7 +245,7 @@ fn keys(person: &Identifiers) -> [(&'static str, String); 3] {
 }
 
 impl World for Kafka {
-    /// Readers are led to the leader, and no other broker answers them.
+    /// Consumers always read from the partition leader, so a stale replica never serves them.
     const HAS_COPIES: bool = false;
     const EXPORTS: bool = true;
     const LONG_VALUE: usize = 300_000;
@@ -295,7 +296,7 @@ impl World for Kafka {
         client
             .put(profiles, partition, &twice, Compression::None)
             .await;
-        // Of another producer, that sorts keys into partitions in its own way.
+        // Simulate a second producer that uses a different partitioner.
         let elsewhere = (partition + 1) % PARTITIONS;
         client
             .put(profiles, elsewhere, &twice[..1], Compression::None)
@@ -403,10 +404,10 @@ impl World for Kafka {
     }
 
     async fn stale(&self) -> Box<dyn Connector> {
-        unreachable!("it has no copies")
+        unreachable!("Kafka never serves reads from a stale replica")
     }
 
-    /// Also an earlier record of the same key.
+    /// Also matches an earlier record with the same key.
     fn shows(piece: &Piece, line: &str) -> bool {
         let Piece::Record(topic, record) = piece else {
             return false;
@@ -419,7 +420,7 @@ impl World for Kafka {
         let client = self.server.client();
         for topic in ["profiles", "mails"] {
             match trouble {
-                // For the worker: reading, and describing settings.
+                // Allow the worker only READ (3) and DESCRIBE_CONFIGS (10).
                 Trouble::ReadOnly => client.allow(topic, &[3, 10]).await,
                 Trouble::LimitReached => client.set(topic, "max.message.bytes", Some("1")).await,
                 Trouble::DiskFull | Trouble::Busy => return false,

@@ -1,4 +1,5 @@
-//! What the tests themselves ask Kafka: one broker, where nobody has to log in.
+//! A minimal Kafka client with which the tests set up and inspect topics. It connects to a single
+//! broker without authentication.
 
 use std::collections::BTreeMap;
 
@@ -26,18 +27,19 @@ use tokio::net::TcpStream;
 
 use crate::servers::until;
 
-/// Of every topic.
+/// The number of partitions in every topic.
 pub const PARTITIONS: i32 = 3;
-/// Settings, and resources of access lists, of topics.
+/// The protocol's resource type for topics, in both configuration and ACL requests.
 const TOPIC: i8 = 2;
 
+/// A client for the broker at the given `host:port`.
 pub struct Client(pub String);
 
 fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-/// A record for a key; none: a tombstone.
+/// Builds a record, or a tombstone if `value` is `None`.
 pub fn record(key: &str, value: Option<&[u8]>) -> Record {
     Record {
         transactional: false,
@@ -57,6 +59,7 @@ pub fn record(key: &str, value: Option<&[u8]>) -> Record {
 }
 
 impl Client {
+    /// Sends one request on a new connection. Returns `None` on an I/O error.
     async fn ask<A: Decodable + HeaderVersion, Q: Encodable + HeaderVersion>(
         &self,
         key: ApiKey,
@@ -85,7 +88,8 @@ impl Client {
         Some(said)
     }
 
-    /// A new topic, if there isn't one yet. False: nobody can make it at present.
+    /// Creates a topic unless it exists. Returns false if the broker is unreachable or returns an
+    /// error.
     pub async fn create(&self, name: &str, settings: &[(&str, &str)]) -> bool {
         let settings = settings.iter().map(|(name, value)| {
             CreatableTopicConfig::default()
@@ -100,7 +104,7 @@ impl Client {
         let question = CreateTopicsRequest::default().with_topics(vec![topic]);
         let answer: Option<CreateTopicsResponse> =
             self.ask(ApiKey::CreateTopics, 5, &question).await;
-        // 36: it is there.
+        // Error code 36 is TOPIC_ALREADY_EXISTS.
         answer.is_some_and(|a| matches!(a.topics[0].error_code, 0 | 36))
     }
 
@@ -113,7 +117,8 @@ impl Client {
         assert_eq!(answer.responses[0].error_code, 0);
     }
 
-    /// Changes a setting of a topic; none: to what it is for all.
+    /// Sets a topic's configuration entry, or resets it to the broker's default if `value` is
+    /// `None`.
     pub async fn set(&self, topic: &str, name: &str, value: Option<&str>) {
         let setting = AlterableConfig::default()
             .with_name(text(name))
@@ -130,7 +135,8 @@ impl Client {
         assert_eq!(answer.unwrap().responses[0].error_code, 0);
     }
 
-    /// Lets the worker do this with a topic, by the numbers of the protocol, and nobody anything else.
+    /// Adds ACLs that allow the worker the given operations (protocol codes) on a topic. Once a
+    /// topic has an ACL, the broker denies everything that no ACL allows.
     pub async fn allow(&self, topic: &str, operations: &[i8]) {
         let rules = operations.iter().map(|operation| {
             AclCreation::default()
@@ -150,7 +156,7 @@ impl Client {
         );
     }
 
-    /// Writes records into a partition.
+    /// Produces one batch of records to a partition, retrying until the partition has a leader.
     pub async fn put(&self, topic: &str, partition: i32, records: &[Record], by: Compression) {
         let records: Vec<Record> = (0..)
             .zip(records)
@@ -176,17 +182,19 @@ impl Client {
             .with_acks(-1)
             .with_timeout_ms(30_000)
             .with_topic_data(vec![data]);
-        until("the partition takes records", async || {
+        until("the partition accepts records", async || {
             let answer: ProduceResponse = self.ask(ApiKey::Produce, 9, &question).await.unwrap();
             let code = answer.responses[0].partition_responses[0].error_code;
-            // 3, 5, 6: the topic is so new that the broker doesn't know of it, or has no leader for it.
+            // Error codes 3, 5 and 6: the topic is so new that the broker does not know it or has
+            // no leader for it yet.
             assert!(matches!(code, 0 | 3 | 5 | 6), "{topic}/{partition}: {code}");
             code == 0
         })
         .await;
     }
 
-    /// By partition and key, the last value. Nothing if the topic isn't there.
+    /// Returns the latest value for each partition and key, omitting keys whose latest record is a
+    /// tombstone. Returns an empty map if the topic does not exist.
     pub async fn living(&self, topic: &str) -> BTreeMap<(i32, Bytes), Bytes> {
         let mut living = BTreeMap::new();
         for partition in 0..PARTITIONS {

@@ -1,4 +1,5 @@
-//! Topics of Kafka, on a real broker: logins and rights, what a topic does with erased records, and what leaves its files.
+//! Tests the Kafka connector against a real broker: authentication and ACLs, topic cleanup
+//! policies, exports, and the removal of erased records from segment files.
 
 use std::path::Path;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use crate::servers::{Authority, until};
 
 const HOUR: SignedDuration = SignedDuration::from_hours(1);
 
-/// For how long bytes may be there yet, of somebody who is gone.
+/// Returns how much longer erased bytes may remain, given a probe result that must be `Absent`.
 fn bounded(seen: &Presence) -> SignedDuration {
     match seen {
         Presence::Absent {
@@ -63,12 +64,13 @@ async fn logins_and_rights_on_kafka() {
     std::fs::write(&authority, Authority::new().pem).unwrap();
     let failure = erase(&*world.connector_to(&secure, LIMITS), &people).await;
     assert_eq!(failure.unwrap_err().reason, Reason::Credentials);
-    // Without the authority nothing is sent at all.
+    // Without a CA certificate, the connector sends nothing.
     std::fs::remove_file(&authority).unwrap();
     let failure = erase(&*world.connector_to(&secure, LIMITS), &people).await;
     assert!(failure.unwrap_err().detail.contains("ca.crt"));
 
-    // Reading, describing, and describing settings; writing comes later.
+    // Grant READ (3, which implies DESCRIBE) first, then DESCRIBE_CONFIGS (10), and finally WRITE
+    // (4).
     let client = world.server.client();
     world.plant(&people[0]).await;
     client.allow("profiles", &[3]).await;
@@ -104,7 +106,7 @@ async fn what_a_topic_does_is_what_is_said_on_kafka() {
         assert!(client.create(name, &settings).await);
     }
     let people = [person(1)];
-    // Nothing is looked for where everything expires, not even an identifier.
+    // A topic that is erased by retention is not searched, so no identifier is needed.
     let c = world.connector_with(&[topic("clicks", None)], LIMITS);
     let nobody = [identifiers(&[("somethingElse", "x")])];
     let evidence = erased(&*c, &nobody).await;
@@ -124,17 +126,17 @@ async fn what_a_topic_does_is_what_is_said_on_kafka() {
     };
     refused(topic("forever", None), "retains records indefinitely").await;
     refused(topic("compacted", None), "is compacted").await;
-    // Its cleaner carries old records into newer segments.
+    // Compaction moves old records into newer segments.
     refused(topic("both", None), "is compacted").await;
     refused(topic("clicks", Some("{customerId}")), "is not compacted").await;
-    // Asking for a topic doesn't make it.
+    // Looking up a topic must not auto-create it.
     for _ in 0..2 {
         let c = world.connector_with(&[topic("nowhere", Some("{email}"))], LIMITS);
         let failure = erase(&*c, &people).await.unwrap_err();
         assert_eq!(failure.reason, Reason::Missing);
     }
 
-    // Nobody knows when it is cleaned.
+    // Without `max.compaction.lag.ms`, the time of compaction is unknown.
     let c = world.connector_with(&[topic("compacted", Some("{email}"))], LIMITS);
     assert_eq!(weights(&*c).await, [Weight::Advice]);
     let evidence = erased(&*c, &people).await;
@@ -160,7 +162,7 @@ async fn a_partition_that_nobody_writes_to_is_told_of_on_kafka() {
     let findings = c.check().await.unwrap();
     assert_eq!(findings.len(), 1, "{findings:?}");
     assert!(findings[0].detail.contains("partition 0, 2 of topic mails"));
-    // Who is erased there is told what is assumed.
+    // The evidence states the assumption that the topic keeps receiving writes.
     let people = [person(1)];
     let evidence = erased(&*c, &people).await;
     match probe(&*c, &people, &evidence).await.unwrap().remove(0) {
@@ -179,14 +181,14 @@ async fn a_partition_that_nobody_writes_to_is_told_of_on_kafka() {
     assert!(c.check().await.unwrap().is_empty());
 }
 
-/// Whether a word is in a file below a folder.
+/// Returns whether any file under `dir` contains `needle`.
 fn holds(dir: &Path, word: &[u8]) -> bool {
     let mut files = std::fs::read_dir(dir).into_iter().flatten().flatten();
     files.any(|file| {
         let path = file.path();
-        // A file may go meanwhile.
+        // The broker may delete a file during the scan.
         let has = |bytes: Vec<u8>| bytes.windows(word.len()).any(|w| w == word);
-        // Megabytes of nothing but numbers.
+        // Skip index files, which hold megabytes of offsets and no record data.
         let is_index = path
             .extension()
             .is_some_and(|e| e == "index" || e == "timeindex");
@@ -218,9 +220,9 @@ async fn what_was_erased_leaves_the_files_of_kafka() {
     let evidence = erased(&*c, &people).await;
     let seen = probe(&*c, &people, &evidence).await.unwrap();
     assert!(bounded(seen[0].as_ref().unwrap()) <= HOUR + SignedDuration::from_secs(1));
-    // A topic is cleaned as others write to it.
-    let took = until("its files have nothing of the person", async || {
-        // Segments end by the time that records have.
+    // A topic is compacted only while other producers keep writing to it.
+    let took = until("no segment file contains the subject's data", async || {
+        // Segments roll based on record timestamps.
         let other = [record("other", Some(b"x"))];
         client.put("changes", 1, &other, Compression::None).await;
         !holds(&data, word) && !holds(&data, key.as_bytes())
@@ -258,7 +260,7 @@ async fn records_of_every_form_on_kafka() {
         Compression::Zstd,
     ] {
         fill(&client, "mails", by).await;
-        // What was taken away before isn't theirs any more.
+        // Records that an earlier iteration erased must not be exported again.
         let values = [
             all.clone(),
             record(key, Some(b"\xff")),
@@ -308,7 +310,8 @@ async fn a_topic_too_large_to_be_read_through_on_kafka() {
     let topics = [topic("mails", Some("{email}"))];
     let c = world.connector_with(&topics, hurried);
     let evidence = erased(&*c, &people).await;
-    // One in every partition, for both, since nobody knows who is there.
+    // Without a scan, both subjects get a tombstone in every partition, and it is unknown whether
+    // they had records.
     assert!(
         evidence
             .iter()
@@ -322,11 +325,11 @@ async fn a_topic_too_large_to_be_read_through_on_kafka() {
         "{seen:?}"
     );
 
-    // Made anew, with somebody before the place that the evidence names.
+    // Recreate the topic, with a subject's record below the offset that the evidence names.
     let c = world.connector_with(&topics, LIMITS);
     let evidence: Vec<Evidence> = erased(&*c, &people).await;
     client.delete("mails").await;
-    until("it is there again", async || {
+    until("the topic is recreated", async || {
         client.create("mails", &CLEANED).await
     })
     .await;

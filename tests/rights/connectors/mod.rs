@@ -1,4 +1,5 @@
-//! Connectors on real servers: the suite that each must pass, and what is particular to each.
+//! Tests the connectors against real servers: the conformance suite that every connector must pass,
+//! and tests specific to each target type.
 
 mod alternatives;
 mod foreign_keys;

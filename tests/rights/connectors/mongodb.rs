@@ -1,4 +1,5 @@
-//! MongoDB, for the suite: a replica set of one member. A worker's user has no more rights than docs/targets/mongodb.md asks for.
+//! The MongoDB fixture for the conformance suite: a single-member replica set. The worker's user
+//! has only the roles that docs/targets/mongodb.md requires.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
@@ -24,7 +25,7 @@ use crate::subnet::Subnet;
 pub const PORT: u16 = 27017;
 pub const DATABASE: &str = "shop";
 
-/// A server, which ends with it.
+/// A MongoDB server process, which is killed on drop.
 pub struct Member {
     pub address: String,
     dir: TempDir,
@@ -40,7 +41,7 @@ impl Drop for Member {
 }
 
 impl Member {
-    /// `mongod` or `mongos` with these options.
+    /// Starts `mongod` or `mongos` with the given options.
     pub fn start(program: &'static str, address: String, options: &[&str]) -> Self {
         let mut member = Self {
             address,
@@ -90,13 +91,13 @@ impl Member {
         format!("{}:{PORT}", self.address)
     }
 
-    /// As the user who may do everything.
+    /// Returns a client that authenticates as `root`.
     pub async fn admin(&self) -> Client {
         let url = format!("mongodb://root:root@{}/?directConnection=true", self.host());
         Client::with_uri_str(url).await.unwrap()
     }
 
-    /// As somebody without a name.
+    /// Returns an unauthenticated client.
     pub async fn client(&self) -> Client {
         let url = format!(
             "mongodb://{}/?directConnection=true&serverSelectionTimeoutMS=1000",
@@ -105,18 +106,19 @@ impl Member {
         Client::with_uri_str(url).await.unwrap()
     }
 
-    /// Makes it the primary of a replica set of its own.
+    /// Initiates a replica set with this server as its only member, and waits until it is the
+    /// primary.
     pub async fn initiate(&self, mut set: Document) {
         set.insert("members", vec![doc! {"_id": 0, "host": self.host()}]);
         let admin = self.client().await.database("admin");
-        until("the server answers", async || {
+        until("the replica set is initiated", async || {
             let begun = admin
                 .run_command(doc! {"replSetInitiate": set.clone()})
                 .await;
             begun.is_ok()
         })
         .await;
-        until("it is the primary", async || self.is_primary().await).await;
+        until("the server is the primary", async || self.is_primary().await).await;
     }
 
     pub async fn is_primary(&self) -> bool {
@@ -126,7 +128,7 @@ impl Member {
     }
 }
 
-/// A replica set with a shop's database.
+/// A replica set with the database `shop`.
 pub struct MongoDb {
     subnet: Subnet,
     pub members: Mutex<Vec<Member>>,
@@ -167,7 +169,7 @@ pub fn target(erase: Vec<CollectionErasure>) -> Target {
 pub fn write_url(credentials: &Path, url: &str) {
     let dir = credentials.join("documents");
     std::fs::create_dir_all(&dir).unwrap();
-    // As editors end a file.
+    // End the file with a newline, as editors do.
     std::fs::write(dir.join("url"), format!("{url}\n")).unwrap();
 }
 
@@ -175,7 +177,8 @@ fn of<'p>(person: &'p Identifiers, name: &str) -> &'p str {
     &person.values(name)[0]
 }
 
-/// As the shop keeps its identifiers: numbers as numbers, UUIDs as their bytes.
+/// Converts an identifier to the BSON type in which the application stores it: integers as numbers,
+/// UUIDs as binary.
 fn kept(identifier: &str) -> Bson {
     if let Ok(number) = identifier.parse::<i32>() {
         return number.into();
@@ -212,7 +215,7 @@ impl MongoDb {
         connector(target, self.credentials.path())
     }
 
-    /// Gives the worker's user this role, and no other.
+    /// Replaces the roles of the worker's user with `role`.
     async fn may(&self, role: &str) {
         let change = doc! {"updateUser": "eraser", "roles": [role]};
         self.database().run_command(change).await.unwrap();
@@ -220,11 +223,12 @@ impl MongoDb {
 
     async fn await_primary(&self) {
         let member = self.members.lock().unwrap().remove(0);
-        until("it is the primary", async || member.is_primary().await).await;
+        until("the server is the primary", async || member.is_primary().await).await;
         self.members.lock().unwrap().insert(0, member);
     }
 
-    /// Another member, without a vote, and with these settings.
+    /// Adds a member to the replica set and returns its host. The member does not vote unless
+    /// `settings` overrides that.
     pub async fn join(&self, settings: Document) -> String {
         let number = self.members.lock().unwrap().len();
         let address = self.subnet.at(u8::try_from(number + 1).unwrap());
@@ -259,7 +263,7 @@ impl MongoDb {
     }
 }
 
-/// One that others know by the key in this folder.
+/// Starts a replica set member that authenticates to its peers with the key file in `key_dir`.
 fn member(address: String, folder: &Path) -> Member {
     let key = folder.join("key");
     let options = ["--replSet", "shop", "--keyFile", key.to_str().unwrap()];
@@ -297,7 +301,7 @@ impl World for MongoDb {
         for name in ["orders", "mails", "accounts"] {
             world.database().create_collection(name).await.unwrap();
         }
-        // What is locked keeps its customer.
+        // The validator forbids removing the customer from a locked invoice.
         let valid = doc! {"$or": [{"locked": {"$ne": true}}, {"customer": {"$exists": true}}]};
         let shop = world.database();
         let invoices = shop.create_collection("invoices").validator(valid);
@@ -528,7 +532,7 @@ impl World for MongoDb {
         let Piece::Record(collection, record) = piece else {
             return false;
         };
-        // Each document has an id of its own.
+        // Every document has a unique `_id`.
         let id = match &record["_id"] {
             serde_json::Value::String(id) => id.clone(),
             id => id.to_string(),

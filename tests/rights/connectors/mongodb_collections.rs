@@ -1,4 +1,5 @@
-//! What is particular to MongoDB: types of values, collections that are none, members that are away, routers.
+//! Tests behavior specific to MongoDB: BSON types, special collections and views, unavailable
+//! members, TLS and sharding.
 
 use domicile::api::rights_targets::CollectionErasure;
 use domicile::connectors::{Presence, Reason};
@@ -28,10 +29,12 @@ fn customer(id: &str) -> [Identifiers; 1] {
     [identifiers(&[("customerId", id)])]
 }
 
+/// Probes the first subject, asserts that it is absent with a residue period, and returns the
+/// evidence.
 async fn absent(c: &dyn domicile::connectors::Connector, people: &[Identifiers]) -> Evidence {
     match probe(c, people, &[]).await.unwrap().remove(0).unwrap() {
         Presence::Absent { evidence, bounded } => {
-            assert!(bounded.is_some(), "the oplog has them");
+            assert!(bounded.is_some(), "the oplog retains erased data");
             evidence
         }
         other => panic!("{other:?}"),
@@ -119,7 +122,7 @@ async fn other_kinds_of_collections_are_erased_from_or_refused() {
         let evidence = erased(&*c, &customer("zoe")).await;
         assert_eq!(evidence[0].0["documents"][name], 1);
         proven(&*c, &customer("zoe"), &evidence).await;
-        // Nobody else, whom the collection takes for the same.
+        // Values that are equal only under the collection's collation must remain.
         let left = world
             .collection(name)
             .count_documents(doc! {})
@@ -142,7 +145,7 @@ async fn other_kinds_of_collections_are_erased_from_or_refused() {
             "{failure}"
         );
     }
-    // Documents of measurements can go, and not change.
+    // Time series documents can be deleted, but not updated.
     let mut rule = by_id("measured");
     rule.clear_fields = vec!["c".into()];
     let clearing = world.connector_to(&target(vec![rule]));
@@ -171,7 +174,8 @@ async fn a_database_says_what_may_go_wrong() {
     world.plant(&people[0]).await;
     let before = world.everything().await;
     let found = world.connector().check().await.unwrap();
-    // Mails, and orders of two customers, go with the first of those in them.
+    // An email with several recipients, or an order with several customers, is deleted when the
+    // first of them is erased.
     let about = found.iter().filter_map(|f| f.about.as_deref());
     let about: Vec<&str> = about.collect();
     assert!(
@@ -213,7 +217,7 @@ async fn a_database_says_what_may_go_wrong() {
     let failure = erase(&*reading, &people).await.unwrap_err();
     assert_eq!(failure.reason, Reason::Refused);
     assert_eq!(world.everything().await, before);
-    // Who may read it knows how far back the oplog reaches.
+    // With read access to the oplog, the connector reports how far back the oplog reaches.
     assert_eq!(absent(&*reading, &[person(2)]).await.0["oplogDays"], 1);
 }
 
@@ -232,7 +236,7 @@ async fn members_that_are_away_are_said_and_a_majority_is_waited_for() {
 
     world.plant(&people[0]).await;
     world.members.lock().unwrap()[1].signal(Signal::SIGSTOP);
-    // Gone from the primary, and it could come back with another.
+    // The documents are gone from the primary, but a failover could bring them back.
     let failure = erase(&*c, &people).await.unwrap_err();
     assert!(
         failure.reason == Reason::Timeout && failure.perhaps_done,
@@ -241,12 +245,12 @@ async fn members_that_are_away_are_said_and_a_majority_is_waited_for() {
     let seen = probe(&*c, &people, &[]).await;
     assert!(!seen.is_ok_and(|seen| is_absent(&seen[0])));
     world.members.lock().unwrap()[1].signal(Signal::SIGCONT);
-    until("it works again", async || {
+    until("the erasure succeeds", async || {
         let done = erase(&*c, &people).await;
         done.is_ok_and(|done| done[0].is_ok())
     })
     .await;
-    until("the other has followed", async || {
+    until("the secondary has caught up", async || {
         let seen = probe(&*c, &people, &[]).await;
         matches!(seen.as_deref(), Ok([Ok(Presence::Absent { evidence, .. })]) if evidence.0["secondaries"] == both)
     })
@@ -272,7 +276,7 @@ async fn a_persons_documents_are_handed_on() {
     assert_eq!(of("orders").len(), 2);
     assert!(of("orders").iter().any(|order| order["customerId"] == id));
     assert_eq!(of("mails")[0]["to"][1]["address"], one.values("email")[0]);
-    // Of what is kept without the person, too.
+    // Documents that an erasure keeps and only clears are exported too.
     assert_eq!(
         of("invoices")[0]["customer"],
         json!({"id": id, "name": "somebody"})
@@ -280,7 +284,7 @@ async fn a_persons_documents_are_handed_on() {
     assert_eq!(of("accounts")[0]["_id"], one.values("account")[0]);
     assert_eq!(pieces.len(), 5);
     assert_eq!(MongoDb::removed(&evidence), 5);
-    // Two rules may find the same.
+    // A document that matches two rules is exported once.
     let twice = [rules(), vec![by_id("orders"), rules().remove(0)]].concat();
     let (_, again) = exported(&*world.connector_to(&target(twice)), &one).await;
     assert_eq!(again.len(), 5);
@@ -313,7 +317,7 @@ async fn a_single_server_may_have_an_authority_of_its_own() {
     options.tls = Some(Tls::Enabled(TlsOptions::builder().ca_file_path(ca).build()));
     let shop = Client::with_options(options).unwrap().database(DATABASE);
     let documents = shop.collection("any");
-    until("the server answers", async || {
+    until("the server accepts writes", async || {
         documents.insert_one(doc! {"c": 7}).await.is_ok()
     })
     .await;
@@ -350,7 +354,7 @@ async fn people_are_erased_from_every_shard() {
     for (name, shard) in &shards {
         shard.initiate(doc! {"_id": name}).await;
         let shard = doc! {"addShard": format!("{name}/{}", shard.host())};
-        until("the shard is there", async || {
+        until("the shard is added", async || {
             admin.run_command(shard.clone()).await.is_ok()
         })
         .await;

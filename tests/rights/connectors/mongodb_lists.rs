@@ -1,4 +1,5 @@
-//! Documents that several people are in, on a real MongoDB: one is taken out, and the others stay.
+//! Tests `takeOut` rules against a real MongoDB: one data subject's elements are removed from an
+//! array, and the other subjects' elements remain.
 
 use domicile::api::rights_targets::CollectionErasure;
 use domicile::connectors::{Connector, Presence};
@@ -10,6 +11,8 @@ use serde_json::{Value, json};
 use super::mongodb::{MongoDb, target};
 use super::suite::{Piece, World, erase, erased, exported, identifiers, probe, proven};
 
+/// Builds a rule that removes the matching elements from `array`, or deletes the document if
+/// `array` is empty.
 fn rule(collection: &str, field: &str, list: &str) -> CollectionErasure {
     CollectionErasure {
         collection: collection.into(),
@@ -61,7 +64,7 @@ async fn one_leaves_a_household_and_the_others_stay() {
     households.insert_one(household).await.unwrap();
     chats.insert_one(chat).await.unwrap();
 
-    // Before anybody is erased it is said what would be lost.
+    // The check reports the loss of other subjects' data before any erasure.
     let mut clearing = rule("chat", "members", "");
     clearing.clear_fields = vec!["members".into()];
     let rules = vec![rule("household", "members.email", ""), clearing];
@@ -87,7 +90,7 @@ async fn one_leaves_a_household_and_the_others_stay() {
         found.iter().all(|f| f.weight == Weight::Advice),
         "{found:?}"
     );
-    // A copy has nobody else either.
+    // The export omits the other subjects too.
     let (_, pieces) = exported(&*c, &who(ADA)[0]).await;
     let expected = [
         json!({"_id": 1, "members": [{"email": ADA, "name": "Ada"}]}),
@@ -103,7 +106,7 @@ async fn one_leaves_a_household_and_the_others_stay() {
     let messages = [doc! {"from": BOB, "text": "hello"}];
     let chat = doc! {"_id": 1, "title": "Book club", "members": [BOB], "messages": messages};
     assert_eq!(all(&world, "chat").await, [chat]);
-    // He is found by later requests.
+    // A later request still finds Bob.
     gone(&*c, &who(BOB)).await;
     let empty = doc! {"_id": 1, "title": "Book club", "members": [], "messages": []};
     assert_eq!(all(&world, "chat").await, [empty]);
@@ -170,7 +173,8 @@ async fn things_of_another_kind_with_the_same_number_stay() {
         .unwrap();
     let parties = [
         doc! {"_id": 1, "parties": [of("customer", 5), of("supplier", 5), of("customer", 6)]},
-        // Nobody's: neither of them is customer 5.
+        // Must not match: one party is a customer and the other has ID 5, but neither is customer
+        // 5.
         doc! {"_id": 2, "parties": [of("customer", 6), of("supplier", 5)]},
     ];
     world
@@ -202,7 +206,7 @@ async fn things_of_another_kind_with_the_same_number_stay() {
     ];
     assert_eq!(all(&world, "deals").await, left);
     assert_eq!(all(&world, "versions").await.len(), 1);
-    // Together, each has their own.
+    // In a batch, each subject is credited with its own documents.
     let counts = erased(&*c, &people).await;
     let counts = counts.iter().map(|e| e.0["documents"]["deals"].clone());
     assert_eq!(counts.collect::<Vec<_>>(), [json!(0), json!(2), json!(0)]);
@@ -234,7 +238,7 @@ async fn nobody_is_lost_who_joins_meanwhile() {
         }
     });
     while !writer.is_finished() {
-        // She may be there again before it is looked at.
+        // Do not probe here, because the writer may already have added Ada again.
         let done = erase(&*c, &who(ADA)).await.unwrap();
         assert!(done[0].is_ok(), "{done:?}");
     }

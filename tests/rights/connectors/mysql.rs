@@ -1,4 +1,5 @@
-//! MariaDB and MySQL, for the suite: over TLS, with only the grants of docs/targets/mysql.md.
+//! The MariaDB and MySQL fixtures for the conformance suite. The worker connects over TLS, and has
+//! only the privileges that docs/targets/mysql.md lists.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -50,13 +51,14 @@ GRANT SELECT, DELETE ON shop.devices TO worker;
 GRANT SELECT, DELETE ON shop.newsletters TO worker;
 GRANT SELECT, UPDATE (customer_id, name, address) ON shop.invoices TO worker";
 
-/// Only MariaDB has a type for UUIDs.
+/// Returns the schema for the server type. Only MariaDB has a UUID type.
 fn schema(is_original: bool) -> String {
     let uuid = if is_original { "char(36)" } else { "uuid" };
     SCHEMA.replace("UUID", uuid)
 }
 
-/// Parents first: the order is the connector's business.
+/// Returns the rules for [`SCHEMA`]. Parent tables come first, because the connector must determine
+/// the deletion order itself.
 fn rules() -> Vec<TableErasure> {
     vec![
         rule("customers", "id", "customerId", &[]),
@@ -91,10 +93,11 @@ pub fn target(name: &str, erase: Vec<TableErasure>) -> Target {
     }
 }
 
-/// The folder of MySQL itself, which Debian doesn't have.
+/// The environment variable that names the installation directory of Oracle MySQL, which Debian
+/// does not package.
 const ORIGINAL_FOLDER: &str = "DOMICILE_TEST_MYSQL";
 
-/// A program of MySQL itself.
+/// Returns a command that runs the `mysqld` of Oracle MySQL.
 fn original() -> Command {
     let folder = std::env::var_os(ORIGINAL_FOLDER);
     let folder = PathBuf::from(folder.expect("DOMICILE_TEST_MYSQL: a folder with bin/mysqld"));
@@ -104,7 +107,8 @@ fn original() -> Command {
     command
 }
 
-/// An empty server's files, made once for all.
+/// Returns a directory with an initialized data directory, which is created once and copied for
+/// each server.
 fn template(is_original: bool) -> &'static Path {
     static TEMPLATES: [OnceLock<TempDir>; 2] = [OnceLock::new(), OnceLock::new()];
     let template = TEMPLATES[usize::from(is_original)].get_or_init(|| {
@@ -137,14 +141,14 @@ fn template(is_original: bool) -> &'static Path {
 
 const MARIADB_LOG: &str = "--innodb-log-file-size=4M";
 
-/// A server with an application's database.
+/// A MariaDB or MySQL server that hosts the application database `shop`.
 pub struct Server {
     pub address: String,
     dir: TempDir,
     settings: Vec<String>,
     is_original: bool,
     process: Mutex<Option<Child>>,
-    /// By which tests plant and look.
+    /// The connection with which tests insert and inspect data.
     own: AsyncMutex<Option<Conn>>,
 }
 
@@ -210,7 +214,8 @@ impl Server {
                 option("datadir", "data"),
                 option("socket", "s"),
                 option("pid-file", "pid"),
-                // A server that starts removes what another one has there.
+                // A starting server deletes temporary files in `tmpdir`, including those of other
+                // servers.
                 option("tmpdir", ""),
             ])
             .args([
@@ -230,10 +235,10 @@ impl Server {
         *self.process.lock().unwrap() =
             Some(child.expect("mariadbd: install the package mariadb-server"));
         *self.own.lock().await = None;
-        until("MariaDB answers", async || self.connect().await.is_ok()).await;
+        until("the server accepts connections", async || self.connect().await.is_ok()).await;
     }
 
-    /// The official client, as the user who may do everything.
+    /// Returns a command that runs the `mariadb` client as `root`.
     pub fn client(&self) -> Command {
         let mut client = Command::new("mariadb");
         client
@@ -261,7 +266,7 @@ impl Server {
         MutexGuard::map(own, |own| own.as_mut().unwrap())
     }
 
-    /// Statements that are separated by semicolons.
+    /// Executes statements that are separated by semicolons.
     pub async fn sql(&self, statements: &str) {
         let mut own = self.own().await;
         for statement in statements.split(';').filter(|s| !s.trim().is_empty()) {
@@ -272,14 +277,14 @@ impl Server {
     pub async fn run_with(&self, statement: &str, values: &[&str]) {
         let values: Vec<Value> = values.iter().map(|v| Value::from(*v)).collect();
         let mut own = self.own().await;
-        // Not everything can be prepared.
+        // Some statements cannot be prepared.
         match values.is_empty() {
             true => own.query_drop(statement).await.unwrap(),
             false => own.exec_drop(statement, values).await.unwrap(),
         }
     }
 
-    /// The first column of every row.
+    /// Returns the first column of every row.
     pub async fn column(&self, query: &str) -> Vec<String> {
         let rows: Vec<Option<String>> = self.own().await.query(query).await.unwrap();
         rows.into_iter().map(Option::unwrap_or_default).collect()
@@ -292,7 +297,7 @@ impl Server {
     }
 }
 
-/// A database, and a target that leads to it.
+/// A database server and the credentials of a target that connects to it.
 pub struct Database<const IS_ORIGINAL: bool> {
     pub server: Server,
     pub authority: Authority,
@@ -300,13 +305,14 @@ pub struct Database<const IS_ORIGINAL: bool> {
     pub credentials: TempDir,
 }
 
-/// On Debian's MariaDB.
+/// The fixture on Debian's MariaDB.
 pub type MariaDb = Database<false>;
-/// On MySQL itself.
+/// The fixture on Oracle MySQL.
 pub type Original = Database<true>;
 
 impl<const IS_ORIGINAL: bool> Database<IS_ORIGINAL> {
-    /// An empty database, all of which the worker may change.
+    /// Starts a server with the given options and schema. The worker may read, update and delete
+    /// rows in all tables.
     pub async fn with(settings: &[&str], schema: &str) -> Self {
         let world = Self::bare(settings).await;
         world.server.sql(schema).await;
@@ -336,7 +342,7 @@ impl<const IS_ORIGINAL: bool> Database<IS_ORIGINAL> {
         std::fs::write(ca, &self.authority.pem).unwrap();
     }
 
-    /// A connector by other rules.
+    /// Returns a connector to this server with the given rules.
     pub fn by(&self, rules: Vec<TableErasure>) -> Box<dyn Connector> {
         self.of(&target("shop", rules))
     }
@@ -568,7 +574,8 @@ impl<const IS_ORIGINAL: bool> World for Database<IS_ORIGINAL> {
     }
 
     async fn stale(&self) -> Box<dyn Connector> {
-        // As one that was promoted to nothing: with the tables, and none of what came since.
+        // Simulate a stale replica: a read-only server with the tables but none of the later
+        // writes.
         let replica = Server::start(&self.authority, &["read-only"], IS_ORIGINAL).await;
         replica.sql(&schema(IS_ORIGINAL)).await;
         self.write("stale", &replica, PASSWORD);

@@ -1,4 +1,5 @@
-//! What is particular to MySQL and MariaDB: what their types take for equal, what they can't undo, and what they keep.
+//! Tests behavior specific to MySQL and MariaDB: collations and type coercion, unsupported tables,
+//! durability and binary log retention.
 
 use domicile::api::rights_targets::{Comparison, Likeness, TableErasure};
 use domicile::connectors::{Presence, Reason};
@@ -26,7 +27,7 @@ fn compare(rule: TableErasure, like: Likeness) -> TableErasure {
     }
 }
 
-/// The server takes all of these for the same.
+/// The server's collations and type coercion treat these distinct values as equal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_goes_whose_identifier_only_looks_the_same() {
     let world = MariaDb::with(
@@ -47,7 +48,7 @@ async fn nobody_goes_whose_identifier_only_looks_the_same() {
         ["1", "3", "4"]
     );
     proven(&*c, &by("mail", "ada"), &evidence).await;
-    // DISTINCT takes them for the same, too.
+    // `DISTINCT` also treats these values as equal.
     let both = [
         &by("mail", "ADA")[..],
         &by("mail", "Ada")[..],
@@ -67,7 +68,7 @@ async fn nobody_goes_whose_identifier_only_looks_the_same() {
         .column("SELECT code FROM b ORDER BY code")
         .await;
     assert_eq!(left, ["012", "1.2e1", "12.0", "12abc"]);
-    // What the column can't write becomes question marks.
+    // The server converts characters outside the column's character set to question marks.
     let c = world.by(vec![rule("c", "mail", "mail", &[])]);
     erased(&*c, &by("mail", "😀")).await;
     assert_eq!(world.server.column("SELECT count(*) FROM c").await, ["3"]);
@@ -122,7 +123,7 @@ async fn a_column_is_compared_as_the_workflow_says() {
         (Likeness::AnyCase, "Ada@X", 6),
         (Likeness::Code, "c1234", 5),
         (Likeness::Telephone, "+49 (0)151 234567", 4),
-        // In Unicode, unlike in MariaDB, its first letter is two when it is small.
+        // Unicode lowercases `İ` to two code points, but MariaDB does not.
         (Likeness::AnyCase, "İnci@x", 3),
     ] {
         let c = world.by(vec![compare(rule("a", "v", "v", &[]), like)]);
@@ -182,7 +183,7 @@ async fn enum_columns_are_set_to_a_label() {
         }])
     };
     let subject = by("id", "7");
-    // The server accepts the first two and stores another text.
+    // The server would accept the first two values, but store a different label.
     for invalid in ["DELETED", "2", "gone", "{random}"] {
         let failure = erase(&*connector(invalid), &subject).await.unwrap_err();
         assert!(failure.detail.contains("is not a label"), "{failure}");
@@ -196,7 +197,8 @@ async fn enum_columns_are_set_to_a_label() {
     }
 }
 
-/// Whatever refers to a person's rows, to any depth, goes with them; other people's rows only lose the reference.
+/// Rows that refer to the subject's rows are deleted at any depth. Other subjects' rows only lose
+/// the reference.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rows_are_followed() {
     let world = MariaDb::with(
@@ -221,7 +223,7 @@ async fn rows_are_followed() {
         rule("message", "sender", "id", &[]),
     ];
     let person = by("id", "1");
-    // A picture of theirs is in nobody's rule, and an answer of somebody else.
+    // No rule covers the subject's picture or the other subject's reply yet.
     let failure = erase(&*world.by(rules.clone()), &person)
         .await
         .unwrap()
@@ -297,7 +299,8 @@ async fn tables_that_cant_be_proven_are_refused() {
     );
 }
 
-/// What the server keeps of deleted rows in its logs is in the proof, as long as it says itself.
+/// Deleted rows remain in the binary logs, so the residue period includes the server's binary log
+/// retention.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn logs_are_copies() {
     let schema =
@@ -319,13 +322,13 @@ async fn logs_are_copies() {
         let left = bounded.unwrap().duration_since(jiff::Timestamp::now());
         (left.as_hours() + 1) / 24
     };
-    // Nobody can tell when the file ends that has the row.
+    // The rotation interval is unknown, so the connector assumes 30 days.
     assert_eq!(days(bounded), 99 + 2 * 30);
     world
         .server
         .sql("GRANT REPLICATION CLIENT ON *.* TO worker; FLUSH BINARY LOGS; FLUSH BINARY LOGS; FLUSH BINARY LOGS")
         .await;
-    // What is granted on all tables holds for new sessions.
+    // A global privilege applies only to new sessions.
     let c = world.of(&target("shop", vec![rule("a", "id", "id", &[])]));
     let seen = probe(&*c, &person, &evidence).await.unwrap().remove(0);
     let Ok(Presence::Absent { bounded, evidence }) = seen else {
@@ -344,7 +347,7 @@ async fn logs_are_copies() {
     assert_eq!(about, Some("binary logs"), "{findings:?}");
 }
 
-/// What a crash of the machine could undo is read once more.
+/// An erasure that a machine crash could still undo must be probed again later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_commit_that_isnt_on_the_disk_is_awaited() {
     let schema = "CREATE TABLE a (id int PRIMARY KEY); INSERT INTO a VALUES (1)";
@@ -358,7 +361,8 @@ async fn a_commit_that_isnt_on_the_disk_is_awaited() {
     );
 }
 
-/// A server that took the place of another may lack what was erased there, or have it still.
+/// A server that replaced the original one may never have had the erased data, or may still have
+/// it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_server_proves_nothing() {
     let schema = "CREATE TABLE a (id int PRIMARY KEY)";
@@ -384,7 +388,7 @@ async fn a_key_that_is_seen_in_part_takes_nobody_elses_rows() {
          INSERT INTO member VALUES (5, 1, 'a@x', 'a'), (5, 2, 'b@x', 'b'), (6, 1, 'c@x', 'c')",
     )
     .await;
-    // The number isn't shown to whoever may not read it.
+    // The catalog hides the key column `no` from a user who may not read it.
     let narrow = "REVOKE ALL ON shop.* FROM worker; GRANT SELECT (shop, mail, name), UPDATE (mail, name) ON shop.member TO worker";
     for sql in narrow.split("; ") {
         world.server.sql(sql).await;
@@ -415,7 +419,8 @@ async fn kept_rows_that_go_with_their_parents_are_told() {
     assert!(found.iter().any(|f| cascades(&f.detail)), "{found:?}");
 }
 
-/// Of the primary key each column is marked, and only the first one leads to rows.
+/// The catalog marks every column of a primary key, but the index supports lookups only by the
+/// first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_column_of_a_key_is_no_index() {
     let schema =

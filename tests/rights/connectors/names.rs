@@ -1,4 +1,5 @@
-//! Tables and columns by any name that a database takes.
+//! Tests erasure from tables and columns whose names contain quotes, dots, placeholders and
+//! non-ASCII characters.
 
 use domicile::api::rights_targets::{Comparison, Likeness, TableErasure};
 use domicile::connectors::Connector;
@@ -9,10 +10,10 @@ use super::mysql::MariaDb;
 use super::postgres::{rule, taken, world};
 use super::suite::{erased, exported, identifiers, proven};
 
-/// As a workflow has them: what a dot would divide is in quotes.
+/// Table names as written in a workflow, where a name that contains a dot must be quoted.
 const BUYERS: &str = r#""Käufer.eu 100%s ""?"" :a""#;
 const ITEMS: &str = "order-items '$1'";
-/// As they are.
+/// Column names, which a workflow never quotes.
 const MAIL: &str = r#"e-mail "privat" %s :b ?"#;
 const BUYER: &str = "Käufer.Nr";
 
@@ -40,7 +41,7 @@ fn rules() -> Vec<TableErasure> {
     vec![buyers, items]
 }
 
-/// With the server's own quotes.
+/// Returns the schema, with names quoted by the server's `quote` character.
 fn schema(quote: char) -> String {
     let name = |name: &str| {
         let twice = format!("{quote}{quote}");
@@ -85,7 +86,7 @@ async fn postgresql_erases_by_any_name() {
         left.starts_with("weg ") && left.ends_with(", Am Tor 2"),
         "{left}"
     );
-    // What is left out is called by the name with which it can be listed.
+    // An omission is reported under the name that a rule would need to use.
     w.server
         .sql(r#"CREATE SCHEMA "a.b"; CREATE TABLE "a.b"."c ""d""" ("E-Mail" text)"#)
         .await;

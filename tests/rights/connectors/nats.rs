@@ -1,4 +1,4 @@
-//! NATS JetStream, for the suite.
+//! The NATS JetStream fixture for the conformance suite.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -27,7 +27,7 @@ pub const SUBJECTS: [&str; 3] = [
     "profile.{customerId}",
     "seen.*.by-{account}",
 ];
-/// What docs/targets/nats.md says that a worker's user needs.
+/// The JetStream API permissions that docs/targets/nats.md requires for the worker's user.
 pub const RIGHTS: [&str; 5] = [
     "STREAM.LIST",
     "STREAM.INFO.*",
@@ -36,7 +36,7 @@ pub const RIGHTS: [&str; 5] = [
     "STREAM.MSG.DELETE.*",
 ];
 
-/// A server.
+/// A `nats-server` process, which is killed on drop.
 pub struct Server {
     pub address: String,
     pub dir: TempDir,
@@ -53,7 +53,8 @@ impl Drop for Server {
 }
 
 impl Server {
-    /// With JetStream, where the worker's user may ask these things.
+    /// Starts a server with JetStream, on which the worker's user may call only the given API
+    /// subjects.
     pub async fn start(rights: &[&str]) -> Self {
         let rights: Vec<String> = rights.iter().map(|r| format!("$JS.API.{r}")).collect();
         let rights = json!({"publish": rights, "subscribe": ["_INBOX.>"]});
@@ -70,7 +71,8 @@ impl Server {
         server
     }
 
-    /// With these settings, not started yet. They are given the folder for its files.
+    /// Configures a server without starting it. `settings` receives the server's directory and
+    /// returns the configuration.
     pub fn with(settings: impl FnOnce(&str) -> String) -> Self {
         let (address, dir) = (Subnet::new().at(1).to_string(), folder());
         let settings = settings(dir.path().to_str().unwrap());
@@ -96,12 +98,13 @@ impl Server {
         *self.process.lock().unwrap() = Some(child);
     }
 
+    /// Starts the server and waits until it accepts connections.
     pub async fn run(&self) {
         self.spawn();
-        until("NATS answers", async || self.answers().await).await;
+        until("NATS accepts connections", async || self.answers().await).await;
     }
 
-    /// Has it take up other settings, without a restart.
+    /// Replaces `from` with `to` in the configuration, and waits until the server has reloaded it.
     pub async fn change(&self, from: &str, to: &str) {
         let (conf, log) = (self.dir.path().join("conf"), self.dir.path().join("log"));
         let settings = std::fs::read_to_string(&conf).unwrap();
@@ -113,7 +116,7 @@ impl Server {
         };
         let before = reloads();
         self.signal(Signal::SIGHUP);
-        until("the settings are there", async || reloads() > before).await;
+        until("the configuration is reloaded", async || reloads() > before).await;
     }
 
     pub async fn answers(&self) -> bool {
@@ -145,7 +148,7 @@ impl Server {
         format!("nats://worker:{password}@{}:{PORT}", self.address)
     }
 
-    /// Asks JetStream.
+    /// Sends a JetStream API request as the admin user.
     pub async fn ask(&self, question: &str, of: Value) -> Value {
         ask(&self.admin().await, question, of).await
     }
@@ -156,7 +159,8 @@ impl Server {
         assert!(answer["error"].is_null(), "{answer}");
     }
 
-    /// Subjects that have messages in a stream; none if there is no stream.
+    /// Returns the NATS subjects that have messages in a stream, or an empty set if the stream does
+    /// not exist.
     pub async fn subjects(&self, stream: &str) -> BTreeSet<String> {
         let of = json!({"subjects_filter": ">"});
         let answer = self.ask(&format!("STREAM.INFO.{stream}"), of).await;
@@ -168,7 +172,7 @@ impl Server {
             .collect()
     }
 
-    /// Whether a file of the server has this text.
+    /// Returns whether any JetStream file contains `text`.
     pub fn has_on_disk(&self, text: &str) -> bool {
         let mut grep = Command::new("grep");
         grep.args(["-rqaF", text])
@@ -177,6 +181,7 @@ impl Server {
     }
 }
 
+/// Sends a JetStream API request. A transport error is returned as a JSON `error` field.
 pub async fn ask(client: &Client, question: &str, of: Value) -> Value {
     let subject = format!("$JS.API.{question}");
     match client.request(subject, of.to_string().into()).await {
@@ -185,7 +190,7 @@ pub async fn ask(client: &Client, question: &str, of: Value) -> Value {
     }
 }
 
-/// Publishes, and waits until a stream has it.
+/// Publishes a message and waits for the stream's acknowledgment.
 pub async fn publish(client: &Client, subject: &str, text: &str) {
     let answer = client.request(subject.to_owned(), text.to_owned().into());
     let answer: Value = serde_json::from_slice(&answer.await.unwrap().payload).unwrap();
@@ -209,18 +214,18 @@ pub fn target(name: &str, stream: &str, subjects: &[&str]) -> Target {
 
 pub struct Nats {
     pub server: Server,
-    /// What the one poisoned person's erasure goes through.
+    /// The proxy server that rejects the erasure of the poisoned data subject.
     gate: Mutex<Option<Server>>,
     pub credentials: TempDir,
 }
 
 impl Nats {
-    /// With a stream of these settings.
+    /// Starts a server and creates a stream with the given configuration.
     pub async fn with(config: Value) -> Self {
         Self::at(Server::start(&RIGHTS).await, config).await
     }
 
-    /// The same on a server that is there.
+    /// Creates a stream with the given configuration on a running server.
     pub async fn at(server: Server, config: Value) -> Self {
         server.make_stream(config).await;
         let world = Self {
@@ -232,6 +237,7 @@ impl Nats {
         world
     }
 
+    /// Writes the worker's URL for `target` and returns a connector.
     pub fn connector_to(&self, target: &Target) -> Box<dyn Connector> {
         write_url(
             self.credentials.path(),
@@ -241,12 +247,13 @@ impl Nats {
         self.connect(target)
     }
 
-    /// By the URL that is there.
+    /// Returns a connector that uses the URL that is already in the credentials directory.
     pub fn connect(&self, target: &Target) -> Box<dyn Connector> {
         self.connect_with(target, LIMITS)
     }
 
-    /// For answers of megabytes, which take their time on a busy machine.
+    /// Returns a connector with a long response timeout, for responses of several megabytes on a
+    /// loaded machine.
     pub fn patient_connector(&self) -> Box<dyn Connector> {
         let limits = Limits {
             answer: LIMITS.whole,
@@ -261,13 +268,14 @@ impl Nats {
     }
 }
 
-/// The suite's stream. It is in memory: what is on disks can't be proven at once.
+/// Returns the configuration of the suite's stream. It uses memory storage, because an erasure from
+/// file storage cannot be verified immediately.
 pub fn orders() -> Value {
     json!({"name": "ORDERS", "subjects": ["orders.>", "profile.>", "seen.>"], "storage": "memory"})
 }
 
 impl Nats {
-    /// Has the stream take no more than this many messages; none: as many as come.
+    /// Limits the stream to `max_messages`, or removes the limit if `None`.
     async fn limit(&self, messages: Option<u64>) {
         let mut config = orders();
         if let Some(messages) = messages {
@@ -340,7 +348,8 @@ impl World for Nats {
     }
 
     fn hostile() -> Vec<Identifiers> {
-        // Those with a '.', a '*', a '>' or a blank are refused: see `who_could_be_somebody_else_is_refused`.
+        // Identifiers that contain '.', '*', '>' or whitespace are rejected, and are tested in
+        // `nats_streams`.
         [
             "?",
             "??",
@@ -383,7 +392,7 @@ impl World for Nats {
 
     async fn up(&mut self) {
         self.server.run().await;
-        // It was in memory.
+        // The in-memory stream did not survive the restart.
         self.server.make_stream(orders()).await;
     }
 
@@ -400,8 +409,9 @@ impl World for Nats {
     }
 
     async fn poison(&self, poisoned: &Identifiers) {
-        // JetStream refuses by stream, not by person. So the worker asks through another server, where this test passes
-        // everything on but what would erase this one.
+        // JetStream permissions apply to streams, not to data subjects. The worker therefore
+        // connects to a second server, from which this task forwards every request except a purge
+        // for this data subject.
         let gate = Server::with(|_| "authorization { user: admin, password: admin }\n".to_owned());
         gate.run().await;
         let door = gate.admin().await;
@@ -439,7 +449,7 @@ impl World for Nats {
     }
 
     async fn stale(&self) -> Box<dyn Connector> {
-        // Nobody answers where its origin is said to be.
+        // The mirror's origin is an API prefix that no server responds to.
         let nowhere = json!({"api": "$JS.nowhere.API", "deliver": "nowhere"});
         let mirror = json!({"name": "ORDERS", "external": nowhere});
         let config = json!({"name": "COPY", "mirror": mirror, "storage": "memory"});
@@ -453,7 +463,8 @@ impl World for Nats {
 
     async fn trouble(&self, trouble: Trouble) -> bool {
         match trouble {
-            // For the worker: a stream that takes no more deletions never takes any again.
+            // Revoke the worker's permission instead of sealing the stream, because `deny_purge`
+            // and sealing cannot be undone.
             Trouble::ReadOnly => self.server.change(".PURGE.", ".NOTHING.").await,
             Trouble::LimitReached => {
                 let info = self.server.ask("STREAM.INFO.ORDERS", json!({})).await;
@@ -484,7 +495,7 @@ impl World for Nats {
 
     async fn revive(&self) {
         self.server.run().await;
-        until("the stream is back", async || {
+        until("the stream is recovered", async || {
             let info = self.server.ask("STREAM.INFO.ORDERS", json!({})).await;
             info["state"].is_object()
         })

@@ -1,4 +1,5 @@
-//! What NATS keeps of who was erased: files, replicas, streams that copy.
+//! Tests where NATS retains erased data: in files, in replicas, and in streams that mirror or
+//! source the target stream.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ fn with(config: Value, more: &Value) -> Value {
     config
 }
 
-/// As if it had been said so long ago.
+/// Returns the evidence with its erasure time moved `seconds` into the past.
 fn earlier(evidence: &Evidence, seconds: i64) -> Evidence {
     let mut evidence = evidence.clone();
     let at: Timestamp = evidence.0["erasedAt"].as_str().unwrap().parse().unwrap();
@@ -47,7 +48,7 @@ async fn bytes_leave_the_files_at_once() {
     assert!(!world.server.has_on_disk("whatonlytheyhad"));
     assert!(!world.server.has_on_disk(id));
     assert!(world.server.has_on_disk(&other.values("customerId")[0]));
-    // The server may fall over before its disk has it.
+    // The server could still crash before the erasure is flushed to disk.
     let seen = probe(&*c, &people, &evidence).await.unwrap();
     let Ok(Presence::Unsettled { again, .. }) = &seen[0] else {
         panic!("{seen:?}");
@@ -70,7 +71,7 @@ async fn bytes_leave_the_files_at_once() {
         assert_eq!(evidence.0.contains_key("residue"), days == 30);
         said.residue_days = Some(7);
     }
-    // A server that is killed doesn't bring them back.
+    // The messages must not reappear after the server is killed.
     world.server.stop();
     world.server.run().await;
     assert_eq!(world.left(&people[0]).await, 0);
@@ -133,7 +134,7 @@ async fn streams_that_copy_are_found_and_can_be_targets() {
     world.plant(&people[0]).await;
     let planted = world.everything().await;
     for copy in ["MIRROR", "ALL"] {
-        until("it is copied", async || {
+        until("the messages are copied", async || {
             world.server.subjects(copy).await == planted
         })
         .await;
@@ -156,7 +157,7 @@ async fn streams_that_copy_are_found_and_can_be_targets() {
         assert_eq!(c.check().await.unwrap(), [], "{stream}");
         let evidence = erased(&*c, &people).await;
         assert_eq!(Nats::removed(&evidence[0]), 6, "{stream}");
-        until("the copy is even with its origin", async || {
+        until("the copy has caught up with its origin", async || {
             let seen = probe(&*c, &people, &evidence).await.unwrap();
             is_absent(&seen[0])
         })
@@ -165,7 +166,7 @@ async fn streams_that_copy_are_found_and_can_be_targets() {
     }
 }
 
-/// Three servers, each with the stream.
+/// Uses a cluster of three servers, each with a replica of the stream.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_is_away_keeps_a_step_open() {
     let servers: Vec<Server> = (0..3)
@@ -199,9 +200,9 @@ async fn a_replica_that_is_away_keeps_a_step_open() {
         .map(|s| format!("{}:{PORT}", s.address))
         .collect();
     let url = format!("nats://admin:admin@{}", hosts.join(","));
-    until("the cluster answers", async || servers[0].answers().await).await;
+    until("the first server accepts connections", async || servers[0].answers().await).await;
     let config = with(orders(), &json!({"num_replicas": 3}));
-    until("there is a stream", async || {
+    until("the stream is created", async || {
         let answer = servers[0].ask("STREAM.CREATE.ORDERS", config.clone()).await;
         answer["error"].is_null()
     })
@@ -226,13 +227,13 @@ async fn a_replica_that_is_away_keeps_a_step_open() {
     })
     .await;
     servers[2].stop();
-    until("one is missed", async || {
+    until("the stopped replica is reported", async || {
         matches!(seen(&evidence[0]).await, Some(Presence::Unsettled { .. }))
     })
     .await;
     let long_ago = earlier(&evidence[0], 3600);
     let Some(Presence::Absent { bounded, evidence }) = seen(&long_ago).await else {
-        panic!("it is waited for in vain");
+        panic!("the probe still waits for the replica after an hour");
     };
     assert!(bounded.is_some());
     assert_eq!(

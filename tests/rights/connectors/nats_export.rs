@@ -1,4 +1,4 @@
-//! What a stream has of a person, as it is handed on.
+//! Tests exports of a data subject's messages from a NATS stream.
 
 use async_nats::{Client, HeaderMap};
 use domicile::connectors::{ExportWriter, Failure, Subject};
@@ -27,7 +27,7 @@ async fn messages_are_what_they_bring() {
     ] {
         client.request(subject, bytes.into()).await.unwrap();
     }
-    // Each finds what the other does.
+    // Both templates match the same messages.
     let subjects = ["orders.{id}.>", "orders.{id}.*"];
     let c = world.connector_to(&target("orders", "ORDERS", &subjects));
     let (evidence, mut pieces) = exported(&*c, &identifiers(&[("id", "1")])).await;
@@ -59,7 +59,8 @@ async fn messages_are_what_they_bring() {
     }
 }
 
-/// Publishes one more of the person's messages for each that it is given.
+/// An export writer that publishes another message for the data subject for each record that it
+/// receives. Counts the records.
 struct Feeder(Client, usize);
 
 impl ExportWriter for Feeder {

@@ -1,4 +1,5 @@
-//! Streams of NATS: large ones, their subjects, what a user may not do, and how a server is reached.
+//! Tests the NATS connector with large streams, subject templates, missing permissions, and
+//! different connection settings.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use crate::servers::{Authority, folder};
 async fn a_large_batch_in_a_large_stream() {
     let world = Nats::new().await;
     let client = world.server.admin().await;
-    // More than a page of them.
+    // Publish to more NATS subjects than fit in one page of stream info.
     for n in 0..120_000 {
         let subject = format!("orders.x{n}.{n}");
         client.publish(subject, "x".into()).await.unwrap();
@@ -60,7 +61,7 @@ async fn an_identifier_that_could_be_two_people_erases_neither() {
     ] {
         let one = identifiers(&[("customerId", bad), ("account", "b")]);
         let answers = erase(&*world.connector(), std::slice::from_ref(&one)).await;
-        // What is around an identifier isn't part of it.
+        // Surrounding whitespace is not part of an identifier.
         if bad.trim() == "12" {
             assert_eq!(answers.unwrap()[0].as_ref().unwrap().found(), Some(true));
             world.plant(&twelve).await;
@@ -87,7 +88,7 @@ async fn a_subject_that_the_stream_never_takes_is_missing() {
     }
 }
 
-/// A consumer has a message, and hasn't said yet that it is done with it.
+/// A consumer has received a message but has not acknowledged it yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_in_flight_isnt_delivered_again() {
     let mut queue = orders();
@@ -103,7 +104,8 @@ async fn a_message_in_flight_isnt_delivered_again() {
     let delivers = async || {
         let of = json!({"batch": 1, "no_wait": true});
         let subject = "$JS.API.CONSUMER.MSG.NEXT.ORDERS.c";
-        // It comes under its own subject, not under that of an answer.
+        // The message arrives with its original subject, not the reply subject, so use a dedicated
+        // inbox.
         let request = Request::new().inbox(client.new_inbox());
         let request = request.timeout(Some(Duration::from_secs(2)));
         let request = request.payload(of.to_string().into());
@@ -115,7 +117,7 @@ async fn a_message_in_flight_isnt_delivered_again() {
     let evidence = erased(&*c, &people).await;
     proven(&*c, &people, &evidence).await;
     tokio::time::sleep(Duration::from_millis(500)).await;
-    assert!(!delivers().await, "a message of who was erased");
+    assert!(!delivers().await, "an erased message was redelivered");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -137,7 +139,7 @@ async fn what_the_user_may_not_do_is_found_before_anybody_asks() {
     assert_eq!(told(Weight::Fails, "$JS.API.STREAM.MSG.DELETE.ORDERS"), 1);
     assert_eq!(told(Weight::LeavesOut, "$JS.API.STREAM.LIST"), 1);
     assert_eq!(findings.len(), 3, "{findings:?}");
-    // It doesn't wait for an answer that never comes.
+    // The erasure fails at once, instead of waiting for a response that never arrives.
     let begun = std::time::Instant::now();
     let answers = erase(&*c, &[person(1)]).await.unwrap();
     assert_eq!(answers[0].as_ref().unwrap_err().reason, Reason::Refused);
@@ -167,12 +169,12 @@ async fn what_the_url_may_be() {
         );
         assert!(!failure.detail.contains("geheim"), "{failure}");
     }
-    // TLS to who speaks none.
+    // Request TLS from a server that does not offer it.
     let plain = format!("tls://admin:admin@{}:{PORT}", world.server.address);
     write_url(dir, "orders", &plain);
     let failure = erase(&*world.connector(), &people).await.unwrap_err();
     assert_eq!(failure.reason, Reason::Credentials);
-    // One of several hosts answers.
+    // Only one of several hosts is reachable.
     let several = format!("nats://admin:admin@{0}:1,{0}:{PORT}", world.server.address);
     write_url(dir, "orders", &several);
     let seen = probe(&*world.connector(), &people, &[]).await.unwrap();
@@ -209,12 +211,12 @@ async fn tls_is_verified_and_a_token_will_do() {
     let reason = async || erase(&*c, &[person(1)]).await.unwrap_err().reason;
     url("tls", "t0ken");
     std::fs::write(dir.path().join("orders/ca.crt"), &authority.pem).unwrap();
-    // It is let in, and there is no such stream.
-    crate::servers::until("NATS speaks TLS", async || {
+    // `Missing` shows that authentication succeeded, since the stream does not exist.
+    crate::servers::until("NATS accepts TLS connections", async || {
         reason().await == Reason::Missing
     })
     .await;
-    // The server asks for TLS by itself.
+    // With a `nats://` URL, the connector uses TLS because the server requires it.
     url("nats", "t0ken");
     assert_eq!(reason().await, Reason::Missing);
     url("tls", "wrong");
@@ -241,7 +243,8 @@ async fn work_has_an_end() {
     assert!(failure.perhaps_done);
 }
 
-/// An account may append something to subjects, a partition's number say, and tells nobody.
+/// An account's subject mapping can append a token, such as a partition number, without any sign of
+/// it in the stream's configuration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn subjects_that_a_mapping_changes_are_told_of() {
     let world = Nats::new().await;
@@ -259,12 +262,12 @@ async fn subjects_that_a_mapping_changes_are_told_of() {
     };
     assert!(
         left_out("orders.{customerId}").await.is_empty(),
-        "it is empty"
+        "the stream is empty"
     );
     publish(&client, "orders.12", "x").await;
     assert_eq!(left_out("orders.{customerId}").await, ["ORDERS:subjects"]);
     assert!(left_out("orders.{customerId}.*").await.is_empty());
-    // An address has dots of its own.
+    // An email address contains dots itself, which must not be mistaken for appended tokens.
     publish(&client, "orders.mail.a.b@example.org", "x").await;
     assert!(left_out("orders.mail.{email}").await.is_empty());
 }

@@ -1,7 +1,8 @@
-//! OpenSearch, for the suite.
+//! The OpenSearch fixture for the conformance suite.
 //!
-//! `make soak` fetches the server and says by DOMICILE_TEST_OPENSEARCH where it is. It runs without its security plugin, so
-//! somebody who asks for a password stands before it.
+//! `make soak` downloads OpenSearch and sets `DOMICILE_TEST_OPENSEARCH` to its directory. The
+//! server runs without its security plugin, so a proxy in front of it enforces basic
+//! authentication.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;
@@ -28,9 +29,9 @@ use crate::subnet::Subnet;
 
 const PORT: u16 = 19200;
 const PASSWORD: &str = "worker-pass-word";
-/// `worker:worker-pass-word`.
+/// The `Authorization` header for `worker:worker-pass-word`.
 const BASIC: &str = "Basic d29ya2VyOndvcmtlci1wYXNzLXdvcmQ=";
-/// In which indices the world's people are.
+/// The indices that hold the fixture's data.
 const EVERYTHING: &str = "orders-*,mails,visits";
 
 pub fn rule(index: &str, fields: &[(&str, &str)]) -> IndexErasure {
@@ -56,7 +57,7 @@ pub fn target(name: &str, rules: &[IndexErasure]) -> Target {
     }
 }
 
-/// The folder of the server's libraries, and its Java.
+/// Returns the OpenSearch home directory and the path of its `java` binary.
 fn program() -> (PathBuf, PathBuf) {
     let missing = "DOMICILE_TEST_OPENSEARCH names no folder with OpenSearch 3: `make soak` fetches one by micromamba; or \
                    unpack the archive of opensearch.org, and name its folder";
@@ -73,7 +74,7 @@ fn program() -> (PathBuf, PathBuf) {
     (home, java)
 }
 
-/// A server.
+/// A single-node OpenSearch process, which is killed on drop.
 pub struct Server {
     address: String,
     dir: TempDir,
@@ -92,7 +93,8 @@ impl Drop for Server {
 impl Server {
     async fn start(address: String) -> Self {
         let (dir, (home, _)) = (folder(), program());
-        // A home of its own: the other may be read-only, and have plugins.
+        // Build a private home directory, because the installation may be read-only or contain
+        // plugins.
         for part in ["lib", "modules", "agent"] {
             symlink(home.join(part), dir.path().join(part)).unwrap();
         }
@@ -149,10 +151,10 @@ impl Server {
             .spawn()
             .unwrap();
         *self.process.lock().unwrap() = Some(child);
-        until("OpenSearch answers", async || {
+        until("OpenSearch is ready", async || {
             let ended = self.process.lock().unwrap().as_mut().unwrap().try_wait();
             let log = || std::fs::read_to_string(self.dir.path().join("log"));
-            assert!(ended.unwrap().is_none(), "it ended: {}", log().unwrap());
+            assert!(ended.unwrap().is_none(), "OpenSearch exited:{}", log().unwrap());
             let health = "/_cluster/health?wait_for_status=yellow&timeout=1s";
             let health = self.try_ask("GET", health, "").await;
             health.is_some_and(|h| h["timed_out"] == false)
@@ -172,12 +174,13 @@ impl Server {
         child.wait().unwrap();
     }
 
-    /// Past whoever asks for a password. None: nobody answers.
+    /// Sends a request directly to the server, bypassing the proxy. Returns `None` if there is no
+    /// JSON response.
     async fn try_ask(&self, method: &str, path: &str, body: &str) -> Option<Value> {
         let mut stream = TcpStream::connect((self.address.as_str(), PORT))
             .await
             .ok()?;
-        // Of this version a connection has one answer, whole.
+        // With HTTP/1.0, the server sends one unchunked response and closes the connection.
         let head = format!(
             "{method} {path} HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
             body.len()
@@ -191,7 +194,7 @@ impl Server {
         serde_json::from_str(body).ok()
     }
 
-    /// Asks for what must succeed.
+    /// Sends a request and asserts that it succeeds.
     pub async fn ask(&self, method: &str, path: &str, body: &Value) -> Value {
         let body = if body.is_null() {
             String::new()
@@ -203,7 +206,7 @@ impl Server {
         answer
     }
 
-    /// Puts documents into indices.
+    /// Indexes `(index, document)` pairs with one bulk request.
     pub async fn put(&self, documents: &[(&str, Value)]) {
         let lines = documents.iter().map(|(index, document)| {
             let action = json!({"index": {"_index": index}});
@@ -214,7 +217,7 @@ impl Server {
         assert_eq!(answer["errors"], false, "{answer}");
     }
 
-    /// All documents of these indices.
+    /// Refreshes `indices` and returns their documents, up to 10,000.
     pub async fn documents(&self, indices: &str) -> Vec<Value> {
         let options = "ignore_unavailable=true&expand_wildcards=open,hidden";
         let refresh = format!("/{indices}/_refresh?{options}");
@@ -225,13 +228,13 @@ impl Server {
     }
 }
 
-/// Lets those through who have the password.
+/// The state of the proxy that enforces basic authentication.
 struct Guard {
-    /// What their questions have.
+    /// The `Authorization` value that the first request of a connection must contain.
     password: String,
-    /// The server has too much to do.
+    /// Whether to reject requests with status 429.
     busy: bool,
-    /// Who is let through. A connection is one client's.
+    /// One task for each client connection.
     passing: JoinSet<()>,
 }
 
@@ -273,21 +276,21 @@ async fn pass(mut client: TcpStream, server: String, guard: Arc<Mutex<Guard>>) {
 
 pub struct OpenSearch {
     pub server: Arc<Server>,
-    /// Where its guard stands.
     door: String,
     guard: Arc<Mutex<Guard>>,
     pub credentials: TempDir,
 }
 
 impl OpenSearch {
-    /// Changes the guard, and sends away whoever was let through before.
+    /// Changes the proxy's state and closes all existing connections.
     fn guard(&self, change: impl FnOnce(&mut Guard)) {
         let mut guard = self.guard.lock().unwrap();
         change(&mut guard);
         guard.passing.abort_all();
     }
 
-    /// Blocks all indices in this way, or lets them free.
+    /// Sets the index block `setting` on all of the fixture's indices, or removes it if `blocked`
+    /// is `None`.
     async fn block(&self, how: &str, blocked: Option<bool>) {
         let settings = json!({ how: blocked });
         let path = format!("/{EVERYTHING}/_settings");
@@ -380,7 +383,7 @@ impl World for OpenSearch {
     async fn plant(&self, person: &Identifiers) {
         let of = |name: &str| person.values(name).first().cloned().unwrap_or_default();
         let order = json!({"customer": {"id": of("customerId")}, "total": 7});
-        // Somebody else was there, too, with one of the two identifiers.
+        // The visit also has a second guest, who is not the subject.
         let guests =
             json!([{"id": of("customerId"), "email": of("email")}, {"id": "0", "email": "x"}]);
         let documents = [
@@ -462,7 +465,7 @@ impl World for OpenSearch {
     }
 
     async fn poison(&self, poisoned: &Identifiers) {
-        // One of their orders is where nothing can be deleted.
+        // Put one of the subject's orders in a write-blocked index.
         let id = &poisoned.values("customerId")[0];
         let mappings =
             json!({"properties": {"customer": {"properties": {"id": {"type": "keyword"}}}}});
@@ -489,8 +492,8 @@ impl World for OpenSearch {
     }
 
     async fn stale(&self) -> Box<dyn Connector> {
-        // Every copy that a search may reach follows before a write is answered. The nearest thing is a copy that was put
-        // aside, which searches by a pattern leave out in silence.
+        // OpenSearch updates every searchable replica before it acknowledges a write. The closest
+        // equivalent of a stale copy is a closed clone, which searches by pattern skip silently.
         let block = json!({"index.blocks.write": true});
         self.server.ask("PUT", "/orders-1/_settings", &block).await;
         let clone = json!({"settings": {"index.number_of_replicas": 0}});
@@ -525,7 +528,7 @@ impl World for OpenSearch {
     async fn trouble(&self, trouble: Trouble) -> bool {
         match trouble {
             Trouble::ReadOnly => self.block("index.blocks.write", Some(true)).await,
-            // As the server does it then.
+            // OpenSearch sets this block when the disk is full.
             Trouble::DiskFull => {
                 let how = "index.blocks.read_only_allow_delete";
                 self.block(how, Some(true)).await;
@@ -562,7 +565,7 @@ impl World for OpenSearch {
 
     async fn rotate(&self) -> bool {
         self.write("search", "another");
-        // `worker:another`.
+        // The header for `worker:another`.
         self.guard(|guard| guard.password = "Basic d29ya2VyOmFub3RoZXI=".into());
         true
     }

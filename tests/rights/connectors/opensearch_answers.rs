@@ -1,4 +1,5 @@
-//! What is asked of an OpenSearch, and what is made of its answers: on a server that a test can have answer anything.
+//! Tests which requests the OpenSearch connector sends and how it handles the responses, using a
+//! fake server.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,8 @@ fn person(id: u64) -> Identifiers {
     identifiers(&[("customerId", &id.to_string())])
 }
 
-/// Without what follows the question mark.
+/// Drains the recorded requests and returns the method and path of each, omitting settings and
+/// mapping lookups.
 fn paths(fake: &Fake) -> Vec<String> {
     let asked = fake.asked();
     let paths = asked.iter().map(|a| a.line.split('?').next().unwrap());
@@ -44,7 +46,7 @@ async fn people_are_counted_deleted_and_counted_again() {
     }
     let deletion = asked.iter().find(|a| a.line.contains("_delete_by_query"));
     let deletion = deletion.unwrap();
-    // No more than were counted, and nobody who had none.
+    // The deletion is limited to the counted documents, and omits subjects who had none.
     assert!(deletion.line.contains("max_docs=2&"), "{}", deletion.line);
     assert!(!deletion.body.to_string().contains("7301994009"));
     proven(&*c, &people, &evidence).await;
@@ -76,7 +78,7 @@ async fn conflicts_are_tried_again_and_then_a_failure() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_person_whose_documents_stay_doesnt_keep_the_others() {
     let fake = Fake::with(&(1..=400).collect::<Vec<_>>()).await;
-    // The server stops there, with most of the batch undone.
+    // The server aborts the deletion at this subject, leaving most of the batch undone.
     fake.sticks(5);
     let people: Vec<Identifiers> = (1..=400).map(person).collect();
     let answers = erase(&*fake.connector(LIMITS), &people).await.unwrap();
@@ -224,13 +226,13 @@ async fn what_a_user_may_not_is_found_before_anybody_asks() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn documents_are_handed_on_in_portions_that_fit() {
     let fake = Fake::with(&[2]).await;
-    // Seventeen megabytes take their time on a busy machine.
+    // Transferring 17 MiB can be slow on a loaded machine.
     let c = fake.connector(Limits {
         answer: 4 * LIMITS.whole,
         whole: 4 * LIMITS.whole,
         ..LIMITS
     });
-    // Of the larger ones a hundred would be too much, and one isn't.
+    // A page of 100 large documents would exceed the size limit, but a single document does not.
     for (count, length) in [(250, 10), (5, 700_000), (0, 0)] {
         fake.plant(1, count, length);
         let (evidence, pieces) = exported(&*c, &person(1)).await;

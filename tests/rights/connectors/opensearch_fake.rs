@@ -1,6 +1,8 @@
-//! A server that answers as OpenSearch does, unless a test has it answer otherwise, or lose what is sent.
+//! A fake OpenSearch server whose responses tests can override, and into which they can inject
+//! faults.
 //!
-//! It has one index, `orders`, whose documents are numbers of the field `id`. A search finds what was there at the last refresh.
+//! The fake has one index, `orders`, in which the numeric field `id` identifies a document's data
+//! subject. A search sees the documents that existed at the last refresh.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
@@ -17,54 +19,55 @@ use super::redis::write_url;
 use crate::servers::folder;
 use crate::subnet::Subnet;
 
-/// What was asked.
+/// An HTTP request that the fake received.
 #[derive(Clone, Debug)]
 pub struct Asked {
-    /// `POST /orders/_search?…`.
+    /// The method and URI, such as `POST /orders/_search?…`.
     pub line: String,
     pub body: Value,
     pub authorization: String,
-    /// By which the answer is known.
+    /// The `X-Opaque-Id` header, which the response echoes so that the client can match the two.
     name: String,
 }
 
-/// An answer: its status, its text, and the name of the question.
+/// A response: its status, its body, and the `X-Opaque-Id` of the request.
 #[derive(Clone, Debug)]
 pub struct Answer(u16, String, String);
 
-/// An answer, instead of the usual one.
+/// Returns a status and body to send instead of the default response, or `None` to keep the
+/// default. With status 0, the fake never responds.
 pub type Odd = fn(&Asked) -> Option<(u16, String)>;
 
 #[derive(Default)]
 pub struct State {
     asked: Vec<Asked>,
-    /// How many documents each person has.
+    /// The number of documents for each subject ID.
     documents: BTreeMap<u64, u64>,
-    /// How many of them a search finds.
+    /// The document counts as of the last refresh, which is what searches see.
     searchable: BTreeMap<u64, u64>,
-    /// Of each search that is read portion by portion, what is left.
+    /// The remaining documents of each scroll, by scroll ID.
     portions: BTreeMap<String, Vec<Value>>,
-    /// Whose can't be deleted. The server stops there.
+    /// The subject whose documents cannot be deleted. A deletion aborts at this subject.
     stuck: Option<u64>,
-    /// How often documents are changed by others meanwhile.
+    /// How many more deletions fail with version conflicts.
     conflicts: u32,
-    /// How long each document is.
+    /// The length of each document's text, in bytes.
     length: usize,
     settings: Value,
     odd: Option<Odd>,
     mishaps: Option<Mishaps>,
-    /// The last answer of each kind.
+    /// The latest response for each method and path.
     former: BTreeMap<String, Answer>,
 }
 
-/// The server, and a target that leads to it.
+/// A handle to a running fake server, with the credentials of a target that connects to it.
 pub struct Fake {
     state: Arc<Mutex<State>>,
     pub credentials: TempDir,
 }
 
 impl Fake {
-    /// With a document for each of these people.
+    /// Starts a fake with one document for each of the given subjects.
     pub async fn with(people: &[u64]) -> Self {
         let documents: BTreeMap<u64, u64> = people.iter().map(|person| (*person, 1)).collect();
         let state = Arc::new(Mutex::new(State {
@@ -118,14 +121,15 @@ impl Fake {
         self.state().settings[setting] = json!(value);
     }
 
-    /// A person has so many documents, each so long. Nobody finds them yet.
+    /// Gives a subject `count` documents of `length` bytes each. They are not searchable until the
+    /// next refresh.
     pub fn plant(&self, person: u64, count: u64, length: usize) {
         let mut state = self.state();
         state.documents.insert(person, count);
         state.length = length;
     }
 
-    /// What goes wrong from now on.
+    /// Sets the source of faults for later requests, or disables faults if `None`.
     pub fn suffers(&self, mishaps: Option<Mishaps>) {
         self.state().mishaps = mishaps;
     }
@@ -134,13 +138,13 @@ impl Fake {
         self.state().documents.keys().copied().collect()
     }
 
-    /// What was asked since the last time.
+    /// Returns the requests received since the previous call.
     pub fn asked(&self) -> Vec<Asked> {
         std::mem::take(&mut self.state().asked)
     }
 }
 
-/// Answers one client, question by question.
+/// Serves the requests of one connection in order.
 async fn serve(mut client: TcpStream, state: Arc<Mutex<State>>) -> Option<()> {
     let mut read = Vec::new();
     loop {
@@ -155,13 +159,13 @@ async fn serve(mut client: TcpStream, state: Arc<Mutex<State>>) -> Option<()> {
             return None;
         }
         if mishap == Some(Mishap::Late) {
-            // The client gives up first.
+            // Process the request only after the client has disconnected.
             while client.read_buf(&mut read).await.ok()? > 0 {}
         }
         let answer = state.lock().unwrap().answer(&asked, mishap);
         let Answer(status, text, name) = &answer;
         if *status == 0 || mishap == Some(Mishap::Unanswered) {
-            // Never.
+            // Never respond, and wait for the client to disconnect.
             while client.read_buf(&mut read).await.ok()? > 0 {}
             return None;
         }
@@ -181,7 +185,7 @@ async fn serve(mut client: TcpStream, state: Arc<Mutex<State>>) -> Option<()> {
     }
 }
 
-/// The next question. None: the client has gone.
+/// Reads the next request. Returns `None` if the client has disconnected.
 async fn question(client: &mut TcpStream, read: &mut Vec<u8>) -> Option<Asked> {
     let end = loop {
         if let Some(end) = read.windows(4).position(|w| w == b"\r\n\r\n") {
@@ -214,7 +218,7 @@ async fn question(client: &mut TcpStream, read: &mut Vec<u8>) -> Option<Asked> {
     })
 }
 
-/// The people that a condition of a person's is about.
+/// Returns the subject IDs that a per-subject query matches.
 fn people(query: &Value) -> Vec<u64> {
     let ids = query.pointer("/bool/filter/0/terms/id");
     let ids = ids.and_then(Value::as_array).into_iter().flatten();
@@ -222,7 +226,7 @@ fn people(query: &Value) -> Vec<u64> {
 }
 
 impl State {
-    /// What is answered, after a mishap or without one.
+    /// Builds the response to a request, applying `fault` if there is one.
     fn answer(&mut self, asked: &Asked, mishap: Option<Mishap>) -> Answer {
         let named = |(status, text)| Answer(status, text, asked.name.clone());
         let path = asked.line.split('?').next().unwrap().to_owned();
@@ -230,12 +234,12 @@ impl State {
             Some(Mishap::Busy) => return named((503, r#"{"error": "busy"}"#.into())),
             Some(Mishap::Page) => return named((200, "<html>Welcome</html>".into())),
             Some(Mishap::Empty) => return named((200, "{}".into())),
-            // Of this kind, and from before.
+            // Replay the previous response for the same path.
             Some(Mishap::Former) => match self.former.get(&path) {
                 Some(former) => return former.clone(),
                 None => named(self.usual(asked)),
             },
-            // It says that it did what it didn't.
+            // Report a successful deletion without deleting anything.
             Some(Mishap::Lie) if path.ends_with("_delete_by_query") => {
                 let done = json!({"timed_out": false, "version_conflicts": 0, "failures": []});
                 return named((200, done.to_string()));
@@ -244,7 +248,7 @@ impl State {
                 let shards = json!({"_shards": {"total": 2, "successful": 1, "failed": 1}});
                 return named((200, shards.to_string()));
             }
-            // Half of the shards weren't asked, and the others know of nobody.
+            // Only half of the shards respond, and they report no matches.
             Some(Mishap::Partly) => {
                 let (status, text) = self.usual(asked);
                 let text = text.replace("\"successful\":2", "\"successful\":1");
@@ -274,7 +278,7 @@ impl State {
                 json!({"_shards": shards})
             }
             "_flush" => json!({"_shards": shards}),
-            // Only Amazon's has such.
+            // Only Amazon OpenSearch Service has cold storage.
             _ if path.contains("/_cold/") => return (400, r#"{"error": "no handler"}"#.into()),
             "_search" if options.contains("scroll=") => self.begin(&asked.body),
             "_search" if asked.body.get("aggs").is_none() => json!({"hits": {"hits": []}}),
@@ -294,7 +298,7 @@ impl State {
             }
             "_delete_by_query" => return self.delete(&asked.body),
             "_tasks" => {
-                // None is there yet whose question is late.
+                // A delayed deletion request has no task yet.
                 let is_deletion = |a: &&Asked| a.line.contains("_delete_by_query");
                 let name = self.asked.iter().rfind(is_deletion).map(|a| &a.name);
                 json!({"nodes": {"n": {"tasks": {"n:7": {"headers": {"X-Opaque-Id": name}}}}}})
@@ -304,7 +308,7 @@ impl State {
         (200, answer.to_string())
     }
 
-    /// Begins to read somebody's documents.
+    /// Opens a scroll over the queried subjects' documents and returns its first page.
     fn begin(&mut self, body: &Value) -> Value {
         let text = "x".repeat(self.length);
         let own = people(&body["query"]).into_iter().flat_map(|person| {
@@ -322,7 +326,8 @@ impl State {
         self.portion(&search)
     }
 
-    /// The next ones. A search's name says how many those are, and how many there are in all.
+    /// Returns the next page of a scroll. The scroll ID encodes the page size and the total number
+    /// of documents.
     fn portion(&mut self, search: &str) -> Value {
         let (size, all) = search.split_once('/').unwrap_or(("0", "0"));
         let (size, all): (usize, u64) = (size.parse().unwrap(), all.parse().unwrap());
@@ -348,7 +353,7 @@ impl State {
                 answer["failures"] = json!([{"id": "1", "status": 403, "cause": cause}]);
                 return (403, answer.to_string());
             }
-            // Only what a search finds.
+            // Delete only the documents that a search sees.
             let found = self.searchable.get(&person).copied().unwrap_or(0);
             let left = self.documents.entry(person).or_default();
             *left = left.saturating_sub(found);

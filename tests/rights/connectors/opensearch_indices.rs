@@ -1,4 +1,5 @@
-//! Indices of OpenSearch, on a real server: types of fields, names for several, and many documents.
+//! Tests the OpenSearch connector against a real server: field types, index patterns, aliases, data
+//! streams and large numbers of documents.
 
 use std::time::Duration;
 
@@ -9,7 +10,8 @@ use serde_json::{Value, json};
 use super::opensearch::{OpenSearch, rule};
 use super::suite::{World, erase, erased, exported, identifiers, person, probe, proven};
 
-/// Why erasing by this field fails for everybody.
+/// Asserts that the erasure, the probe and the check all reject a rule on `field`, and returns the
+/// error message.
 async fn refusal(world: &OpenSearch, index: &str, field: &str) -> String {
     let c = world.connector_with("other", &[rule(index, &[(field, "customerId")])]);
     let people = [person(1)];
@@ -27,7 +29,7 @@ async fn refusal(world: &OpenSearch, index: &str, field: &str) -> String {
 async fn fields_of_every_kind_on_opensearch() {
     let world = OpenSearch::new().await;
     let (server, id) = (&world.server, 7_301_994_001_u64);
-    // As a server maps it by itself.
+    // Rely on dynamic mapping for this index.
     let text = json!({"customer": id.to_string(), "number": id});
     server.put(&[("guessed", text)]).await;
     assert!(
@@ -67,7 +69,8 @@ async fn fields_of_every_kind_on_opensearch() {
     );
     assert_eq!(found("small", " 012").await, Ok(Presence::StillThere));
     assert_eq!(found("folded", "ada").await, Ok(Presence::StillThere));
-    // Longer than what is indexed, and what everybody has who has none.
+    // A value longer than `ignore_above` is not indexed, and the `null_value` would match every
+    // document whose value is null.
     assert_eq!(found("short", "7301994001").await, Err(Reason::Identifier));
     assert_eq!(found("small", "0").await, Err(Reason::Identifier));
     for (field, nobody) in [("small", "99999999999"), ("small", "ada"), ("short", "1")] {
@@ -105,7 +108,7 @@ async fn whatever_a_name_stands_for_on_opensearch() {
     assert_eq!(evidence[0].0["documents"]["log-*"], 3);
     proven(&*c, &[person(1)], &evidence).await;
 
-    // Routed documents, by an alias that shows a part only.
+    // Add a document with custom routing, and a filtered alias that hides it.
     let alias = json!({"index": "log-1", "alias": "part", "filter": {"term": {"id": "x"}}});
     let actions = json!({"actions": [{"add": alias}]});
     server.ask("POST", "/_aliases", &actions).await;
@@ -129,14 +132,14 @@ async fn many_documents_beside_a_busy_writer_on_opensearch() {
     let world = OpenSearch::new().await;
     let of = |one: &Identifiers| json!({"customer": {"id": one.values("customerId")[0]}});
     let people: Vec<Identifiers> = (0..256).map(person).collect();
-    // More than one request deletes.
+    // Index more documents than one request deletes.
     for one in &people {
         let orders = vec![("orders-1", of(one)); 60];
         world.server.put(&orders).await;
     }
     let bystander = person(999);
     world.plant(&bystander).await;
-    // Somebody changes the same documents all the while.
+    // Update the same documents concurrently.
     let server = world.server.clone();
     let writer = tokio::spawn(async move {
         let touch = "/orders-1/_update_by_query?conflicts=proceed&max_docs=50&refresh=true";
@@ -148,12 +151,12 @@ async fn many_documents_beside_a_busy_writer_on_opensearch() {
     let c = world.connector();
     let begun = std::time::Instant::now();
     let evidence = erased(&*c, &people).await;
-    println!("256 people, 15360 documents: {:?}", begun.elapsed());
+    println!("256 subjects, 15360 documents: {:?}", begun.elapsed());
     writer.await.unwrap();
     assert!(evidence.iter().all(|e| OpenSearch::removed(e) == 60));
     let begun = std::time::Instant::now();
     proven(&*c, &people, &evidence).await;
-    println!("proven: {:?}", begun.elapsed());
+    println!("verified:{:?}", begun.elapsed());
     assert_eq!(world.left(&bystander).await, 5);
 }
 
@@ -163,10 +166,10 @@ async fn many_documents_are_handed_on_once_by_opensearch() {
     let world = OpenSearch::new().await;
     let ada = person(1);
     let id = &ada.values("customerId")[0];
-    // More than come at a time.
+    // Index more documents than fit in one page.
     let orders = vec![("orders-1", json!({"customer": {"id": id}, "price": 0.1})); 250];
     world.server.put(&orders).await;
-    // By two rules it is still one document.
+    // A document that matches two rules is exported once.
     let rules = [
         rule("orders-1", &[("customer.id", "customerId")]),
         rule("orders-*", &[("customer.id", "customerId")]),

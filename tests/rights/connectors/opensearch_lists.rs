@@ -1,4 +1,5 @@
-//! Documents that several people are in, on a real OpenSearch: one is taken out, and the others stay.
+//! Tests `takeOut` rules against a real OpenSearch: one data subject's elements are removed from an
+//! array, and the other subjects' elements remain.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use super::suite::{Piece, World, erase, erased, exported, identifiers, proven};
 
 const ADA: &str = "canary7301994-ada@example.com";
 const BOB: &str = "canary7301994-bob@example.com";
-/// An index, and how a URL has it.
+/// An index name with special characters, and its percent-encoded form.
 const SIZES: (&str, &str) = ("größe+1", "gr%C3%B6%C3%9Fe%2B1");
 
 fn taking(index: &str, field: &str, list: &str) -> IndexErasure {
@@ -131,7 +132,7 @@ async fn elements_are_told_apart_as_the_index_does_on_opensearch() {
         assert!(left.contains(&expected), "{expected} in {left:?}");
     }
 
-    // A kind that nothing is of, and one that can't be.
+    // Test a filter value that no document has, and one that is invalid for the field's type.
     clubs.only = [("type".to_owned(), "Club".to_owned())].into();
     let found = world
         .connector_with("other", &[clubs])
@@ -164,7 +165,7 @@ async fn nobody_is_lost_who_joins_meanwhile_on_opensearch() {
         }
     });
     let c = world.connector_with("rooms", &[taking("rooms", "members.keyword", "members")]);
-    // Whoever is always in the way makes it fail, and it is tried again.
+    // The concurrent writer can make the erasure fail with version conflicts, so retry.
     while erase(&*c, &who(ADA)).await.unwrap()[0].is_err() {}
     writer.await.unwrap();
     let evidence = erased(&*c, &who(ADA)).await;

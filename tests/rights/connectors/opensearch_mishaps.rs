@@ -1,8 +1,12 @@
-//! Whatever becomes of questions and answers on their way: nobody counts as erased whom the server still holds.
+//! Randomized fault injection for the OpenSearch connector: a data subject must never be reported
+//! as erased while the server still holds their documents.
 //!
-//! `DOMICILE_RUNS` (300): how many runs; `DOMICILE_SEED`: the first one's seed, printed at the start. In each, people are erased and
-//! looked for while a part of all questions and answers is lost, late, doubled, mixed up or untrue. What no client can notice isn't tried:
-//! a search that leaves somebody out and says that it was complete.
+//! Each run erases and probes subjects while a fraction of the requests and responses is dropped,
+//! delayed, duplicated, replayed or falsified. Faults that no client can detect, such as a search
+//! that omits a subject but claims to be complete, are not injected.
+//!
+//! `DOMICILE_RUNS` sets the number of runs (default: 300). `DOMICILE_SEED` sets the seed of the
+//! first run, which is printed at the start.
 
 use std::time::Duration;
 
@@ -15,34 +19,34 @@ use tracing::subscriber::{NoSubscriber, with_default};
 use super::opensearch_fake::Fake;
 use super::suite::{LIMITS, identifiers, is_absent, subjects};
 
-/// Runs at a time, each with a server of its own, on each of two threads.
+/// The number of concurrent runs on each of the two threads. Each has its own fake server.
 const LANES: u64 = 8;
 const PEOPLE: u64 = 3;
 
-/// What becomes of a question, or of its answer.
+/// A fault that affects one request or its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mishap {
-    /// The question is lost.
+    /// The connection closes before the request is processed.
     Lost,
-    /// It is done, and there is no answer.
+    /// The request is processed, but no response is sent.
     Unanswered,
-    /// It is done once the client has given up.
+    /// The request is processed only after the client has disconnected.
     Late,
-    /// The answer breaks off.
+    /// The connection closes halfway through the response.
     Cut,
-    /// The answer comes twice.
+    /// The response is sent twice.
     Doubled,
-    /// The answer is that to an earlier question.
+    /// The response to an earlier request is sent instead.
     Former,
-    /// A part of the shards did it.
+    /// Only some of the shards process the request.
     Partly,
-    /// Nothing was done, and the answer says that it was.
+    /// A deletion reports success without deleting anything.
     Lie,
-    /// The server has too much to do.
+    /// The server responds with status 503.
     Busy,
-    /// Something else answers.
+    /// The response is an HTML page, as if from another service.
     Page,
-    /// Or says nothing.
+    /// The response is an empty JSON object.
     Empty,
 }
 
@@ -60,14 +64,14 @@ const ALL: [Mishap; 11] = [
     Mishap::Empty,
 ];
 
-/// What goes wrong, by chance.
+/// Picks a random fault for a fraction `rate` of the requests.
 pub struct Mishaps {
     random: StdRng,
     rate: f64,
 }
 
 impl Mishaps {
-    /// What becomes of the next question.
+    /// Returns the fault for the next request, if any.
     pub fn next(&mut self) -> Option<Mishap> {
         let wrong = self.random.random_bool(self.rate);
         wrong.then(|| ALL[self.random.random_range(0..ALL.len())])
@@ -77,14 +81,15 @@ impl Mishaps {
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Tally {
     runs: u64,
-    /// People who were called erased.
+    /// The number of probe results that reported a subject as absent.
     complete: u64,
-    /// And were there.
+    /// How many of those subjects still had documents.
     pub falsely: u64,
 }
 
 impl Tally {
-    /// Looks for these people, and at what is said of them.
+    /// Probes the subjects and compares the results with the server's state. Returns whether all
+    /// were reported as absent.
     async fn probe(
         &mut self,
         fake: &Fake,
@@ -103,6 +108,8 @@ impl Tally {
         seen.iter().all(is_absent)
     }
 
+    /// Erases and probes the subjects. Returns whether both succeeded and the server has no
+    /// documents left.
     async fn clear(
         &mut self,
         fake: &Fake,
@@ -133,13 +140,14 @@ impl Tally {
                 break;
             }
         }
-        // Once the way is clear, everybody goes, whatever happened before.
+        // Without faults, every subject must be erased, regardless of the earlier faults.
         fake.suffers(None);
         let mut tries = 0;
         while !self.clear(fake, c, &people).await {
             tries += 1;
             assert!(tries < 20, "DOMICILE_SEED={seed}");
-            // Connections may still break that were lost before; and a busy machine may be later than is waited for otherwise.
+            // Connections affected by earlier faults may still break, and a loaded machine may
+            // exceed the short timeout. Fall back to a new connector with the default timeouts.
             if tries > 5 && self.clear(fake, &*fake.connector(LIMITS), &people).await {
                 break;
             }
@@ -169,7 +177,7 @@ fn number(name: &str, otherwise: u64) -> u64 {
     value.map_or(otherwise, |value| value.parse().unwrap())
 }
 
-/// What no client notices, the tally does.
+/// Checks the test harness: it must count a false response that no client could detect.
 #[tokio::test]
 async fn a_perfect_lie_is_counted() {
     let fake = Fake::with(&[1]).await;
@@ -190,7 +198,7 @@ fn whatever_becomes_of_answers_nobody_counts_as_erased_who_is_there() {
     assert_eq!(played(300).falsely, 0);
 }
 
-/// As many runs as DOMICILE_RUNS says, or `usual`.
+/// Performs `DOMICILE_RUNS` runs, or `default_runs` if that is unset, and returns the totals.
 pub fn played(usual: u64) -> Tally {
     let runs = number("DOMICILE_RUNS", usual);
     let first = number("DOMICILE_SEED", rand::random::<u32>().into());
@@ -204,7 +212,7 @@ pub fn played(usual: u64) -> Tally {
             let lanes =
                 (0..LANES).map(|lane| (first..first + runs).skip((2 * lane + thread) as usize));
             let lanes = lanes.map(|seeds| lane(seeds.step_by(2 * LANES as usize)));
-            // What all of this logs would fill the memory.
+            // Disable logging, because the captured logs of all runs would exhaust memory.
             with_default(NoSubscriber::default(), || {
                 runtime.block_on(futures::future::join_all(lanes))
             })
@@ -220,7 +228,7 @@ pub fn played(usual: u64) -> Tally {
         "false completes: {} of {} in {} runs",
         all.falsely, all.complete, all.runs
     );
-    // Or nothing was tried.
+    // Guard against a vacuous pass.
     assert!(all.runs == runs && all.complete > runs * PEOPLE, "{all:?}");
     all
 }

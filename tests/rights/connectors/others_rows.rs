@@ -1,4 +1,5 @@
-//! Nobody else's rows go: tables with numbers of several kinds of things, and rows in which there are other people, too.
+//! Tests that an erasure spares rows that are not the data subject's: rows of other types in
+//! polymorphic tables, and rows that also refer to other subjects.
 
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::Connector;
@@ -9,7 +10,7 @@ use super::mysql::MariaDb;
 use super::postgres::{ROLE, rule, taken, world};
 use super::suite::{Piece, erased, exported, identifiers, proven};
 
-/// The person has the number of a product.
+/// The data subject has the same ID as a product.
 const VERSIONS: &str = "CREATE TABLE users (id int PRIMARY KEY, email varchar(50)); \
      CREATE TABLE versions (id int PRIMARY KEY, item_type varchar(50), item_id int, name varchar(50)); \
      INSERT INTO users VALUES (5, 'una@example.com'); \
@@ -36,11 +37,12 @@ fn rules(kind: Option<&str>) -> Vec<TableErasure> {
 }
 
 async fn findings(c: &dyn Connector, weight: Weight) -> Vec<Finding> {
-    let all = c.check().await.expect("the rules can be looked at");
+    let all = c.check().await.expect("the rule check succeeds");
     all.into_iter().filter(|f| f.weight == weight).collect()
 }
 
-/// A rule that takes other things along is told of, and one that says which kind it means takes the person's alone.
+/// Asserts that a rule without a type filter is reported, and that a rule with one erases only the
+/// subject's rows.
 async fn only_the_person_goes(c: impl Fn(Option<&str>) -> Box<dyn Connector>) {
     let told = findings(&*c(None), Weight::LeavesOut).await;
     assert_eq!(told.len(), 1, "{told:?}");
@@ -82,7 +84,8 @@ async fn a_product_with_the_customers_number_stays_in_mariadb() {
     assert_eq!(left.await, ["A chair", "another", "Uwe"]);
 }
 
-/// Django has numbers of kinds, others have types of their own, and what hangs on such a row is of one kind, too.
+/// Django identifies types by number, and other applications use an enum. The filter also applies
+/// to `follow` rules.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_kind_may_be_a_number_or_an_enum() {
     let w = world(
@@ -125,7 +128,7 @@ async fn a_kind_may_be_a_number_or_an_enum() {
     );
 }
 
-/// `person` isn't `Person`, and who writes so is told before a proof says that nobody was there.
+/// A misspelled filter value must be reported before a probe falsely verifies that no data exists.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_kind_that_no_row_has_is_told_of() {
     let w = world(&format!(
@@ -145,7 +148,7 @@ async fn a_kind_that_no_row_has_is_told_of() {
     );
 }
 
-/// Nobody is led to list such a table by its numbers alone.
+/// The finding must not suggest a rule that matches a polymorphic table by ID alone.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn other_tables_with_several_kinds_are_asked_for_with_their_kind() {
     let w = world(&format!(
@@ -161,7 +164,8 @@ async fn other_tables_with_several_kinds_are_asked_for_with_their_kind() {
     );
 }
 
-/// Before anybody is erased it is said whose rows go along.
+/// The check reports, before any erasure, that a cascade deletes rows that also refer to other
+/// subjects.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn other_people_in_rows_that_go_along_are_told_of() {
     let schema = "CREATE TABLE users (id int PRIMARY KEY, email varchar(50)); \
@@ -176,7 +180,8 @@ async fn other_people_in_rows_that_go_along_are_told_of() {
     let told = findings(&*w.by(vec![users()]), Weight::Advice).await;
     assert!(told.iter().any(|f| f.detail.starts_with(words)), "{told:?}");
 
-    // Of MariaDB's tables the user sees those that are listed.
+    // On MariaDB, list `messages` too, because the worker's user normally sees only the listed
+    // tables.
     let w = MariaDb::with(&[], schema).await;
     let messages = TableErasure {
         table: "messages".into(),

@@ -1,4 +1,7 @@
-//! PostgreSQL, for the suite: as a store has it, by certificate, with only the grants of docs/targets/postgresql.md.
+//! The PostgreSQL fixture for the conformance suite.
+//!
+//! The server is set up like a store's instance: the worker authenticates with a client
+//! certificate, and has only the privileges that docs/targets/postgresql.md lists.
 
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -47,7 +50,7 @@ GRANT SELECT, DELETE ON shop.customers, shop.orders, shop.items, shop.messages, 
 GRANT SELECT, UPDATE (customer_id, name, address) ON shop.invoices TO "rights-w-worker";
 "#;
 
-/// As the instance manager makes it.
+/// Creates `domicile.replayed` as the instance manager does.
 const REPLAYED_FUNCTION: &str = "CREATE SCHEMA domicile; \
     CREATE FUNCTION domicile.replayed(\"position\" pg_lsn) RETURNS TABLE (standbys integer, replayed integer) \
     LANGUAGE sql STABLE STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS \
@@ -57,6 +60,8 @@ const REPLAYED_FUNCTION: &str = "CREATE SCHEMA domicile; \
     GRANT USAGE ON SCHEMA domicile TO \"rights-w-worker\"; \
     GRANT EXECUTE ON FUNCTION domicile.replayed TO \"rights-w-worker\"";
 
+/// Builds a rule that matches `column` against `identifier`. The rule clears `clear_columns`, or
+/// deletes the row if there are none.
 pub fn rule(table: &str, column: &str, identifier: &str, clear: &[&str]) -> TableErasure {
     TableErasure {
         table: table.into(),
@@ -66,7 +71,8 @@ pub fn rule(table: &str, column: &str, identifier: &str, clear: &[&str]) -> Tabl
     }
 }
 
-/// Parents first: the order is the connector's business.
+/// Returns the rules for [`SCHEMA`]. Parent tables come first, because the connector must determine
+/// the deletion order itself.
 pub fn rules() -> Vec<TableErasure> {
     vec![
         rule("shop.customers", "id", "customerId", &[]),
@@ -96,7 +102,8 @@ pub fn target(name: &str, store: Option<Database>, erase: Vec<TableErasure>) -> 
     }
 }
 
-/// A database with tables of its own, all of which the worker may change.
+/// Starts a fixture with the given schema. The worker may read, update and delete rows in all
+/// tables of `public`.
 pub async fn world(schema: &str) -> Postgres {
     let world = Postgres::bare().await;
     world.server.sql(schema).await;
@@ -106,14 +113,15 @@ pub async fn world(schema: &str) -> Postgres {
     world
 }
 
-/// How many rows an erasure says that it took, by table, without those of which it took none.
+/// Returns `"table count"` for each table with a nonzero row count in the evidence.
 pub fn taken(evidence: &Evidence) -> Vec<String> {
     let rows = evidence.0["rows"].as_object().unwrap();
     let some = rows.iter().filter(|(_, n)| n.as_u64() != Some(0));
     some.map(|(table, n)| format!("{table} {n}")).collect()
 }
 
-/// A parameter that the driver doesn't log: what is in the log shall be the connector's.
+/// A query parameter whose `Debug` output omits the value. The driver logs parameters, and the
+/// suite must be able to attribute any identifier in the logs to the connector.
 pub struct Quiet(pub String);
 
 impl std::fmt::Debug for Quiet {
@@ -138,7 +146,7 @@ impl ToSql for Quiet {
     to_sql_checked!();
 }
 
-/// A server that has an application's database.
+/// A PostgreSQL server that hosts the application database `app`.
 pub struct Server(postgres_server::Server);
 
 impl Deref for Server {
@@ -156,7 +164,8 @@ const HBA: &str = "local all postgres trust\n\
                    hostnossl all plain all scram-sha-256\n";
 
 impl Server {
-    /// `alien`: a system of its own.
+    /// Starts a primary. With `fresh_initdb`, the server has its own system identifier instead of
+    /// the one that the other test servers share.
     pub async fn primary(authority: &Authority, alien: bool) -> Self {
         if !alien {
             return Self(postgres_server::Server::start(authority, SETTINGS, HBA).await);
@@ -168,7 +177,7 @@ impl Server {
         Self(server)
     }
 
-    /// A standby of it that streams.
+    /// Starts a streaming standby of `primary`.
     pub async fn standby(primary: &Self, authority: &Authority) -> Self {
         let server = postgres_server::Server::new(authority);
         let conninfo = format!(
@@ -182,7 +191,7 @@ impl Server {
         Self(server)
     }
 
-    /// As the superuser.
+    /// Connects to the application database as the superuser.
     pub async fn admin(&self) -> Client {
         connect(&self.as_superuser("app")).await.unwrap()
     }
@@ -191,6 +200,8 @@ impl Server {
         self.admin().await.batch_execute(sql).await.unwrap();
     }
 
+    /// Returns the first column of the first row, or an empty string if it is NULL or there is no
+    /// row.
     pub async fn value(&self, sql: &str) -> String {
         let rows = self.admin().await.simple_query(sql).await.unwrap();
         rows.iter()
@@ -204,25 +215,27 @@ impl Server {
     }
 }
 
-/// A store of one instance, with an application's database.
+/// A single-instance store with an application database.
 pub struct Postgres {
-    /// With a table, once its disk is to be full. It goes before the folder that it is in.
+    /// The small volume that holds one table in the disk-full test. Declared first, so that it is
+    /// unmounted before the server's directory is removed.
     volume: Mutex<Option<Volume>>,
     pub server: Server,
     pub authority: Authority,
     standby: Mutex<Option<Server>>,
-    /// By which the world itself plants and looks: a new connection for each would take more time than all else.
+    /// The fixture's connection for inserting and inspecting data. It is reused because connecting
+    /// each time would dominate the run time.
     own: AsyncMutex<Option<Client>>,
     pub tls: TempDir,
 }
 
 impl Postgres {
-    /// Empty: a database, the roles, and the function of the instance manager.
+    /// Starts a fixture without tables: only the database, the roles and `domicile.replayed`.
     pub async fn bare() -> Self {
         Self::on(false).await
     }
 
-    /// As [`Postgres::new`], on a system of its own.
+    /// Like [`PostgresFixture::new`], but the server has a different system identifier.
     pub async fn alien() -> Self {
         let world = Self::on(true).await;
         world.server.sql(SCHEMA).await;
@@ -270,7 +283,8 @@ impl Postgres {
         }
     }
 
-    /// Changes a setting of the server. None: back to what it was.
+    /// Sets a server parameter, or resets it if `value` is `None`, and waits until `SHOW` returns
+    /// `expected`.
     async fn set(&self, name: &str, value: Option<&str>, shown: &str) {
         let change = match value {
             Some(value) => format!("ALTER SYSTEM SET {name} = {value}"),
@@ -278,7 +292,7 @@ impl Postgres {
         };
         self.server.sql(&change).await;
         self.server.value("SELECT pg_reload_conf()").await;
-        until("the setting is there", async || {
+        until("the parameter is applied", async || {
             self.server.value(&format!("SHOW {name}")).await == shown
         })
         .await;
@@ -291,7 +305,8 @@ impl Postgres {
         self.server.value(&end).await;
     }
 
-    /// Moves a table to a small volume, and leaves no room there. False: nobody here may mount.
+    /// Moves a table to a small volume and fills that volume. Returns false if mounting is not
+    /// permitted in this environment.
     async fn fill(&self) -> bool {
         let dir = self.server.path("small");
         let Some(volume) = Volume::over(&dir, 1) else {
@@ -316,7 +331,7 @@ impl Postgres {
         true
     }
 
-    /// A connector by other rules.
+    /// Returns a connector to this server with the given rules.
     pub fn by(&self, rules: Vec<TableErasure>) -> Box<dyn Connector> {
         self.of(
             &target("app", Some(self.database(&[&self.server.address])), rules),
@@ -539,7 +554,8 @@ impl World for Postgres {
     }
 
     fn shows(piece: &Piece, line: &str) -> bool {
-        // A partition has another name than its table.
+        // Ignore the table name: the line has the partition's name, and the export has the parent
+        // table's.
         let row = line.split_once(' ').unwrap().1;
         matches!(piece, Piece::Record(_, record) if *record == serde_json::from_str::<Value>(row).unwrap())
     }
@@ -590,14 +606,14 @@ impl World for Postgres {
     }
 
     async fn rotate(&self) -> bool {
-        // The server believes another authority from now on, and shows the same certificate.
+        // The server trusts a different CA for clients from now on, but keeps its own certificate.
         let other = Authority::new();
         std::fs::write(self.server.path("tls").join("ca.crt"), &other.pem).unwrap();
         other.issue(self.tls.path(), ROLE);
         std::fs::write(self.tls.path().join("ca.crt"), &self.authority.pem).unwrap();
         self.server.value("SELECT pg_reload_conf()").await;
         let database = self.database(&[&self.server.address]);
-        until("the server believes it", async || {
+        until("the server trusts the new CA", async || {
             let address = Address::of_store(&database, ROLE, self.tls.path(), "world").unwrap();
             address.primary(LIMITS.connect).await.is_ok()
         })

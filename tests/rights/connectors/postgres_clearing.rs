@@ -1,4 +1,5 @@
-//! Rows that are kept: what is written in place of what was the person's.
+//! Tests PostgreSQL rules that keep rows and overwrite the data subject's values (`clearColumns`
+//! and `clearWith`).
 
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::Presence;
@@ -50,7 +51,8 @@ async fn what_may_not_be_null_becomes_nobodys() {
     let others =
         "SELECT count(*) FROM invoice WHERE name = 'Name' AND customer = 'bob' AND note = 'Note'";
     assert_eq!(w.server.value(others).await, "2");
-    // What was written there is nobody's, so there is nothing more to erase; what somebody writes there again is.
+    // Replacement values are not personal data, so a second erasure finds nothing. Any value that
+    // is written afterwards counts as personal data again.
     let again = erased(&*c, &[id("eva")]).await;
     assert_eq!(again[0].found(), Some(false));
     for change in [
@@ -84,7 +86,8 @@ async fn what_doesnt_fit_is_said() {
             .contains("each clearWith value has the column's type"),
         "{failure}"
     );
-    // Of a time that moves on nobody could say that it was written there.
+    // A relative date changes over time, so a later probe could not recognize it as the replacement
+    // value.
     let c = w.by(vec![with("invoice", &[("born", "today")])]);
     let failure = erase(&*c, &[id("eva")]).await.unwrap_err();
     assert!(

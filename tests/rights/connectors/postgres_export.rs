@@ -1,4 +1,4 @@
-//! What PostgreSQL's tables have of a person, as it is handed on.
+//! Tests exports of a data subject's rows from PostgreSQL.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -86,7 +86,7 @@ async fn long_values_are_files_of_their_own() {
             _ => None,
         });
         let found = files.next().unwrap();
-        assert!(files.next().is_none(), "{wanted} is there twice");
+        assert!(files.next().is_none(), "{wanted} was exported twice");
         found
     };
     for (_, record) in &records {
@@ -158,12 +158,12 @@ async fn rows_are_found_as_they_are_erased() {
     assert_eq!(
         found,
         [
-            // Of a booking of Bob's, that she sold it.
+            // For Bob's bookings, the export shows only that Eva was the seller.
             r#"booking {"guest":"eva@x.org","id":1,"person":1,"seller":2}"#,
             r#"booking {"guest":"x","id":5,"person":1,"seller":1}"#,
             r#"booking {"seller":1}"#,
             r#"booking {"seller":1}"#,
-            // What is cleared already is a row of hers all the same.
+            // A row that is already cleared still belongs to Eva.
             r#"invoice {"id":1,"name":"Eva","person":1,"total":10}"#,
             r#"invoice {"id":3,"name":null,"person":1,"total":30}"#,
             r#"names {"id":1,"name":"Eva"}"#,
@@ -177,7 +177,7 @@ async fn rows_are_found_as_they_are_erased() {
     );
 }
 
-/// Erases everybody as soon as it has been given something.
+/// An export writer that replaces all rows of the database when it receives the first record.
 struct Meddler<'w> {
     world: &'w Postgres,
     records: AtomicUsize,
@@ -242,7 +242,7 @@ async fn a_column_that_may_not_be_read_isnt_left_out() {
     let failure = answer.unwrap_err();
     assert_eq!(failure.reason, Reason::Refused);
     assert!(failure.detail.contains("secret.note"), "{failure}");
-    // Whoever looks at the rules is told before anybody asks.
+    // The rule check reports the column before any request arrives.
     let findings = c.check().await.unwrap();
     let told = |f: &&Finding| f.weight == Weight::Advice && f.detail.contains("secret.note");
     assert_eq!(findings.iter().filter(told).count(), 1, "{findings:?}");

@@ -1,5 +1,5 @@
-//! What hangs on a row: foreign keys in every form and circle, rows that only a join leads to, triggers, and tables that
-//! are listed twice.
+//! Tests the erasure of related rows in PostgreSQL: foreign keys with every referential action,
+//! cycles, `follow` rules, triggers, and tables with several rules.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ fn id(value: &str) -> Identifiers {
     identifiers(&[("id", value)])
 }
 
-/// Rows that belong to those of another table.
+/// Builds a rule for the rows of `table` that refer to the subject's rows in `parent`.
 fn following(table: &str, column: &str, followed: &str) -> TableErasure {
     TableErasure {
         table: table.into(),
@@ -24,7 +24,8 @@ fn following(table: &str, column: &str, followed: &str) -> TableErasure {
     }
 }
 
-/// Erases person 1 of two, of whom each has a row in every table.
+/// Erases subject 1 and asserts that subject 2 remains. Each subject must have one row in the table
+/// of every rule.
 async fn one_of_two(w: &Postgres, rules: Vec<TableErasure>) {
     let (tables, before) = (rules.len(), w.everything().await.len());
     let c = w.by(rules);
@@ -38,7 +39,8 @@ async fn one_of_two(w: &Postgres, rules: Vec<TableErasure>) {
     assert_eq!(seen, [Ok(Presence::StillThere)]);
 }
 
-/// Whatever a key does when the row goes that it refers to: both go, also in a circle, whichever is listed first.
+/// Both rows of a foreign key cycle are deleted, for every `ON DELETE` action and either order of
+/// the rules.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_of_every_kind_in_circles() {
     let w = world("").await;
@@ -105,7 +107,7 @@ const JOURNEYS: &str = "CREATE TABLE client (id int PRIMARY KEY, name text); \
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rows_that_only_a_join_leads_to() {
     let w = world(JOURNEYS).await;
-    // The seat has no foreign key: it follows the ticket's primary key.
+    // `seat` has no foreign key, so its rule joins on the primary key of `ticket`.
     let rules = vec![
         following("seat", "ticket", "ticket"),
         rule("client", "id", "id", &[]),
@@ -115,7 +117,7 @@ async fn rows_that_only_a_join_leads_to() {
     one_of_two(&w, rules).await;
 }
 
-/// What is kept leads on all the same, also when it was cleared before.
+/// A kept row is still followed to its child rows, even if an earlier erasure already cleared it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_kept_still_leads_to_what_goes() {
     let w = world(JOURNEYS).await;
@@ -155,7 +157,8 @@ async fn a_key_of_two_columns_leads_to_nobody_else() {
     one_of_two(&w, vec![sale, both]).await;
 }
 
-/// The numbers of bookings are those of other clients, too.
+/// Booking IDs overlap with the IDs of other clients, so a join to the wrong table would erase
+/// their rows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_is_followed_to_where_it_leads() {
     let w = world(JOURNEYS).await;
@@ -178,7 +181,8 @@ async fn a_key_is_followed_to_where_it_leads() {
     assert_eq!(w.everything().await, before);
 }
 
-/// What the survey advises takes a person out of the rows of others, and leaves those whole, with what belongs to them.
+/// The rules that the coverage scan suggests remove references to the subject from other subjects'
+/// rows, and keep those rows and their children.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rows_of_others_only_let_go() {
     let w = world(
@@ -235,7 +239,8 @@ async fn rows_of_others_only_let_go() {
     }
 }
 
-/// Orders are kept without their customer: deliveries to a customer go, and none that the person has only sold.
+/// Purchases are kept with the buyer cleared. The erasure deletes deliveries of the subject's
+/// purchases, but not those of the subject's sales.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_seller_has_no_deliveries() {
     let w = world(
@@ -260,7 +265,8 @@ async fn a_seller_has_no_deliveries() {
     assert_eq!(w.server.value(left).await, "Bob");
 }
 
-/// A trigger keeps a row, and what leads to it goes: nobody would ever find it again.
+/// If a trigger keeps a row while its parent is deleted, no later erasure or probe could find that
+/// row.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_row_that_nothing_would_lead_to_any_more_isnt_left_behind() {
     let w = world(&format!(
@@ -283,9 +289,9 @@ async fn a_row_that_nothing_would_lead_to_any_more_isnt_left_behind() {
             failure.detail.contains("rows of ticket were not erased"),
             "{failure}"
         );
-        assert!(answers[1].is_ok(), "others are none the worse for it");
-        assert_eq!(w.everything().await, before, "all or nothing");
-        // By several rules of the table, too.
+        assert!(answers[1].is_ok(), "other subjects are unaffected");
+        assert_eq!(w.everything().await, before, "the erasure is atomic");
+        // Repeat with two rules for the table.
         rules.push(rule("ticket", "name", "id", &[]));
     }
     w.server.sql("DROP TRIGGER keep ON ticket").await;
@@ -295,8 +301,8 @@ async fn a_row_that_nothing_would_lead_to_any_more_isnt_left_behind() {
     proven(&*c, &[id("1")], &evidence).await;
 }
 
-/// While an erasure waits for a row, somebody writes something else into it: it is still the person's, and would lose what
-/// leads to it.
+/// Another session updates a row while the erasure waits for its lock. The row still belongs to the
+/// subject, and skipping it would make it unreachable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_followed_row_that_is_changed_meanwhile_goes_all_the_same() {
     let w = world(JOURNEYS).await;
@@ -319,7 +325,7 @@ async fn a_followed_row_that_is_changed_meanwhile_goes_all_the_same() {
     let waits = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
     let people = [id("1")];
     let (evidence, ()) = tokio::join!(erased(&*c, &people), async {
-        until("the erasure waits", async || {
+        until("the erasure waits for the lock", async || {
             w.server.value(waits).await == "1"
         })
         .await;
@@ -331,8 +337,9 @@ async fn a_followed_row_that_is_changed_meanwhile_goes_all_the_same() {
     assert_eq!(w.server.value(tickets).await, "22");
 }
 
-/// Before a row goes, a trigger counts down in the row that it belongs to, or deletes those that belong to it. Either is
-/// in the way of a statement that takes both, if it comes to the other row first.
+/// A `BEFORE DELETE` trigger decrements a counter in the parent row, or deletes the child rows.
+/// Either conflicts with a statement that deletes both rows, if the trigger reaches the other row
+/// first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn triggers_that_change_what_goes_as_well() {
     let tables = "DROP TABLE IF EXISTS parent, child; CREATE TABLE parent (id int PRIMARY KEY, name text, children int); \
@@ -370,10 +377,11 @@ async fn triggers_that_change_what_goes_as_well() {
     let answers = erase(&*w.by(rules.to_vec()), &[id("1")]).await.unwrap();
     let failure = answers[0].as_ref().unwrap_err();
     assert!(failure.detail.contains("AFTER trigger"), "{failure}");
-    assert_eq!(w.everything().await.len(), 4, "all or nothing");
+    assert_eq!(w.everything().await.len(), 4, "the erasure is atomic");
 }
 
-/// A message is its sender's and its recipient's; one to oneself, or between two who are erased together, is both's.
+/// A letter belongs to both its sender and its recipient, including when they are the same subject
+/// or are erased in the same batch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_row_that_several_rules_find() {
     let w = world(
@@ -394,7 +402,7 @@ async fn a_row_that_several_rules_find() {
     ]);
     let people = [id("eva"), id("bob")];
     let evidence = erased(&*c, &people).await;
-    // Letter 5 is gone, which was the recipient's, too.
+    // Letter 5 is deleted as Eva's draft, although Bob was its recipient.
     assert_eq!(taken(&evidence[0]), ["letter 4"]);
     assert_eq!(taken(&evidence[1]), ["letter 3"]);
     proven(&*c, &people, &evidence).await;
@@ -405,7 +413,8 @@ async fn a_row_that_several_rules_find() {
     assert!(again.iter().all(|e| e.found() == Some(false)), "{again:?}");
 }
 
-/// While an erasure waits for a row, whoever has it gives it to somebody else: it isn't the person's any more.
+/// Another session assigns a row to a different owner while the erasure waits for its lock. The row
+/// no longer belongs to the subject.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_row_that_becomes_somebody_elses_meanwhile_stays() {
     let w = world(
@@ -419,7 +428,7 @@ async fn a_row_that_becomes_somebody_elses_meanwhile_stays() {
         answer: Duration::from_secs(30),
         ..LIMITS
     };
-    // By one rule, and by several of which one keeps its rows.
+    // Test a single rule, and two rules of which one keeps its rows.
     let alone = vec![rule("note", "owner", "id", &[])];
     let together = vec![
         rule("letter", "owner", "id", &[]),
@@ -445,7 +454,7 @@ async fn a_row_that_becomes_somebody_elses_meanwhile_stays() {
         let waits = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
         let people = [id("eva")];
         let (evidence, ()) = tokio::join!(erased(&*c, &people), async {
-            until("the erasure waits", async || {
+            until("the erasure waits for the lock", async || {
                 w.server.value(waits).await == "1"
             })
             .await;

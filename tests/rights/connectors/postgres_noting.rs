@@ -1,4 +1,5 @@
-//! Who is erased from a store with backups is noted for their restores, and a request waits until the backups have that note.
+//! Tests the erasure journal of a store with backups. Each erasure is recorded so that a restore
+//! can re-apply it, and the request stays open until the entry is archived.
 
 use domicile::connectors::Presence;
 use domicile::ledger::erased::Erased;
@@ -7,7 +8,7 @@ use domicile::shared::sealing::{KeyPair, Keys};
 use super::postgres::{rule, world};
 use super::suite::{erase, erased, identifiers, probe, proven};
 
-/// As the instance manager makes it.
+/// Creates the journal table as the instance manager does.
 const LIST: &str = "CREATE TABLE domicile.erased (id uuid PRIMARY KEY, sealed bytea NOT NULL, \
       erased_at timestamptz NOT NULL DEFAULT now(), object bigint); \
     GRANT SELECT (id, object), INSERT (id, sealed) ON domicile.erased TO \"rights-w-worker\"";
@@ -48,7 +49,8 @@ async fn a_request_waits_until_the_backups_have_whom_it_erased() {
     let keys = Keys::new([key.private()]).unwrap();
     let noted = Erased::open(&keys, row.unwrap().get(0)).unwrap();
     assert_eq!(noted.rules, rules);
-    // No more than the rules need; also who wasn't there any more.
+    // The entry has only the identifiers that the rules need, and includes subjects who had no
+    // rows.
     assert_eq!(
         noted.people,
         ["eva", "nobody"].map(|id| identifiers(&[("id", id)]))

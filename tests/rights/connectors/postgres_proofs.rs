@@ -1,4 +1,5 @@
-//! What proves an erasure from PostgreSQL, and what is refused since it would prove nothing: hidden rows, standbys, other systems.
+//! Tests how erasures from PostgreSQL are verified, and which setups are rejected because a probe
+//! would prove nothing: hidden rows, standbys, and a different database cluster.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -15,7 +16,7 @@ use crate::servers::{folder, until};
 
 const WORKER: &str = "\"rights-w-worker\"";
 
-/// A database with tables of its own, and a connector by these rules.
+/// Starts a fixture with the given schema, without granting the worker any privileges on it.
 async fn world(schema: &str) -> Postgres {
     let world = Postgres::bare().await;
     world.server.sql(schema).await;
@@ -26,7 +27,7 @@ fn id(value: &str) -> Identifiers {
     identifiers(&[("id", value)])
 }
 
-/// Both must fail in the same way.
+/// Asserts that the erasure and the probe fail with the same error, and returns that error.
 async fn refused(c: &dyn Connector, who: &Identifiers) -> Failure {
     let who = std::slice::from_ref(who);
     let failure = erase(c, who).await.expect_err("erasing is refused");
@@ -127,10 +128,10 @@ async fn every_column_must_match_and_an_index_is_used() {
     let people: Vec<_> = (1..=50)
         .map(|n| identifiers(&[("id", &n.to_string()), ("tenant", "a")]))
         .collect();
-    // Backends tell their statistics at their end at the latest.
+    // A backend flushes its statistics at the latest when it exits.
     let alone = async || {
         let others = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'";
-        until("nobody else is connected", async || {
+        until("no other session is connected", async || {
             w.server.value(others).await == "1"
         })
         .await;
@@ -149,7 +150,7 @@ async fn every_column_must_match_and_an_index_is_used() {
     assert_eq!(
         scans("seq_scan").await,
         before.0,
-        "the table was read whole"
+        "the table was scanned sequentially"
     );
     assert!(scans("idx_scan").await >= before.1 + 2);
     assert_eq!(w.server.value("SELECT count(*) FROM t").await, "39950");
@@ -169,7 +170,7 @@ async fn an_unlisted_table_that_refers_is_named() {
         failure.detail.contains("rows of shop.disputes still refer"),
         "{failure}"
     );
-    assert_eq!(w.everything().await, before, "all or nothing");
+    assert_eq!(w.everything().await, before, "the erasure is atomic");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -225,7 +226,7 @@ async fn a_locked_row_holds_up_only_its_person() {
     lock.query(sql, &[&Quiet(people[5].values("email")[0].clone())])
         .await
         .unwrap();
-    // A machine that is busy with other tests shall not look like a lock.
+    // Use long timeouts, so that a loaded machine is not mistaken for a lock.
     let limits = Limits {
         answer: Duration::from_secs(30),
         halving: Duration::from_secs(30),
@@ -245,7 +246,7 @@ async fn a_locked_row_holds_up_only_its_person() {
     lock.rollback().await.unwrap();
     let evidence = erased(&*c, &people).await;
     proven(&*c, &people, &evidence).await;
-    // A table that is locked as a whole costs everybody, but not for long.
+    // A table lock fails every subject, but within a bounded time.
     let lock = admin.transaction().await.unwrap();
     lock.batch_execute("LOCK TABLE shop.customers")
         .await
@@ -268,7 +269,7 @@ async fn a_locked_row_holds_up_only_its_person() {
     );
 }
 
-/// What a probe said of somebody who is gone, and for how many days bytes may be left.
+/// Returns the evidence and the residue period, in days, of a probe result that must be `Absent`.
 fn gone(seen: &Result<Presence, Failure>) -> (&Evidence, i64) {
     let Ok(Presence::Absent {
         evidence,
@@ -281,7 +282,7 @@ fn gone(seen: &Result<Presence, Failure>) -> (&Evidence, i64) {
     (evidence, until.duration_since(read).as_hours() / 24)
 }
 
-/// Makes the standby one that commits wait for.
+/// Enables synchronous replication and waits until the standby is synchronous.
 async fn synchronous(w: &Postgres) {
     w.server
         .sql("ALTER SYSTEM SET synchronous_standby_names = '*'")
@@ -305,12 +306,12 @@ async fn standbys_that_are_away_are_said() {
     for one in &people {
         w.plant(one).await;
     }
-    // The standby comes first, and isn't the primary.
+    // List the standby first, so that the connector must find the primary.
     let database = w.database(&[&standby.address, &w.server.address]);
     let c = w.of(&target("app", Some(database), rules()), LIMITS);
     let one = &people[..1];
     let evidence = erased(&*c, one).await;
-    // The commit waited until the standby shows it.
+    // The commit waited until the standby had applied it.
     let shown = standby.value("SELECT count(*) FROM shop.customers").await;
     assert_eq!(shown, "2");
     let seen = probe(&*c, one, &evidence).await.unwrap();
@@ -319,12 +320,12 @@ async fn standbys_that_are_away_are_said() {
     assert_eq!(proof.0["standbys"]["showIt"], 1);
     assert_eq!(proof.0["standbys"]["awayOrBehind"], 0);
 
-    // Nobody is asked for acknowledgement, and the standby's replay stands still.
+    // Switch to asynchronous replication and pause WAL replay on the standby.
     w.server
         .sql("ALTER SYSTEM RESET synchronous_standby_names")
         .await;
     w.server.sql("SELECT pg_reload_conf()").await;
-    until("nobody is synchronous", async || {
+    until("no standby is synchronous", async || {
         w.server
             .value("SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'")
             .await
@@ -339,9 +340,9 @@ async fn standbys_that_are_away_are_said() {
     assert_eq!(days, 30);
     assert_eq!(proof.0["standbys"]["awayOrBehind"], 1);
 
-    // It is away.
+    // Stop the standby.
     standby.stop();
-    until("it is gone", async || {
+    until("the standby has disconnected", async || {
         w.server
             .value("SELECT count(*) FROM pg_stat_replication")
             .await
@@ -353,9 +354,9 @@ async fn standbys_that_are_away_are_said() {
     let seen = probe(&*c, three, &evidence).await.unwrap();
     assert_eq!(gone(&seen[0]).1, 30);
 
-    // It is back.
+    // Restart the standby.
     standby.run().await;
-    until("the standby shows it", async || {
+    until("the standby has replayed the erasure", async || {
         let seen = probe(&*c, three, &evidence).await.unwrap();
         gone(&seen[0]).1 == 1
     })
@@ -370,7 +371,7 @@ async fn a_stores_backups_prolong_what_may_be_left() {
     let c = w.of(&target("app", Some(database), rules()), LIMITS);
     let evidence = erased(&*c, &people).await;
     for (set, days) in [("", 1), ("16", 16)] {
-        // As a store's instances have it. New sessions see it.
+        // Set the parameter as a store's instance manager does. It applies only to new sessions.
         let set = format!("ALTER DATABASE app SET domicile.backups_gone_after_days = '{set}'");
         w.server.sql(&set).await;
         let c = w.of(
@@ -387,7 +388,7 @@ async fn a_stores_backups_prolong_what_may_be_left() {
         );
     }
 
-    // They are off, and none goes.
+    // Backups are turned off, so the existing ones do not expire.
     let off = "ALTER DATABASE app SET domicile.backups_rest = 'on'";
     w.server.sql(off).await;
     let database = w.database(&[&w.server.address]);
@@ -414,8 +415,9 @@ async fn nothing_is_erased_before_the_quorum_has_it() {
     let failure = erase(&*c, &people).await.unwrap_err();
     assert_eq!(failure.reason, Reason::Timeout);
     assert!(failure.perhaps_done);
-    // Somebody cancels the wait: PostgreSQL calls it a success. The rows are gone, here; a failover would bring them
-    // back. So the next erasure, which finds nothing, must wait for the standby all the same.
+    // If the wait for the standby is canceled, PostgreSQL treats the commit as successful. The rows
+    // are gone on the primary, but a failover would bring them back. The next erasure must
+    // therefore wait for the standby even though it finds no rows.
     until("a commit waits", cancelled).await;
     until("the rows are gone", async || w.left(&people[0]).await == 0).await;
     assert_eq!(
@@ -423,7 +425,7 @@ async fn nothing_is_erased_before_the_quorum_has_it() {
         Reason::Timeout
     );
     until("a commit waits", cancelled).await;
-    // And if it is cancelled while we listen, that is no success either.
+    // A cancellation while the connector is still waiting for the commit is not a success either.
     let (answer, _) = tokio::join!(erase(&*c, &people), until("a commit waits", cancelled));
     let failure = answer.unwrap_err();
     assert_eq!(failure.reason, Reason::Timeout);
@@ -439,7 +441,7 @@ async fn another_system_proves_nothing() {
     let (one, same, other) = tokio::join!(Postgres::new(), Postgres::new(), Postgres::alien());
     let people = [person(1)];
     let evidence = erased(&*one.connector(), &people).await;
-    // Neither is behind the erasure.
+    // Advance the WAL, so that neither server is behind the erasure's LSN.
     for w in [&same, &other] {
         for _ in 0..3 {
             w.server.value("SELECT pg_switch_wal()").await;
@@ -458,7 +460,7 @@ async fn another_system_proves_nothing() {
     );
 }
 
-/// The same system as it was before: restored from a backup, say.
+/// The same database cluster at an earlier LSN, for example after a restore from a backup.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_system_from_before_the_erasure_proves_nothing() {
     let (one, before) = tokio::join!(Postgres::new(), Postgres::new());
@@ -499,7 +501,7 @@ async fn a_database_by_url() {
     write_url(dir.path(), "shop", &format!("{tls}?sslmode=disable"));
     let failure = erase(&*connector(), &people).await.unwrap_err();
     assert_eq!(failure.reason, Reason::Credentials, "{failure}");
-    // The test's authority is no public one.
+    // The test CA is not among the public roots.
     write_url(dir.path(), "shop", &format!("{tls}?sslmode=require"));
     let failure = erase(&*connector(), &people).await.unwrap_err();
     assert_eq!(failure.reason, Reason::Credentials, "{failure}");
@@ -509,14 +511,14 @@ async fn a_database_by_url() {
         let c = connector();
         let evidence = erased(&*c, &people[..1]).await;
         let seen = probe(&*c, &people[..1], &evidence).await.unwrap();
-        // What another PostgreSQL does with its files isn't known, and that is said.
+        // The residue period of an external PostgreSQL is unknown, and the evidence states that.
         let (proof, days) = gone(&seen[0]);
         assert_eq!(days, 30);
         let said = |name: &str| proof.0[name].as_str().unwrap_or_default().to_owned();
         assert!(said("standbys").contains("synchronous_standby_names is empty"));
         assert!(said("residue").contains("assumed"));
     }
-    // In another name than its own.
+    // Use a host name that is not in the server's certificate.
     write_url(
         dir.path(),
         "shop",

@@ -1,4 +1,5 @@
-//! Rows that a policy hides are never reported as erased, and never left out of an export.
+//! Tests that rows hidden by row-level security are never reported as erased, and never omitted
+//! from an export.
 
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::Presence;
@@ -38,7 +39,7 @@ async fn hidden_rows_are_reached_or_the_table_is_refused() {
     let rows = &evidence.0["rows"];
     assert_eq!((&rows["doc"], &rows["note"]), (&2.into(), &1.into()));
 
-    // The connector's open sessions lose the attribute, too.
+    // The change also applies to the connector's open sessions.
     set("NOBYPASSRLS").await;
     for failure in [
         erase(&*c, &eva).await.unwrap_err(),

@@ -1,7 +1,9 @@
-//! The same person, written differently: found in PostgreSQL, and nobody else with them.
+//! Tests that PostgreSQL rules match differently formatted values of an identifier, and never match
+//! another data subject.
 //!
-//! The log has the test's own statements, and mustn't have an identifier: so those that stand in a statement as they are
-//! asked for are short.
+//! The driver logs the tests' own statements, and the suite fails if the logs contain an
+//! identifier. Identifiers that appear verbatim in a statement are therefore too short for that
+//! check.
 
 use domicile::api::rights_targets::{Comparison, Likeness, TableErasure};
 use domicile::connectors::{Connector, Reason};
@@ -15,7 +17,7 @@ fn id(value: &str) -> Identifiers {
     identifiers(&[("id", value)])
 }
 
-/// A rule for the column `id` that compares it so.
+/// Builds a rule for the column `id` with the given comparison mode.
 fn alike(table: &str, like: Likeness, country: Option<&str>) -> TableErasure {
     TableErasure {
         compare: vec![Comparison {
@@ -27,7 +29,7 @@ fn alike(table: &str, like: Likeness, country: Option<&str>) -> TableErasure {
     }
 }
 
-/// Who is erased by this identifier alone; everybody comes back afterwards.
+/// Erases `identifier` and returns the names in the deleted rows. Restores the table afterwards.
 async fn finds(w: &Postgres, c: &dyn Connector, identifier: &str) -> Vec<String> {
     let before = w.everything().await;
     let people = [id(identifier)];
@@ -45,7 +47,8 @@ async fn finds(w: &Postgres, c: &dyn Connector, identifier: &str) -> Vec<String>
         .collect()
 }
 
-/// People by what they are known by, and a copy of them to begin anew with.
+/// Starts a fixture whose table `people` has the given `(id, name)` entries, plus a copy from which
+/// to restore the table.
 async fn people(ty: &str, everybody: &[(&str, &str)]) -> Postgres {
     let rows: Vec<String> = everybody
         .iter()
@@ -79,7 +82,7 @@ async fn a_text_is_found_in_every_form() {
         ("zoe\u{308}@x.y", vec!["Zoe"]),
         ("no\u{eb}l@x.y ", vec!["Noel"]),
         ("A@x.y", vec![]),
-        // In a text a zero counts.
+        // A leading zero is significant in a text column.
         ("012", vec!["Twelve"]),
         ("12", vec!["Dozen"]),
     ] {
@@ -92,7 +95,7 @@ async fn a_text_is_found_in_every_form() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn letters_are_the_same_in_either_case() {
-    // Which letters are a pair is the column's business, not the database's.
+    // Case folding follows the column's collation, not the database's.
     let w = people(
         "varchar(60) COLLATE \"und-x-icu\"",
         &[
@@ -148,13 +151,13 @@ async fn codes_and_telephone_numbers_are_read_without_ornaments() {
     ] {
         assert_eq!(finds(&w, &*german, identifier).await, who, "{identifier:?}");
     }
-    // Without a country, nobody knows whose 0151 it is.
+    // Without a country code, the national prefix 0151 is ambiguous.
     let anywhere = w.by(vec![alike("people", Likeness::Telephone, None)]);
     assert_eq!(finds(&w, &*anywhere, "0151 2345678").await, [""; 0]);
     assert_eq!(finds(&w, &*anywhere, "0049 151 2345678").await, ["Ann"]);
 }
 
-/// Whatever is in a column is found by just the same text, however it is compared.
+/// A stored value always matches the identical text, in every comparison mode.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_text_is_always_itself() {
     for (like, texts) in [
@@ -168,7 +171,7 @@ async fn a_text_is_always_itself() {
             ["0151 2345678", "49 (0)151 2345679", "+49 (0)151 234"],
         ),
     ] {
-        // The other way round, since the log has this statement.
+        // Insert the values reversed, because the driver logs this statement.
         let backwards = texts.map(|text| text.chars().rev().collect::<String>());
         let names = ["Ada", "Bob", "Cyd"];
         let rows = backwards.iter().map(String::as_str).zip(names);
@@ -236,7 +239,7 @@ async fn a_value_is_of_the_columns_type_or_matches_nothing() {
     ];
     let c = w.by(tables.iter().map(|t| rule(t, "id", "id", &[])).collect());
     let before = w.everything().await;
-    // None of these is anybody's here.
+    // None of these values matches a row.
     for nobody in [
         "120",
         "99999999999999999999999999",
@@ -257,7 +260,7 @@ async fn a_value_is_of_the_columns_type_or_matches_nothing() {
         assert_eq!(says, nobody != "120", "{nobody:?}");
         proven(&*c, &[id(nobody)], &evidence).await;
     }
-    // All in one batch: each takes its own.
+    // In one batch, each subject is credited with its own rows.
     let people = [
         id("{550E8400E29B41D4A716446655440000}"),
         id(" aB "),
@@ -272,7 +275,8 @@ async fn a_value_is_of_the_columns_type_or_matches_nothing() {
     let both: Vec<_> = [taken(&evidence[2]), taken(&evidence[3])].concat();
     let mut both: Vec<&str> = both.iter().map(String::as_str).collect();
     both.sort_unstable();
-    // Two spellings of one number: whoever comes first takes the rows, the text is the second's.
+    // Two spellings of the same number: one of the subjects is credited with the numeric rows, and
+    // only the second matches the text row.
     assert_eq!(both, [&numbers[..], &["texts 1"]].concat());
     assert_eq!(taken(&evidence[4]), numbers);
     let twelve = erased(&*c, &[id("12")]).await;
@@ -305,7 +309,7 @@ async fn a_person_may_have_several_addresses() {
     assert_eq!(taken(&evidence[0]), ["mail 3"]);
     proven(&*c, &people, &evidence).await;
     assert_eq!(w.server.value("SELECT count(*) FROM mail").await, "2");
-    // More than anybody has.
+    // Exceed the limit on combinations of values.
     let many = (0..11).flat_map(|n| [("id", n.to_string()), ("tenant", n.to_string())]);
     let answers = erase(&*c, &[many.collect(), id("x")]).await.unwrap();
     let failure = answers[0].as_ref().unwrap_err();
@@ -354,7 +358,7 @@ async fn an_index_on_what_is_compared_is_used() {
         .collect();
     let alone = async || {
         let others = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'";
-        until("nobody else is connected", async || {
+        until("no other session is connected", async || {
             w.server.value(others).await == "1"
         })
         .await;
@@ -370,11 +374,11 @@ async fn an_index_on_what_is_compared_is_used() {
     assert_eq!(
         w.server.value(scans).await,
         before,
-        "the table was read whole"
+        "the table was scanned sequentially"
     );
 }
 
-/// Whoever makes the index that the words give has it used, and isn't told again.
+/// Running the suggested `CREATE INDEX` statements resolves the findings.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_missing_index_is_said_as_it_is_to_be_made() {
     let w = world(
@@ -429,7 +433,7 @@ async fn a_missing_index_is_said_as_it_is_to_be_made() {
     assert_eq!(statements().await, [""; 0]);
 }
 
-/// After a change of the library by which texts are sorted, an index may lead past rows that are there.
+/// After an upgrade of the collation library, an index scan may miss existing rows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_index_that_may_miss_somebody_is_no_proof() {
     let w = world(

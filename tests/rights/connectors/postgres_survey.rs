@@ -1,4 +1,5 @@
-//! What a PostgreSQL target's rules leave out, and what will fail, told before anybody is to be erased.
+//! Tests the PostgreSQL coverage scan, which reports before any erasure what the rules do not cover
+//! and what would make an erasure fail.
 
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::{Connector, Presence};
@@ -10,7 +11,8 @@ use super::suite::{erase, erased, identifiers, probe};
 
 const WORKER: &str = "\"rights-w-worker\"";
 
-/// A database with tables of its own, all of which the worker may erase from if they are there by now.
+/// Starts a fixture with the given schema. The worker may erase from all tables that the schema
+/// creates in `public`.
 async fn world(schema: &str) -> Postgres {
     let world = Postgres::bare().await;
     world
@@ -23,7 +25,7 @@ async fn world(schema: &str) -> Postgres {
 }
 
 async fn findings(c: &dyn Connector) -> Vec<Finding> {
-    c.check().await.expect("the rules can be looked at")
+    c.check().await.expect("the rule check succeeds")
 }
 
 fn of(weight: Weight, findings: &[Finding]) -> Vec<&str> {
@@ -31,14 +33,16 @@ fn of(weight: Weight, findings: &[Finding]) -> Vec<&str> {
     of.map(|f| f.detail.as_str()).collect()
 }
 
-/// A mistake: people can't be erased, the survey says why, and what it says helps.
+/// A schema and rules with which erasures fail. The scan must report the cause, and the remedy must
+/// fix it.
 struct Mistake {
     schema: &'static str,
     rules: Vec<TableErasure>,
+    /// Text that the finding must contain.
     words: &'static str,
-    /// What the failure names, too.
+    /// Text that the erasure's error must contain.
     culprit: &'static str,
-    /// None: the statement is in the words.
+    /// The SQL that fixes the problem. If `None`, the finding contains the statement.
     cure: Option<&'static str>,
 }
 
@@ -206,7 +210,8 @@ async fn what_will_fail_is_said_before_and_what_is_said_helps() {
     }
 }
 
-/// Everything beside the tables in which a person may stay, and how it is called.
+/// A schema with every kind of place outside the listed tables in which a subject's data may
+/// remain.
 const LEFT_OUT: &str = "CREATE TABLE people (id text PRIMARY KEY, name text, born date); \
      CREATE VIEW names AS SELECT id, name FROM people; CREATE MATERIALIZED VIEW letters AS SELECT * FROM names; \
      CREATE FUNCTION births() RETURNS SETOF date LANGUAGE sql BEGIN ATOMIC SELECT born FROM people; END; \
@@ -265,13 +270,13 @@ async fn what_the_rules_leave_out_is_named() {
     assert_eq!(left_out.len(), expected.len(), "{left_out:#?}");
 }
 
-/// A store's rules reach its application's database alone.
+/// The rules for a store cover only its application database.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn other_databases_of_a_store_are_named() {
     let w = world("CREATE TABLE people (id text)").await;
     let c = w.by(vec![rule("people", "id", "id", &[])]);
     w.server.sql("CREATE DATABASE elsewhere").await;
-    assert_eq!(findings(&*c).await, [], "nobody has declared it");
+    assert_eq!(findings(&*c).await, [], "the database is not declared");
     for sql in [
         "CREATE DATABASE billing",
         "ALTER DATABASE billing SET domicile.declared = 'on'",
@@ -281,7 +286,8 @@ async fn other_databases_of_a_store_are_named() {
     let all = findings(&*c).await;
     assert_eq!(all.len(), 1, "{all:?}");
     assert!(all[0].weight == Weight::LeavesOut && all[0].is_called("database billing"));
-    // From within such a database, the store's own is another target's.
+    // If the target is itself a declared database, the store's other databases are left to other
+    // targets.
     w.server
         .sql("ALTER DATABASE app SET domicile.declared = 'on'")
         .await;
@@ -307,7 +313,7 @@ async fn nothing_is_said_where_nothing_is_wrong() {
         rule("bills", "person", "personId", &["person", "name"]),
     ]);
     assert_eq!(findings(&*c).await, []);
-    // Of what isn't there, all is named at once.
+    // All missing tables are reported at once.
     let c = w.by(vec![
         rule("people", "id", "personId", &[]),
         rule("guests", "id", "personId", &[]),
@@ -361,7 +367,7 @@ async fn a_listed_materialized_view_is_gone_when_it_is_refreshed() {
         panic!("{seen:?}");
     };
     assert!(!evidence.0.contains_key("mayStillBeShownBy"));
-    // Nothing but the view: there is nothing to erase from.
+    // With only the view listed, there is no table to erase from.
     let c = w.by(vec![rule("letters", "id", "id", &[])]);
     let evidence = erased(&*c, &[identifiers(&[("id", "8")])]).await;
     assert_eq!(evidence[0].0["rows"], json!({"letters": 0}));

@@ -1,4 +1,5 @@
-//! One rule for the same table in every tenant's schema.
+//! Tests PostgreSQL rules with a schema pattern, which apply to the same table in every tenant's
+//! schema.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use super::suite::{Piece, erase, erased, export, exported, identifiers, probe, p
 
 const SHARED: &str = "CREATE TABLE login (id serial PRIMARY KEY, email text); INSERT INTO login (email) VALUES ('eva'), ('bob')";
 
-/// Creates a tenant. Eva and Bob swap their contact ids between tenants.
+/// Returns the SQL that creates a tenant. Eva and Bob swap their contact ids between tenants.
 fn tenant(schema: &str, eva: u32) -> String {
     format!(
         "CREATE SCHEMA {schema}; CREATE TABLE {schema}.contact (id serial PRIMARY KEY, email text); \
@@ -193,7 +194,8 @@ async fn rules_that_would_mix_up_tenants_are_refused() {
         assert!(failure.detail.contains(expected), "{failure}");
         assert_eq!(c.check().await.unwrap_err(), failure);
     }
-    // A shared table's number is the same in all tenants, and a second column tells tenants apart. `*` skips public.
+    // A shared table's key means the same in all tenants, and a second column distinguishes
+    // tenants. `*` skips the public schema.
     let c = connector(
         &w,
         json!([

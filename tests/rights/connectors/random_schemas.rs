@@ -36,7 +36,7 @@ async fn snapshot(admin: &Client, model: &Model) -> Snapshot {
     rows.iter().map(|row| (row.get(0), row.get(1))).collect()
 }
 
-/// What one seed showed.
+/// The outcome of one seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
     Refused,

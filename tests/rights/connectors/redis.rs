@@ -1,4 +1,4 @@
-//! Redis, for the suite.
+//! The Redis fixture for the conformance suite.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
@@ -30,7 +30,7 @@ pub const KEYS: [&str; 3] = [
     "mail:{email}",
 ];
 
-/// A server.
+/// A `redis-server` process, which is killed on drop.
 pub struct Server {
     pub address: String,
     dir: TempDir,
@@ -78,7 +78,7 @@ impl Server {
             .spawn()
             .expect("redis-server: install the package redis-server");
         *self.process.lock().unwrap() = Some(child);
-        until("Redis answers", async || self.ready().await).await;
+        until("Redis responds", async || self.ready().await).await;
     }
 
     async fn ready(&self) -> bool {
@@ -106,14 +106,14 @@ impl Server {
         child.wait().unwrap();
     }
 
-    /// As the user that may do everything.
+    /// Returns the URL for the default user, which has all permissions.
     pub fn url(&self) -> String {
         format!("redis://{}:{PORT}", self.address)
     }
 
     pub async fn admin(&self) -> MultiplexedConnection {
         let client = redis::Client::open(self.url()).unwrap();
-        // The suite fills large keyspaces by it.
+        // Tests fill large keyspaces over this connection, so it needs long timeouts.
         let patient = redis::AsyncConnectionConfig::new()
             .set_connection_timeout(Some(PATIENCE))
             .set_response_timeout(Some(PATIENCE));
@@ -129,7 +129,7 @@ impl Server {
         let _: redis::Value = command.query_async(&mut self.admin().await).await.unwrap();
     }
 
-    /// What it says of itself under this name.
+    /// Returns a field of the `INFO` output, or an empty string if the field is missing.
     pub async fn says(&self, name: &str) -> String {
         let info = redis::cmd("INFO");
         let info: String = info.query_async(&mut self.admin().await).await.unwrap();
@@ -138,13 +138,13 @@ impl Server {
         value.unwrap_or_default()
     }
 
-    /// Whether it can write its files.
+    /// Allows or forbids writes to the server's data directory.
     pub fn writable(&self, may: bool) {
         let mode = std::fs::Permissions::from_mode(if may { 0o755 } else { 0o555 });
         std::fs::set_permissions(self.dir.path(), mode).unwrap();
     }
 
-    /// Writes a snapshot, and waits until it is done.
+    /// Writes an RDB snapshot and waits until it is complete.
     pub async fn save(&self) {
         self.run_command(&["BGSAVE"]).await;
         self.await_save().await;
@@ -157,14 +157,14 @@ impl Server {
         .await;
     }
 
-    /// Makes the worker's user, with what docs/targets/redis.md says that it needs.
+    /// Creates the worker's ACL user with the permissions that docs/targets/redis.md requires.
     pub async fn user(&self, keys: &str) {
         let rights = "+info +scan +unlink +exists +wait +type +getrange +hscan +lrange +sscan +zscan +xrange";
         let rights: Vec<&str> = rights.split(' ').collect();
         self.user_with(keys, &rights).await;
     }
 
-    /// The same user with other rights.
+    /// Creates or resets the worker's ACL user with the given permissions.
     pub async fn user_with(&self, keys: &str, rights: &[&str]) {
         let password = format!(">{PASSWORD}");
         let user = ["ACL", "SETUSER", "worker", "reset", "on", &password, keys];
@@ -172,7 +172,7 @@ impl Server {
     }
 }
 
-/// Writes a target's URL where a worker finds it.
+/// Writes a target's URL to the worker's credentials directory.
 pub fn write_url(dir: &Path, target: &str, url: &str) {
     std::fs::create_dir_all(dir.join(target)).unwrap();
     std::fs::write(dir.join(target).join("url"), url).unwrap();
@@ -230,12 +230,12 @@ fn is_of(key: &[u8], person: &Identifiers) -> bool {
 }
 
 pub async fn all_keys(c: &mut MultiplexedConnection) -> Vec<Vec<u8>> {
-    // Not by SCAN: this is who checks it.
+    // Uses KEYS so that the check is independent of the connector, which uses SCAN.
     redis::cmd("KEYS").arg("*").query_async(c).await.unwrap()
 }
 
 impl Redis {
-    /// With other settings of the server.
+    /// Starts the fixture with additional `redis-server` arguments.
     pub async fn with(settings: &[&str]) -> Self {
         let server = Server::start(settings).await;
         server.user("~*").await;
@@ -359,7 +359,7 @@ impl World for Redis {
     }
 
     async fn poison(&self, poisoned: &Identifiers) {
-        // Everybody's keys but this person's: an access list has no "but".
+        // An ACL cannot exclude keys, so list the keys of every other subject.
         assert_eq!(poisoned, &person(17));
         let mut c = self.server.admin().await;
         let mut acl = redis::cmd("ACL");
@@ -412,7 +412,7 @@ impl World for Redis {
                 server.run_command(&without).await;
             }
             Trouble::DiskFull => {
-                // It takes no writes once it can't save them.
+                // With a save point configured, Redis rejects writes after a failed snapshot.
                 let saves = ["CONFIG", "SET", "save", "3600 1"];
                 server.run_command(&saves).await;
                 server.writable(false);
@@ -435,7 +435,7 @@ impl World for Redis {
                     endless.arg("while true do end").arg(0);
                     let _: redis::RedisResult<()> = endless.query_async(&mut admin).await;
                 });
-                until("it is busy", async || !server.ready().await).await;
+                until("Redis is busy", async || !server.ready().await).await;
             }
         }
         true

@@ -1,4 +1,5 @@
-//! What Redis keeps beside its memory: a person is gone when no copy can bring them back.
+//! Tests erasure against Redis snapshots, append-only files and replicas. A subject counts as
+//! absent only when none of them can bring the data back.
 
 use std::time::Duration;
 
@@ -11,13 +12,14 @@ use super::redis::Redis;
 use super::suite::{World, erased, person, probe};
 use crate::servers::until;
 
-/// What is said of the only person.
+/// Probes a single subject.
 async fn look(c: &dyn Connector, people: &[Identifiers; 1], evidence: &[Evidence]) -> Presence {
     let mut seen = probe(c, people, evidence).await.unwrap();
     seen.remove(0).unwrap()
 }
 
-/// That they are gone, and until when files may hold them.
+/// Asserts that the subject is absent. Returns the evidence and the time until which files may
+/// still hold the data.
 async fn gone(
     c: &dyn Connector,
     people: &[Identifiers; 1],
@@ -29,7 +31,8 @@ async fn gone(
     }
 }
 
-/// That they may come back, and when to look again.
+/// Asserts that the erasure is not durable yet. Returns the evidence and the delay until the next
+/// probe.
 async fn returning(
     c: &dyn Connector,
     people: &[Identifiers; 1],
@@ -41,7 +44,7 @@ async fn returning(
     }
 }
 
-/// The same evidence of an erasure that was so many hours earlier.
+/// Returns the evidence with its erasure time moved `hours` into the past.
 fn earlier(evidence: &[Evidence], hours: i64) -> [Evidence; 1] {
     let mut evidence = evidence[0].clone();
     let at: Timestamp = serde_json::from_value(evidence.0["erasedAt"].clone()).unwrap();
@@ -52,7 +55,7 @@ fn earlier(evidence: &[Evidence], hours: i64) -> [Evidence; 1] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_comes_back_after_a_crash_was_never_said_to_be_gone() {
-    // As Redis does by default.
+    // Redis has this save point by default.
     let mut world = Redis::with(&["--save", "3600 1"]).await;
     let people = [person(1)];
     world.plant(&people[0]).await;
@@ -72,7 +75,7 @@ async fn who_comes_back_after_a_crash_was_never_said_to_be_gone() {
     assert_eq!(evidence[0].found(), Some(true));
     returning(&*c, &people, &evidence).await;
 
-    // A retry finds nothing, and is no proof either.
+    // A retry finds nothing, which does not make the erasure durable either.
     let again = erased(&*world.connector(), &people).await;
     assert_eq!(again[0].found(), Some(false));
     returning(&*c, &people, &again).await;
@@ -84,7 +87,8 @@ async fn who_comes_back_after_a_crash_was_never_said_to_be_gone() {
         "persistence files hold only data that is still in memory"
     );
     assert_eq!(bounded, None);
-    // Whoever was never there needs no other snapshot, which wouldn't come without a change.
+    // A subject that never existed needs no new snapshot. Redis would not write one without a
+    // change.
     let strangers = [person(2)];
     let nothing = erased(&*c, &strangers).await;
     assert_eq!(gone(&*c, &strangers, &nothing).await.1, None);
@@ -100,7 +104,7 @@ async fn a_snapshot_that_was_begun_before_the_erasure_still_has_them() {
     for one in (1..40).map(person) {
         world.plant(&one).await;
     }
-    // Microseconds per key: it lasts for as long as the erasure, and longer.
+    // The delay is in microseconds per key. It makes the snapshot outlast the erasure.
     let slow = ["CONFIG", "SET", "rdb-key-save-delay", "10000"];
     world.server.run_command(&slow).await;
     world.server.run_command(&["BGSAVE"]).await;
@@ -127,7 +131,8 @@ async fn a_server_that_never_saves_is_asked_to_if_its_user_may() {
     world.server.save().await;
     let evidence = erased(&*world.connector(), &people).await;
     let long_ago = earlier(&evidence, 2);
-    // The rights of old releases: it stays open, and nobody's cache is copied.
+    // The ACL of earlier releases lacks BGSAVE: the erasure stays pending and no snapshot is
+    // written.
     let (_, again) = returning(&*world.connector(), &people, &long_ago).await;
     assert_eq!(again, Duration::from_secs(3600));
     assert_eq!(world.server.says("rdb_saves").await, "1");
@@ -135,11 +140,11 @@ async fn a_server_that_never_saves_is_asked_to_if_its_user_may() {
     let rights = ["+info", "+scan", "+unlink", "+exists", "+wait", "+bgsave"];
     world.server.user_with("~*", &rights).await;
     let c = world.connector();
-    // Not while the server may still do so by itself.
+    // The connector requests no snapshot while the server may still write one on its own schedule.
     returning(&*c, &people, &evidence).await;
     assert_eq!(world.server.says("rdb_saves").await, "1");
     returning(&*c, &people, &long_ago).await;
-    until("it is saved", async || {
+    until("the snapshot is written", async || {
         matches!(
             look(&*c, &people, &long_ago).await,
             Presence::Absent { bounded: None, .. }
@@ -156,7 +161,7 @@ async fn an_append_only_file_has_them_until_it_is_written_anew() {
     world.plant(&people[0]).await;
     let c = world.connector();
     let evidence = erased(&*c, &people).await;
-    // It is on the disk within a minute.
+    // The erasure reaches the disk within a minute.
     let (_, again) = returning(&*c, &people, &evidence).await;
     assert!(again <= Duration::from_secs(60));
     let month = |until: Option<Timestamp>| {
@@ -167,7 +172,7 @@ async fn an_append_only_file_has_them_until_it_is_written_anew() {
     assert!(month(bounded), "{bounded:?}");
     assert_eq!(seen.0["disk"], "persistence files may predate the erasure");
     assert!(seen.0["residue"].as_str().unwrap().contains("assumed"));
-    // At once, if the worker may read that it is.
+    // The erasure is durable at once if the worker may read that `appendfsync` is `always`.
     let rights = [
         "+info",
         "+scan",
@@ -182,12 +187,12 @@ async fn an_append_only_file_has_them_until_it_is_written_anew() {
     assert!(month(gone(&*world.connector(), &people, &evidence).await.1));
 
     world.server.run_command(&["BGREWRITEAOF"]).await;
-    until("it is written anew", async || {
+    until("the append-only file is rewritten", async || {
         world.server.says("aof_rewrites").await == "1"
             && world.server.says("aof_rewrite_in_progress").await == "0"
     })
     .await;
-    // There may be a snapshot from before, of which the server says nothing.
+    // An older snapshot may exist that the server does not report.
     assert!(month(gone(&*c, &people, &earlier(&evidence, 1)).await.1));
     world.server.save().await;
     assert_eq!(gone(&*c, &people, &evidence).await.1, None);
@@ -196,7 +201,8 @@ async fn an_append_only_file_has_them_until_it_is_written_anew() {
     assert_eq!(world.left(&people[0]).await, 0);
 }
 
-/// As Redis is after `appendonly` was switched on in its settings: the old snapshot lies there, and isn't spoken of.
+/// Reproduces a server on which `appendonly` was enabled later: the old snapshot is still on disk,
+/// but `INFO` does not report it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_beside_an_append_only_file_may_have_them() {
     let mut world = Redis::with(&["--appendonly", "yes"]).await;
@@ -209,7 +215,7 @@ async fn a_snapshot_beside_an_append_only_file_may_have_them() {
     let c = world.connector();
     let evidence = erased(&*c, &people).await;
     world.server.run_command(&["BGREWRITEAOF"]).await;
-    until("it is written anew", async || {
+    until("the append-only file is rewritten", async || {
         world.server.says("aof_rewrites").await == "1"
             && world.server.says("aof_rewrite_in_progress").await == "0"
     })
@@ -226,14 +232,14 @@ async fn a_replica_that_lacks_the_erasure_may_be_promoted() {
     let _replica = world.stale().await;
     let people = [person(1)];
     world.plant(&people[0]).await;
-    until("the replica follows", async || {
+    until("the replica is online", async || {
         world.server.says("slave0").await.contains("state=online")
     })
     .await;
     let evidence = erased(&*connector, &people).await;
     assert_eq!(evidence[0].0["replicas"], 1);
     assert_eq!(evidence[0].0["replicasAcknowledged"], 1);
-    // What it has on a disk of its own isn't known.
+    // The connector cannot see the replica's own files.
     let (seen, bounded) = gone(&*connector, &people, &evidence).await;
     assert_eq!(seen.0["replicas"], json!({"haveIt": 1, "awayOrBehind": 0}));
     assert!(bounded.is_some());
@@ -244,7 +250,7 @@ async fn a_replica_that_lacks_the_erasure_may_be_promoted() {
     assert_eq!(evidence[0].0["replicasAcknowledged"], 0);
     let (seen, _) = returning(&*connector, &people, &evidence).await;
     assert_eq!(seen.0["replicas"], json!({"haveIt": 0, "awayOrBehind": 1}));
-    // By another connection, which removes nothing: the replica lacks it all the same.
+    // A retry on another connection removes nothing, but the replica still lacks the erasure.
     let again = erased(&*world.connector(), &people).await;
     assert_eq!(again[0].found(), Some(false));
     assert_eq!(again[0].0["replicasAcknowledged"], 0);
@@ -259,9 +265,10 @@ async fn a_replica_that_lacks_the_erasure_may_be_promoted() {
     })
     .await;
 
-    // One that is away when they are erased can't be asked, and may come back as the primary.
+    // A replica that is disconnected during the erasure cannot acknowledge it, and may return as
+    // the primary.
     world.stop_replica();
-    until("the replica is away", async || {
+    until("the replica is disconnected", async || {
         world.server.says("connected_slaves").await == "0"
     })
     .await;
@@ -270,7 +277,7 @@ async fn a_replica_that_lacks_the_erasure_may_be_promoted() {
     assert_eq!(evidence[0].0["replicas"], 0);
     let (seen, _) = returning(&*connector, &people, &evidence).await;
     assert_eq!(seen.0["replicas"], json!({"haveIt": 0, "awayOrBehind": 1}));
-    // After hours it is taken for one that was switched off; its files are there.
+    // After an hour the replica is assumed to be shut down. Its files may still hold the data.
     assert!(
         gone(&*connector, &people, &earlier(&evidence, 2))
             .await
@@ -279,7 +286,8 @@ async fn a_replica_that_lacks_the_erasure_may_be_promoted() {
     );
 }
 
-/// Redis doesn't count it as a change when it makes room: a request would find nobody, and the snapshot has them.
+/// Redis does not count an eviction as a change, so an erasure finds no match while the snapshot
+/// still holds the subject.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_was_evicted_is_in_the_snapshot() {
     let mut world = Redis::with(&["--maxmemory-policy", "allkeys-lru"]).await;
@@ -289,7 +297,7 @@ async fn who_was_evicted_is_in_the_snapshot() {
     for most in ["1", "0"] {
         let room = ["CONFIG", "SET", "maxmemory", most];
         world.server.run_command(&room).await;
-        until("there is no room for anybody", async || {
+        until("the keys are evicted", async || {
             world.left(&people[0]).await == 0
         })
         .await;

@@ -1,4 +1,4 @@
-//! What Redis has of a person, as it is handed on.
+//! Tests how the Redis connector exports values of each type.
 
 use std::path::Path;
 
@@ -32,11 +32,11 @@ async fn values_of_every_type_are_handed_on() {
             .run_command(&["XADD", "p:1:stream", id, "what", value])
             .await;
     }
-    // Somebody else's.
+    // Another subject's key.
     let _: () = c.set("p:2:text", "x").await.unwrap();
     let none = Path::new("/nonexistent");
     let dir = world.credentials.path();
-    // Both rules name the same keys.
+    // Both templates match the same keys.
     let target = target("cache", &["p:{id}:*", "p:{other}:*"]);
     let connector = connect_within(&target, none, dir, "x", LIMITS).unwrap();
     let one = identifiers(&[("id", "1"), ("other", " 1")]);
@@ -51,7 +51,7 @@ async fn values_of_every_type_are_handed_on() {
             _ => None,
         });
         let record = all.next().unwrap_or_else(|| panic!("{key} is missing"));
-        assert!(all.next().is_none(), "{key} is there twice");
+        assert!(all.next().is_none(), "{key} is exported twice");
         record["value"].clone()
     };
     assert_eq!(value(json!("p:1:text")), "007");

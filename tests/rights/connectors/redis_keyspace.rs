@@ -1,4 +1,5 @@
-//! The keyspace of Redis: whose keys are whose, and servers that prove nothing.
+//! Tests how the Redis connector matches keys to subjects, checks its configuration, and rejects
+//! servers on which it cannot verify an erasure.
 
 use std::path::Path;
 use std::time::Duration;
@@ -114,7 +115,7 @@ async fn a_walk_has_an_end() {
     .unwrap();
     let failure = erase(&*c, &[person(1)]).await.unwrap_err();
     assert_eq!(failure.reason, Reason::Timeout);
-    // What has a name was removed before.
+    // Keys without a wildcard were deleted before the scan started.
     assert!(failure.perhaps_done);
     assert_eq!(
         probe(&*c, &[person(1)], &[]).await.unwrap_err().reason,
@@ -148,7 +149,7 @@ async fn what_the_url_may_be() {
     let failure = erase(&*world.connector(), &people).await.unwrap_err();
     assert_eq!(failure.reason, Reason::Credentials);
     assert!(failure.detail.contains("cache/url"), "{failure}");
-    // TLS to who speaks none.
+    // A TLS URL for a server without TLS.
     let plain = world.server.url().replace("redis://", "rediss://");
     write_url(dir, "cache", &plain);
     let failure = erase(&*world.connector(), &people).await.unwrap_err();
@@ -229,7 +230,7 @@ async fn what_the_user_may_not_do_is_found_before_anybody_asks() {
     assert_eq!(world.everything().await, before);
 }
 
-/// Hash tags have braces, which a rule has twice.
+/// Hash tags contain braces, which a key template escapes by doubling them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_with_braces_are_a_persons() {
     let server = Server::start(&[]).await;
@@ -255,7 +256,7 @@ async fn keys_with_braces_are_a_persons() {
     assert_eq!(left, others);
 }
 
-/// Before anybody is erased.
+/// The configuration check warns about the template before any subject is erased.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rule_that_takes_other_kinds_along_is_told_when_it_is_applied() {
     let server = Server::start(&[]).await;

@@ -1,4 +1,5 @@
-//! An object store, for the suite: MinIO, since it has versions, locks and unfinished uploads as Amazon's has.
+//! The S3 fixture for the conformance suite. It runs MinIO, which has versioning, Object Lock and
+//! multipart uploads like Amazon S3.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -38,14 +39,14 @@ pub const BUCKET: &str = "people";
 pub const PREFIXES: [&str; 1] = ["uploads/{customerId}/"];
 pub const OBJECTS: [&str; 2] = ["avatars/{customerId}.png", "mail/{email}"];
 
-/// What a store answered.
 #[derive(Debug)]
 pub struct Answer {
     pub status: u16,
     pub body: String,
 }
 
-/// A version or a delete marker, as the tests' own client lists it.
+/// An object version, delete marker or incomplete upload, as listed by the fixture's own client.
+/// The `Debug` output is parsed by `item_matches_line` and `has_no_content`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Listed {
     pub object: String,
@@ -53,13 +54,14 @@ pub struct Listed {
     pub marker: bool,
 }
 
-/// A server with one bucket.
+/// A MinIO server with one bucket.
 pub struct Bucket {
     pub address: String,
-    /// Once its disk is to be full. It goes before the folder that it is in.
+    /// The small volume for the disk-full fault, once mounted. Declared before `dir`, which
+    /// contains it, so that it is dropped first.
     volume: Mutex<Option<Volume>>,
     dir: TempDir,
-    /// Where in it the objects are.
+    /// The server's current data directory, inside `dir`.
     data: Mutex<PathBuf>,
     secret: Mutex<String>,
     process: Mutex<Option<Child>>,
@@ -75,10 +77,10 @@ impl Drop for Bucket {
     }
 }
 
-/// Writes a target's access key where a worker finds it.
+/// Writes a target's access key to the worker's credentials directory.
 pub fn write_key(dir: &Path, target: &str, secret: &str) {
     std::fs::create_dir_all(dir.join(target)).unwrap();
-    // As editors end a file.
+    // With a trailing newline, as an editor would save it.
     std::fs::write(dir.join(target).join("access-key-id"), format!("{KEY}\n")).unwrap();
     std::fs::write(dir.join(target).join("secret-access-key"), secret).unwrap();
 }
@@ -114,7 +116,7 @@ fn is_of(object: &str, person: &Identifiers) -> bool {
 }
 
 impl Bucket {
-    /// With a bucket that was made with this header.
+    /// Starts a server and creates the bucket with the given request headers.
     pub async fn with(header: &[(&str, &str)]) -> Self {
         let dir = folder();
         let bucket = Self {
@@ -152,7 +154,7 @@ impl Bucket {
             .spawn()
             .expect("minio: run scripts/setup");
         *self.process.lock().unwrap() = Some(child);
-        until("the store answers", async || {
+        until("MinIO responds", async || {
             let asked = self
                 .ask(Method::Get, "", &[("location", "")], &[], "")
                 .await;
@@ -171,7 +173,8 @@ impl Bucket {
         format!("http://{}:{PORT}", self.address)
     }
 
-    /// Asks by itself, not by the connector. An empty object is the bucket.
+    /// Sends a signed request directly, without the connector. An empty `object` addresses the
+    /// bucket. Returns `None` if there is no response.
     pub async fn ask(
         &self,
         method: Method,
@@ -219,7 +222,7 @@ impl Bucket {
         Some(Answer { status, body })
     }
 
-    /// The same where it must succeed.
+    /// Sends a request like `try_request`, retries on status 503, and panics unless it succeeds.
     pub async fn done(
         &self,
         method: Method,
@@ -229,7 +232,7 @@ impl Bucket {
         body: &str,
     ) -> Answer {
         let mut answer = None;
-        // One that has just begun, or has much to do, asks to be asked again.
+        // MinIO responds with 503 while it is starting or overloaded.
         until("the object store isn't busy", async || {
             let given = self.ask(method, object, query, headers, body);
             let given = answer.insert(given.await.unwrap());
@@ -245,7 +248,7 @@ impl Bucket {
         self.done(Method::Put, object, &[], &[], "x").await;
     }
 
-    /// Sets something of an object, or of the bucket.
+    /// Sets a subresource of an object or of the bucket, such as `retention` or `versioning`.
     pub async fn set(&self, object: &str, query: &[(&str, &str)], body: &str) {
         let digest = STANDARD.encode(Md5::digest(body));
         self.done(
@@ -258,7 +261,7 @@ impl Bucket {
         .await;
     }
 
-    /// Begins an upload that nobody ends.
+    /// Starts a multipart upload and leaves it incomplete.
     pub async fn begin_upload(&self, object: &str) {
         let begun = self
             .done(Method::Post, object, &[("uploads", "")], &[], "")
@@ -269,7 +272,7 @@ impl Bucket {
         self.done(Method::Put, object, &part, &[], "part").await;
     }
 
-    /// Everything there is.
+    /// Lists all versions, delete markers and incomplete uploads in the bucket.
     pub async fn list(&self) -> Vec<Listed> {
         static ENTRY: LazyLock<Regex> = LazyLock::new(|| {
             Regex::new("(?s)<(Version|DeleteMarker|Upload)>.*?<Key>(.*?)</Key>.*?</(?:Version|DeleteMarker|Upload)>").unwrap()
@@ -328,12 +331,13 @@ impl Bucket {
         connect_within(target, none, self.credentials.path(), "x", limits).unwrap()
     }
 
-    /// Where the bucket's objects are.
+    /// Returns the directory that holds the bucket's objects.
     fn files(&self) -> PathBuf {
         self.data.lock().unwrap().join(BUCKET)
     }
 
-    /// Moves everything to a small volume, and leaves no room there. False: nobody here may mount.
+    /// Moves the server's data to a small volume and fills that volume. Returns false if the test
+    /// process may not mount one.
     async fn fill(&self) -> bool {
         let small = self.dir.path().join("small");
         let Some(volume) = Volume::over(&small, 16) else {
@@ -373,7 +377,7 @@ fn decoded(text: &str) -> String {
 }
 
 impl World for Bucket {
-    // A copy of a bucket is another bucket, by a name of its own.
+    // A replica of a bucket is a separate bucket with its own name.
     const HAS_COPIES: bool = false;
     const EXPORTS: bool = true;
 
@@ -399,7 +403,7 @@ impl World for Bucket {
         for name in ["a", "a", "b c+%2F&<é", "d/e"] {
             self.put(&format!("uploads/{id}/{name}")).await;
         }
-        // Who reads it finds nothing, and it is there.
+        // The delete marker hides the object from readers, but its versions remain.
         let deleted = format!("uploads/{id}/a");
         self.done(Method::Delete, &deleted, &[], &[], "").await;
         self.begin_upload(&format!("uploads/{id}/film")).await;
@@ -488,7 +492,7 @@ impl World for Bucket {
     }
 
     async fn stale(&self) -> Box<dyn Connector> {
-        unreachable!("it has no copies")
+        unreachable!("the target has no replicas")
     }
 
     async fn lasting() -> Option<Self> {
@@ -507,7 +511,7 @@ impl World for Bucket {
 
     async fn trouble(&self, trouble: Trouble) -> bool {
         match trouble {
-            // As a disk is that was mounted so after an error.
+            // Simulates a file system that was remounted read-only after an error.
             Trouble::ReadOnly => {
                 clusters::run(Command::new("chmod").args(["-R", "a-w"]).arg(self.files()));
                 true
@@ -537,7 +541,7 @@ impl World for Bucket {
     }
 
     async fn touch(&self, person: &Identifiers) -> bool {
-        // Nothing happens where there is no such object, which another one would make anew.
+        // Tagging has no effect on a missing object, whereas an upload would recreate it.
         let avatar = format!("avatars/{}.png", of(person, "customerId"));
         let tags =
             "<Tagging><TagSet><Tag><Key>seen</Key><Value>yes</Value></Tag></TagSet></Tagging>";
@@ -558,7 +562,7 @@ impl World for Bucket {
         line.contains(&object) && !Self::is_hollow(line)
     }
 
-    /// Delete markers, and an upload that was never finished.
+    /// Matches delete markers and the incomplete upload.
     fn is_hollow(line: &str) -> bool {
         line.contains("marker: true") || line.contains("/film\"")
     }

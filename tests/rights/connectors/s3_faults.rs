@@ -1,5 +1,5 @@
-//! Stores that answer what no store of the tests does: busy ones, other regions, errors in an answer that began well. Here they
-//! are a few lines of HTTP.
+//! Tests the S3 connector against a fake HTTP server, for responses that MinIO does not produce:
+//! throttling, redirects to another region, and errors inside a 200 response.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -18,7 +18,8 @@ use crate::servers::folder;
 use crate::subnet::Subnet;
 
 type Asked = HashMap<String, String>;
-/// Answers to a query and what came with it; none: there is nothing.
+/// Maps a request's query parameters and body to a status and a response body. `None` selects the
+/// response of an empty bucket.
 type Says = Arc<dyn Fn(&Asked, &str) -> Option<(u16, String)> + Send + Sync>;
 
 struct Store {
@@ -59,7 +60,7 @@ async fn answer(
     (StatusCode::from_u16(status).unwrap(), body)
 }
 
-/// The right answer where there is nothing.
+/// Returns the response of an empty bucket.
 fn nothing(asked: &Asked) -> (u16, String) {
     let all = [
         ("versions", "ListVersionsResult"),
@@ -83,7 +84,8 @@ fn error(status: u16, code: &str, more: &str) -> Option<(u16, String)> {
     Some((status, format!("<Error><Code>{code}</Code>{more}</Error>")))
 }
 
-/// One version below the prefix that was asked for.
+/// Returns a listing with one version under the requested prefix, if that prefix is under
+/// `uploads/`.
 fn version(asked: &Asked) -> Option<(u16, String)> {
     let prefix = asked.get("prefix").filter(|p| p.starts_with("uploads/"))?;
     Some((
@@ -125,7 +127,7 @@ async fn a_busy_store_is_asked_again() {
 async fn what_a_bulk_answer_leaves_out_is_a_failure() {
     let people = [person(1), person(2)];
     let id = |n: usize| people[n].values("customerId")[0].clone();
-    // The one's version is refused, in an answer that says 200.
+    // The first subject's version is not deleted, although the response has status 200.
     for (code, reason) in [
         ("AccessDenied", Reason::Refused),
         ("InternalError", Reason::Unreachable),
@@ -145,7 +147,7 @@ async fn what_a_bulk_answer_leaves_out_is_a_failure() {
         assert_eq!(done[0].as_ref().unwrap_err().reason, reason);
         assert!(done[1].is_ok());
     }
-    // It says that something failed, and not what.
+    // The response reports an error without naming the object.
     let vague = Store::new(|asked, _| {
         let vague = "<DeleteResult><Error><Code>InternalError</Code></Error></DeleteResult>";
         asked
@@ -200,11 +202,11 @@ async fn stores_that_cant_be_used_say_why() {
             assert!(failure.detail.contains(words), "{failure}");
         }
     }
-    // A web server that has a page for everything.
+    // A web server that returns the same page for every path.
     let page = Store::new(|_, _| Some((200, "Welcome!".into()))).await;
     let failure = probe(&*page.connector(), &people, &[]).await.unwrap_err();
     assert_eq!(failure.reason, Reason::Protocol);
-    // A permission that only this key lacks.
+    // The access key is valid but lacks permissions.
     let denied = Store::new(|_, _| error(403, "AccessDenied", "")).await;
     let c = denied.connector();
     let failure = probe(&*c, &people, &[])
@@ -294,7 +296,7 @@ async fn a_store_without_versions_is_asked_for_objects() {
         probe(&*c, &people, &[]).await.unwrap()[0],
         Ok(Presence::Absent { .. })
     ));
-    // One that has versions and doesn't show them would keep people.
+    // A store that has versioning enabled but cannot list versions would retain the subject's data.
     let hiding = Store::new(|asked, _| {
         if asked.contains_key("versions") {
             return error(501, "NotImplemented", "");

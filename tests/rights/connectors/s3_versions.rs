@@ -1,4 +1,5 @@
-//! What is particular to object stores: versions, locks, pages, and what a bucket says of itself.
+//! Tests S3-specific behavior against MinIO: versioning, Object Lock, pagination, and checks of the
+//! bucket's configuration.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ fn with_residue(bucket: &Bucket, days: i32) -> Target {
     }
 }
 
-/// One person, of whom one object is locked for so long.
+/// Seeds a subject and locks one of its objects for `seconds`. Returns the subject, the object's
+/// key and the end of the retention period.
 async fn locked(bucket: &Bucket, seconds: i64) -> (Identifiers, String, Timestamp) {
     let one = person(1);
     bucket.plant(&one).await;
@@ -60,7 +62,7 @@ async fn pages_of_versions_are_all_erased() {
         futures::future::join_all(some.iter().map(|object| bucket.put(object))).await;
     }
     let before = bucket.left(&other).await;
-    // A thousand versions take a busy machine longer than the suite waits.
+    // On a busy machine, a thousand versions take longer than the suite's timeouts.
     let c = bucket.connector_within(&target(&bucket.endpoint()), Limits::default());
     let evidence = erased(&*c, std::slice::from_ref(&one)).await;
     assert_eq!(Bucket::removed(&evidence[0]), 1380);
@@ -76,7 +78,7 @@ async fn a_bucket_may_have_no_versions_or_have_them_no_more() {
     let people = [person(1)];
     for status in ["", "Enabled", "Suspended"] {
         if !status.is_empty() {
-            // What is there keeps its place.
+            // Objects that were written under the previous versioning state remain.
             bucket.plant(&people[0]).await;
             let body = format!(
                 "<VersioningConfiguration><Status>{status}</Status></VersioningConfiguration>"
@@ -101,7 +103,7 @@ async fn a_short_lock_is_waited_for() {
     let c = bucket.connector();
     for _ in 0..2 {
         let evidence = erased(&*c, &people).await;
-        // Readers don't find it, however often it is erased.
+        // Readers cannot see the object, however often the erasure is repeated.
         assert!(!is_readable(&bucket, &object).await);
         match one(probe(&*c, &people, &evidence).await).await.unwrap() {
             Presence::Unsettled { again, evidence } => {
@@ -111,9 +113,9 @@ async fn a_short_lock_is_waited_for() {
             other => panic!("{other:?}"),
         }
     }
-    // The locked version, and what hides it.
+    // The locked version and the delete marker that hides it remain.
     assert_eq!(bucket.left(&people[0]).await, 2);
-    until("the lock ends", async || {
+    until("the lock expires", async || {
         one(probe(&*c, &people, &[]).await).await == Ok(Presence::StillThere)
     })
     .await;
@@ -141,7 +143,8 @@ async fn a_long_lock_bounds_the_end_if_something_removes_what_it_held() {
             .any(|f| f.detail.contains("NoncurrentVersionExpiration")),
         "{found:?}"
     );
-    // Who says how long copies live sees to them.
+    // By setting `residueDays`, the administrator takes responsibility for removing the locked
+    // version.
     let stated = bucket.connector_to(&with_residue(&bucket, 365));
     assert!(is_absent(&one(probe(&*stated, &people, &[]).await).await));
 
@@ -176,7 +179,7 @@ async fn a_legal_hold_is_said_and_the_rest_is_erased() {
         assert!(failure.detail.contains("legal hold"), "{failure}");
         assert_eq!(bucket.left(&people[0]).await, 1);
     }
-    // Nobody takes it for erased, nor does it look so.
+    // The probe also reports the subject as present.
     let seen = one(probe(&*c, &people, &[]).await).await;
     assert_eq!(seen, Ok(Presence::StillThere));
 }
@@ -207,7 +210,7 @@ async fn all_versions_of_a_persons_objects_are_handed_on() {
     let (one, id) = (person(1), of(&person(1), "customerId"));
     bucket.plant(&one).await;
     bucket.plant(&person(2)).await;
-    // Larger than any answer that is read as a whole.
+    // Larger than any response that the connector buffers in memory.
     let film = "0123456789abcdef".repeat(20 << 16);
     for (object, body) in [
         (format!("uploads/{id}/film.mkv"), film.as_str()),
@@ -227,7 +230,7 @@ async fn all_versions_of_a_persons_objects_are_handed_on() {
         (format!("avatars/{id} (older version 1).png"), "x"),
         (format!("avatars/{id}.png"), "newer"),
         (format!("mail/{}", of(&one, "email")), "x"),
-        // It was deleted, and is there all the same.
+        // The object was deleted, but its versions still exist.
         (format!("uploads/{id}/a (older version 1)"), "x"),
         (format!("uploads/{id}/a (older version 2)"), "x"),
         (format!("uploads/{id}/b c+%2F&<é"), "x"),
@@ -237,7 +240,7 @@ async fn all_versions_of_a_persons_objects_are_handed_on() {
     let names = |files: &[(String, Vec<u8>)]| files.iter().map(|f| f.0.clone()).collect::<Vec<_>>();
     let expected = expected.map(|(name, body)| (name, body.as_bytes().to_vec()));
     assert_eq!(names(&files), names(&expected));
-    assert!(files == expected, "what they hold differs");
+    assert!(files == expected, "the file contents differ");
     assert_eq!(Bucket::removed(&evidence), 8);
     assert_eq!(evidence.0["bytes"], film.len() + 11);
     assert_eq!(evidence.found(), Some(true));

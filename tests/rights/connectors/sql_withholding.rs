@@ -1,4 +1,4 @@
-//! `withhold` and the detection of secrets against the catalogs of PostgreSQL and MariaDB.
+//! Tests `withhold` and the detection of secrets against the catalogs of PostgreSQL and MariaDB.
 
 use domicile::connectors::{Connector, Reason};
 use domicile::ledger::model::{Evidence, Weight};

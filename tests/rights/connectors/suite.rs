@@ -1,7 +1,8 @@
-//! What every connector must do, whatever it erases from.
+//! The conformance suite that every connector must pass.
 //!
-//! Owns the promises of `Connector`, as tests over a [`World`]: a real server, people planted in it, and ways to break
-//! it. What is there is looked at by the world itself, never by the connector. How to add a world: docs/dev/worker.md.
+//! The tests check the contract of `Connector` against a [`TargetFixture`]: a real server, seeded
+//! data subjects, and fault injection. The fixture inspects the target's data with its own client,
+//! never through the connector under test. docs/dev/worker.md describes how to add a fixture.
 
 mod exports;
 mod trouble;
@@ -24,10 +25,11 @@ pub use self::exports::*;
 pub use self::trouble::*;
 pub use self::withholding::*;
 
-/// Stands in every identifier of a person who is nobody's business.
+/// Marker in the identifiers of test subjects. It must never appear in a connector's results or in
+/// the logs.
 pub const CANARY: &str = "canary7301994";
 
-/// Short, so that tests of time end.
+/// Short timeouts, so that tests that run into them finish quickly.
 pub const LIMITS: Limits = Limits {
     connect: Duration::from_secs(5),
     answer: Duration::from_secs(6),
@@ -37,23 +39,24 @@ pub const LIMITS: Limits = Limits {
     whole: Duration::from_secs(30),
 };
 
-/// A real system that holds people's data.
+/// A real target system that holds personal data, with methods to seed, inspect and break it.
 pub trait World: Sized {
-    /// The system makes copies of itself that could be taken for it.
+    /// Whether the system has replicas that a connector could mistake for the primary.
     const HAS_COPIES: bool = true;
-    /// Its connector hands on what it has of a person. Until it does, the tests of that pass.
+    /// Whether the export tests apply. If false, the suite only checks that an export fails.
     const EXPORTS: bool = false;
     /// The size in bytes of a long value that the system accepts.
     const LONG_VALUE: usize = 5_000_000;
-    /// A system of its own.
+    /// Starts a server that is dedicated to the calling test.
     async fn new() -> Self;
-    /// A connector to it, as a worker has one.
+    /// Returns a new connector to the target, built the way a worker builds one.
     fn connector(&self) -> Box<dyn Connector> {
         self.withholding(&[], LIMITS)
     }
-    /// The same, with these `withhold` entries and timeouts.
+    /// Returns a new connector with the given `withhold` entries and timeouts.
     fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector>;
-    /// Stores [`SECRET`], repeated, for a planted subject. Returns the `withhold` entries that cover it.
+    /// Stores [`SECRET`], repeated, for a seeded subject. Returns the `withhold` entries that cover
+    /// it.
     async fn plant_secret(
         &self,
         _subject: &Identifiers,
@@ -61,70 +64,74 @@ pub trait World: Sized {
     ) -> &'static [&'static str] {
         &[]
     }
-    /// Puts there everything that such a system may hold of a person.
+    /// Stores every kind of data that such a system can hold about a subject.
     async fn plant(&self, person: &Identifiers);
-    /// How many things of this person are there.
+    /// Counts the subject's rows, keys or objects in the target.
     async fn left(&self, person: &Identifiers) -> usize;
-    /// Everything that is there, one line each.
+    /// Returns the target's entire contents, one line per row, key or object.
     async fn everything(&self) -> BTreeSet<String>;
-    /// How many things an erasure says that it removed.
+    /// Returns the number of items that an erasure's evidence reports as removed.
     fn removed(evidence: &Evidence) -> u64;
-    /// People whose identifiers would be dangerous if they were taken for anything but themselves.
+    /// Returns subjects whose identifiers are dangerous unless treated as literals, such as
+    /// wildcards and SQL injection.
     fn hostile() -> Vec<Identifiers>;
-    /// Stops the server without ending it: it accepts connections and never answers.
+    /// Suspends the server, so that it accepts connections but never responds.
     fn freeze(&self);
-    /// Goes on.
+    /// Resumes a frozen server.
     fn thaw(&self);
-    /// Ends the server.
     async fn down(&mut self);
-    /// Starts it again.
     async fn up(&mut self);
-    /// Makes the credentials wrong.
+    /// Replaces the connector's credentials with invalid ones.
     fn forge(&self);
-    /// Makes them right again.
     fn mend(&self);
-    /// Makes this one person's erasure fail.
+    /// Makes the erasure of this one subject fail.
     async fn poison(&self, person: &Identifiers);
-    /// And succeed again.
     async fn cure(&self, person: &Identifiers);
-    /// Takes away an object that the workflow names, and returns its name. None: the system has no such thing.
+    /// Drops an object that the workflow refers to, such as a table, and returns its name. Returns
+    /// `None` if the system has no such object.
     async fn lose(&self) -> Option<String>;
-    /// A connector to a copy that stopped following; nothing that is planted after it is there.
+    /// Returns a connector to a replica that has stopped replicating and so lacks everything that
+    /// is seeded later.
     async fn stale(&self) -> Box<dyn Connector>;
-    /// Brings it into trouble, which still lets this world look at it. False: it has no such state.
+    /// Injects a fault that still lets the fixture inspect the data. Returns false if the system
+    /// does not support this fault.
     async fn trouble(&self, _: Trouble) -> bool {
         false
     }
-    /// Ends the trouble.
     async fn relieve(&self, _: Trouble) {}
-    /// A system whose data outlives a kill of its server. None: it has no such state.
+    /// Starts a server whose data survives a kill. Returns `None` if the system does not support
+    /// that.
     async fn lasting() -> Option<Self> {
         None
     }
-    /// Kills the server in the middle of whatever it does.
+    /// Kills the server without a clean shutdown.
     fn kill(&self) {}
-    /// Starts it again, with the data that it had.
+    /// Restarts a killed server on its existing data.
     async fn revive(&self) {}
-    /// Gives the worker other credentials, as the files of a Secret bring them. The old ones are refused from then on, also
-    /// where they had been accepted. False: not here.
+    /// Writes new credentials to the worker's files, as an updated Secret would. The server then
+    /// rejects the old ones, even on established connections. Returns false if the fixture does not
+    /// support rotation.
     async fn rotate(&self) -> bool {
         false
     }
-    /// Changes something of this person's, if it is there. False: what is there can't be changed.
+    /// Modifies some of the subject's data, if any exists. Returns false if the system's data is
+    /// immutable.
     async fn touch(&self, _: &Identifiers) -> bool {
         false
     }
-    /// Whether a piece of an export has what a line of [`World::everything`] tells of.
+    /// Returns whether an exported item holds the data that a line of
+    /// [`TargetFixture::dump_contents`] describes.
     fn shows(_piece: &Piece, _line: &str) -> bool {
         false
     }
-    /// Whether a line tells of something that has nothing to hand on, such as a delete marker.
+    /// Returns whether a line describes something without exportable content, such as a delete
+    /// marker.
     fn is_hollow(_line: &str) -> bool {
         false
     }
 }
 
-/// An ordinary person.
+/// Returns the identifiers of the `n`th ordinary test subject.
 pub fn person(n: u32) -> Identifiers {
     let uuid = uuid::Uuid::from_u128(0x7301_9940_0000_4000_8000_0000_0000_0000 + u128::from(n));
     identifiers(&[
@@ -148,16 +155,17 @@ pub fn subjects(people: &[Identifiers]) -> Vec<Subject<'_>> {
         .collect()
 }
 
-/// Erases and says of whom it succeeded.
+/// Erases the subjects. Asserts that there is one result per subject and that no identifier leaks.
 pub async fn erase(c: &dyn Connector, people: &[Identifiers]) -> Result<Answer<Evidence>, Failure> {
     let answer = c.erase(&subjects(people)).await;
     silent(&format!("{answer:?}"), people);
     if let Ok(answers) = &answer {
-        assert_eq!(answers.len(), people.len(), "one answer per person");
+        assert_eq!(answers.len(), people.len(), "one result per subject");
     }
     answer
 }
 
+/// Probes the subjects, with the same assertions as [`erase`].
 pub async fn probe(
     c: &dyn Connector,
     people: &[Identifiers],
@@ -166,12 +174,12 @@ pub async fn probe(
     let answer = c.probe(&subjects(people), erased).await;
     silent(&format!("{answer:?}"), people);
     if let Ok(answers) = &answer {
-        assert_eq!(answers.len(), people.len(), "one answer per person");
+        assert_eq!(answers.len(), people.len(), "one result per subject");
     }
     answer
 }
 
-/// Erases people of whom each must succeed.
+/// Erases the subjects and panics unless every erasure succeeds.
 pub async fn erased(c: &dyn Connector, people: &[Identifiers]) -> Vec<Evidence> {
     let answers = erase(c, people).await.expect("the batch succeeds");
     answers
@@ -184,7 +192,7 @@ pub fn is_absent(presence: &Result<Presence, Failure>) -> bool {
     matches!(presence, Ok(Presence::Absent { .. }))
 }
 
-/// Probes people, each of whom must be proven absent.
+/// Probes the subjects and asserts that each of them is absent.
 pub async fn proven(c: &dyn Connector, people: &[Identifiers], evidence: &[Evidence]) {
     let seen = probe(c, people, evidence)
         .await
@@ -194,25 +202,26 @@ pub async fn proven(c: &dyn Connector, people: &[Identifiers], evidence: &[Evide
     }
 }
 
-/// Nothing that was said, and nothing that was logged, has a value of a person.
+/// Asserts that no identifier of the subjects appears in `output` or in the logs.
 fn silent(said: &str, people: &[Identifiers]) {
     let logged = logged();
     for (_, value) in people.iter().flat_map(Identifiers::iter) {
-        // Short ones occur by chance.
+        // Shorter values occur by chance.
         if value.len() >= 6 {
-            assert!(!said.contains(value), "an identifier is told: {said}");
+            assert!(!said.contains(value), "an identifier is in the result: {said}");
             assert!(!logged.contains(value), "an identifier is logged");
         }
     }
     assert!(!said.contains(CANARY) && !logged.contains(CANARY));
 }
 
-/// The reason of an outer failure.
+/// Returns the reason why a whole batch failed. Panics if the batch succeeded.
 fn outer<T: std::fmt::Debug>(answer: Result<Answer<T>, Failure>) -> Reason {
     answer.expect_err("the whole batch fails").reason
 }
 
-/// Plants people, and says which lines of [`World::everything`] are whose.
+/// Seeds the subjects and returns, for each of them, the lines that it added to
+/// [`TargetFixture::dump_contents`].
 async fn plant_all<W: World>(world: &W, people: &[Identifiers]) -> Vec<BTreeSet<String>> {
     let mut lines = Vec::with_capacity(people.len());
     let mut everything = world.everything().await;
@@ -227,7 +236,7 @@ async fn plant_all<W: World>(world: &W, people: &[Identifiers]) -> Vec<BTreeSet<
     lines
 }
 
-/// Half of the people are erased; of the others everything stays, to the last byte.
+/// Erases half of the subjects. The other subjects' data must stay exactly as it was.
 pub async fn a_batch_and_nobody_else<W: World>() {
     let world = W::new().await;
     let all: Vec<Identifiers> = (0..40).map(person).chain(W::hostile()).collect();
@@ -243,17 +252,17 @@ pub async fn a_batch_and_nobody_else<W: World>() {
         assert_eq!(world.left(one).await, 0);
     }
     let gone: BTreeSet<String> = go.iter().flat_map(|p| lines[p].clone()).collect();
-    // A row whose columns are cleared stays, and is another line then.
+    // A row with cleared columns remains, but appears as a different line.
     let left: BTreeSet<String> = world.everything().await;
     for (n, one) in &stay {
         let missing: Vec<_> = lines[one].difference(&left).collect();
         assert!(missing.is_empty(), "{n} lost {missing:?}");
     }
     let kept: BTreeSet<String> = everything.difference(&gone).cloned().collect();
-    assert!(kept.is_subset(&left), "somebody else lost something");
+    assert!(kept.is_subset(&left), "another subject lost data");
     assert!(
         left.is_disjoint(&gone),
-        "something is left of who was erased"
+        "data of an erased subject remains"
     );
     proven(&*c, &go, &evidence).await;
     let stay: Vec<Identifiers> = stay.into_iter().map(|(_, p)| p).collect();
@@ -264,7 +273,8 @@ pub async fn a_batch_and_nobody_else<W: World>() {
     );
 }
 
-/// Every hostile identifier by itself, beside everybody else.
+/// Erases the subjects with hostile identifiers one at a time, while the other subjects are
+/// present.
 pub async fn hostile_identifiers<W: World>() {
     let world = W::new().await;
     let (bystander, people) = (person(1), W::hostile());
@@ -280,7 +290,7 @@ pub async fn hostile_identifiers<W: World>() {
         let evidence = erased(&*c, std::slice::from_ref(one)).await;
         assert_eq!(world.left(one).await, 0, "{n}");
         let after = world.everything().await.len();
-        assert!(before - after <= own, "{n} took others along");
+        assert!(before - after <= own, "{n} also erased data of other subjects");
         before = after;
         proven(&*c, std::slice::from_ref(one), &evidence).await;
     }
@@ -298,7 +308,7 @@ pub async fn twice_is_as_good_as_once<W: World>() {
     let again = erased(&*c, &people).await;
     assert!(again.iter().all(|e| W::removed(e) == 0), "{again:?}");
     proven(&*c, &people, &again).await;
-    // By somebody who never heard of it, and without evidence.
+    // A new connector can verify the erasure too, without its evidence.
     proven(&*world.connector(), &people, &[]).await;
     assert!(erased(&*c, &[]).await.is_empty());
 }
@@ -329,7 +339,7 @@ pub async fn a_frozen_server_costs_a_bounded_time<W: World>() {
     let world = W::new().await;
     let people = [person(1)];
     world.plant(&people[0]).await;
-    // One that is connected, and one that isn't.
+    // Only the first connector has an open connection when the server freezes.
     let (old, new) = (world.connector(), world.connector());
     let seen = probe(&*old, &people, &[]).await.unwrap();
     assert_eq!(seen, [Ok(Presence::StillThere)]);
@@ -357,8 +367,9 @@ pub async fn a_frozen_server_costs_a_bounded_time<W: World>() {
     assert!(took < (LIMITS.connect + LIMITS.answer) * 2, "{took:?}");
     world.thaw();
     for c in [a, b] {
-        // What it was asked while it was frozen, it does now; who waits for that isn't frozen out for ever.
-        until("it works again", async || {
+        // The server now runs the requests that it received while frozen. They may delay a new
+        // erasure, but not forever.
+        until("the connector recovers", async || {
             match erase(c, &people).await.map(|mut a| a.remove(0)) {
                 Ok(Ok(evidence)) => {
                     let seen = probe(c, &people, &[evidence]).await;
@@ -403,7 +414,7 @@ pub async fn wrong_credentials<W: World>() {
         assert_eq!(reason, Reason::Credentials);
     }
     assert!(world.left(&people[0]).await > 0);
-    // Without a restart.
+    // The same connector picks up the corrected credentials.
     world.mend();
     let evidence = erased(&*c, &people).await;
     proven(&*c, &people, &evidence).await;
@@ -432,7 +443,7 @@ pub async fn a_missing_object_is_no_success<W: World>() {
     assert_eq!(
         world.everything().await,
         before,
-        "something was erased all the same"
+        "the failed erasure changed data"
     );
 }
 
@@ -455,7 +466,7 @@ pub async fn who_lacks_an_identifier_isnt_erased<W: World>() {
     }
 }
 
-/// What a writer puts back after the erasure is found by whoever probes later.
+/// A later probe finds data that an application writes back after the erasure.
 pub async fn a_late_writer_is_caught<W: World>() {
     let world = W::new().await;
     let people = [person(1), person(2)];
@@ -469,7 +480,7 @@ pub async fn a_late_writer_is_caught<W: World>() {
     assert!(is_absent(&seen[1]));
 }
 
-/// Says that it erased, and did nothing.
+/// Wraps a connector and reports every erasure as successful without erasing anything.
 struct Liar(Box<dyn Connector>);
 
 impl Connector for Liar {
@@ -513,7 +524,8 @@ pub async fn a_false_success_is_caught<W: World>() {
     assert!(world.left(&people[0]).await > 0);
 }
 
-/// A copy that lags doesn't have the person yet, so it would call them absent.
+/// A lagging replica does not have the subject yet, so reading from it would wrongly report the
+/// subject as absent.
 pub async fn a_stale_copy_proves_nothing<W: World>() {
     if !W::HAS_COPIES {
         return;
@@ -526,12 +538,12 @@ pub async fn a_stale_copy_proves_nothing<W: World>() {
     for erased in [evidence.as_slice(), &[]] {
         match probe(&*stale, &people, erased).await {
             Err(_) => {}
-            Ok(seen) => assert!(seen[0].is_err(), "a stale copy proved {seen:?}"),
+            Ok(seen) => assert!(seen[0].is_err(), "a stale replica proved {seen:?}"),
         }
     }
     match erase(&*stale, &people).await {
         Err(_) => {}
-        Ok(done) => assert!(done[0].is_err(), "a stale copy erased {done:?}"),
+        Ok(done) => assert!(done[0].is_err(), "a stale replica erased {done:?}"),
     }
     if W::EXPORTS {
         let (answer, pieces) = export(&*stale, &people[0], usize::MAX).await;
@@ -540,7 +552,7 @@ pub async fn a_stale_copy_proves_nothing<W: World>() {
     assert!(world.left(&people[0]).await > 0);
 }
 
-/// Work that is dropped half-way leaves a connector that can go on.
+/// A connector remains usable after the future of an erasure or a probe is dropped midway.
 pub async fn dropped_work_does_no_harm<W: World>() {
     let world = W::new().await;
     let people: Vec<Identifiers> = (0..20).map(person).collect();
@@ -562,7 +574,8 @@ pub async fn dropped_work_does_no_harm<W: World>() {
     }
 }
 
-/// The whole suite for one world. With an attribute before it, each test has that: `#[ignore = "make soak: …"]`.
+/// Instantiates the whole suite for one fixture. A leading attribute, such as
+/// `#[ignore = "make soak: …"]`, applies to every test.
 #[macro_export]
 macro_rules! conformance {
     ($module:ident, $world:ty) => {

@@ -1,5 +1,7 @@
-//! What is said of a certificate that isn't trusted, and of a server without TLS: the same for every kind of target, though each has a
-//! client of its own. The servers are the tests' own, and get no further than TLS.
+//! Tests the error messages for untrusted certificates and for servers without TLS.
+//!
+//! The messages must be consistent across all kinds of targets, although each kind has its own
+//! client library. The fake servers implement each protocol only up to the TLS handshake.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +36,8 @@ const KINDS: [&str; 9] = [
     "Webhook",
 ];
 
-/// A server of this kind, as far as TLS. Without `tls` it speaks none.
+/// Starts a fake server of the given kind and returns its port. Without `tls`, the server does not
+/// support TLS.
 async fn serve(kind: &'static str, tls: Option<TlsAcceptor>) -> u16 {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -71,13 +74,13 @@ async fn talk(kind: &str, mut stream: TcpStream, tls: Option<TlsAcceptor>) -> st
     let Some(tls) = tls else {
         stream.read_exact(&mut [0; 5]).await?;
         stream.write_all(b"-ERR I don't understand\r\n").await?;
-        // Who goes at once takes the answer along.
+        // Wait for the client to disconnect, because closing first could discard the response.
         return stream.read_to_end(&mut Vec::new()).await.map(drop);
     };
     tls.accept(stream).await.map(drop)
 }
 
-/// What MySQL says first.
+/// Builds MySQL's initial handshake packet.
 fn greeting(secure: bool) -> Vec<u8> {
     let capabilities: u32 = 0x0008_a209 | if secure { 0x800 } else { 0 };
     let [a, b, c, d] = capabilities.to_le_bytes();
@@ -163,7 +166,7 @@ fn url(kind: &str, port: u16) -> String {
     format!("{scheme}{HOST}:{port}{more}")
 }
 
-/// What a target says that knows this authority, of a server with this certificate.
+/// Starts a fake server and returns the error of a connector that trusts only `trusted_ca`.
 async fn said(kind: &'static str, known: &str, tls: Option<TlsAcceptor>) -> Failure {
     let port = serve(kind, tls).await;
     ask(kind, known, system(kind, port), &url(kind, port)).await
@@ -190,7 +193,8 @@ async fn ask(kind: &str, known: &str, system: System, url: &str) -> Failure {
         withhold: Vec::new(),
         system,
     };
-    // Some say why only when the time for a connection is over: then there must be time left for the answer.
+    // Some clients report the cause only after the connect timeout, so the response timeout must be
+    // longer.
     let limits = Limits {
         connect: Duration::from_secs(3),
         answer: Duration::from_secs(10),
@@ -213,7 +217,8 @@ fn acceptor(certificate: &str, key: &str) -> TlsAcceptor {
     TlsAcceptor::from(Arc::new(config))
 }
 
-/// The certificate of an authority by another name than [`Authority`] has.
+/// Returns the certificate and key of a self-signed CA whose name differs from that of the shared
+/// test CA.
 fn stranger() -> (String, String) {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(vec![HOST.into()]).unwrap();
@@ -223,7 +228,7 @@ fn stranger() -> (String, String) {
     (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
 }
 
-/// Of all kinds at once: some wait until their time is over.
+/// Checks all kinds of targets concurrently, because some of them fail only after a timeout.
 async fn all(known: &str, tls: Option<&TlsAcceptor>, expected: impl Fn(&str, &Failure)) {
     let said = KINDS.map(|kind| said(kind, known, tls.cloned()));
     for (kind, failure) in KINDS.iter().zip(join_all(said).await) {
@@ -250,7 +255,8 @@ async fn an_authority_of_ones_own_is_named_as_the_cause() {
         assert!(words.contains(place), "{kind}: {failure}");
     })
     .await;
-    // With the right one it is something else: nobody speaks after TLS.
+    // With the right CA the error is a different one, because the server closes the connection
+    // after the handshake.
     all(&authority.pem, Some(&tls), |kind, failure| {
         assert!(!failure.detail.contains("certificate"), "{kind}: {failure}");
     })

@@ -1,4 +1,5 @@
-//! A service of somebody's own, for the suite: the very example of the manual, run by Python.
+//! The webhook fixture for the conformance suite. It runs the manual's example service,
+//! `docs/webhook/service.py`.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -21,14 +22,15 @@ use crate::servers::{Authority, folder, until};
 use crate::subnet::Subnet;
 use crate::volume::Volume;
 
-/// Debian's: another one may be where the tests' user can't read.
+/// Debian's Python. Another installation may be in a directory that the test user cannot read.
 const PYTHON: &str = "/usr/bin/python3";
 const SERVICE: &str = include_str!("../../../docs/webhook/service.py");
 const PORT: u16 = 8443;
-/// Below the service's folder.
+/// Relative to the service's directory.
 const DATABASE: &str = "data/people.db";
 pub const KEY: &str = "whsec_dGhpcnR5LXR3byBieXRlcywgbm90IHJhbmRvbSBvbmVz";
-/// Runs statements that come as JSON, a line each, beside the service.
+/// Reads one JSON-encoded SQL statement per line, runs it directly on the service's database, and
+/// prints the rows.
 const LOOK: &str = r"
 import json, sqlite3, sys
 db = sqlite3.connect('data/people.db', isolation_level=None, timeout=60)
@@ -36,13 +38,13 @@ for line in sys.stdin:
     print(json.dumps(db.execute(*json.loads(line)).fetchall()), flush=True)
 ";
 
-/// Writes a target's signing key where a worker finds it.
+/// Writes the target's signing key to the worker's credentials directory.
 pub fn write_key(dir: &Path, key: &str) {
     std::fs::create_dir_all(dir.join("letters")).unwrap();
     std::fs::write(dir.join("letters/signing-key"), format!("{key}\n")).unwrap();
 }
 
-/// A target that is asked below this URL.
+/// Returns a webhook target whose endpoints are under `url`.
 pub fn target(url: &str) -> Target {
     Target {
         name: "letters".into(),
@@ -65,10 +67,11 @@ pub fn connector(target: &Target, credentials: &Path, limits: Limits) -> Box<dyn
     connect_within(target, none, credentials, "x", limits).unwrap()
 }
 
-/// The example, with its database and certificate.
+/// The example service, with its database and certificate.
 pub struct Example {
     pub address: String,
-    /// Where its database is; none: nobody here may mount. It goes before the folder that it is in.
+    /// The volume that holds the database, or `None` if the test process may not mount one.
+    /// Declared before `dir`, which contains it, so that it is dropped first.
     volume: Option<Volume>,
     dir: TempDir,
     process: Mutex<Child>,
@@ -88,7 +91,7 @@ impl Drop for Example {
     }
 }
 
-/// Python, with what the service takes from its surroundings.
+/// Returns a Python command with the service's working directory and environment.
 fn python(dir: &Path, key: &str) -> Command {
     let mut python = Command::new(PYTHON);
     python
@@ -110,7 +113,7 @@ fn run(dir: &Path, address: &str, key: &str) -> Child {
 }
 
 impl Example {
-    /// Statements that the tests run themselves.
+    /// Runs a statement directly on the service's database and returns the rows.
     pub fn sql(&self, statement: &str, values: &[&str]) -> Vec<Value> {
         let mut look = self.look.lock().unwrap();
         writeln!(look.1, "{}", json!([statement, values])).unwrap();
@@ -119,12 +122,12 @@ impl Example {
         serde_json::from_str(&answer).unwrap()
     }
 
-    /// Python where the service is.
+    /// Returns a Python command with the service's working directory and environment.
     pub fn python(&self) -> Command {
         python(self.dir.path(), KEY)
     }
 
-    /// Starts it anew, with this key.
+    /// Starts a new service process with the given signing key.
     async fn start_with(&self, key: &str) {
         *self.process.lock().unwrap() = run(self.dir.path(), &self.address, key);
         self.ready().await;
@@ -136,7 +139,7 @@ impl Example {
     }
 
     async fn ready(&self) {
-        until("the service answers", async || {
+        until("the service listens", async || {
             TcpStream::connect((self.address.as_str(), PORT))
                 .await
                 .is_ok()
@@ -155,7 +158,7 @@ impl Example {
 }
 
 impl World for Example {
-    // Whoever answers is the service itself.
+    // The connector only ever reaches the service itself.
     const HAS_COPIES: bool = false;
 
     async fn new() -> Self {
@@ -184,7 +187,7 @@ impl World for Example {
             dir,
             credentials,
         };
-        // In memory like everything of a test, so it needn't be written to a disk.
+        // Test data does not need to be flushed to disk.
         example.sql("PRAGMA synchronous = OFF", &[]);
         example.sql("CREATE TABLE subscriber (email TEXT PRIMARY KEY)", &[]);
         example.ready().await;
@@ -274,12 +277,12 @@ impl World for Example {
     }
 
     async fn lose(&self) -> Option<String> {
-        // What the service keeps its people in is its own business.
+        // The workflow does not refer to any of the service's internal storage.
         None
     }
 
     async fn stale(&self) -> Box<dyn Connector> {
-        unreachable!("it has no copies")
+        unreachable!("the target has no replicas")
     }
 
     async fn lasting() -> Option<Self> {

@@ -1,4 +1,5 @@
-//! What a service is asked, and what is made of its answers: of one that a test can have answer anything.
+//! Tests the webhook connector's requests and its handling of responses, against a fake service
+//! with scripted responses.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -23,7 +24,6 @@ use crate::subnet::Subnet;
 
 const CONTRACT: &str = include_str!("../../../docs/webhook/openapi.yaml");
 
-/// What was asked.
 #[derive(Clone, Debug)]
 struct Asked {
     path: String,
@@ -36,7 +36,7 @@ impl Asked {
         self.headers[name].to_str().unwrap()
     }
 
-    /// An answer with this word for everybody.
+    /// Builds a response body that gives every subject of the request this state.
     fn everybody(&self, state: &str) -> Value {
         let people = self.body["people"].as_array().unwrap();
         let people = people
@@ -48,7 +48,8 @@ impl Asked {
 
 type Answer = Box<dyn Fn(&Asked) -> (u16, String) + Send + Sync>;
 
-/// A service whose answers are a test's.
+/// A webhook service that records requests and responds with the status and body that a handler
+/// returns.
 struct Fake {
     url: String,
     asked: Arc<Mutex<Vec<Asked>>>,
@@ -74,7 +75,7 @@ impl Fake {
             let (status, body) = answer(&one);
             all.lock().unwrap().push(one);
             if status == 0 {
-                // Never.
+                // Status 0 means that the service never responds.
                 std::future::pending::<()>().await;
             }
             let location = [("location", "/probe")];
@@ -94,7 +95,7 @@ impl Fake {
         self.with(|_| {})
     }
 
-    /// With another residue.
+    /// Returns a connector to this service after applying `configure` to the target.
     fn with(
         &self,
         change: impl FnOnce(&mut domicile::ledger::workflow_file::Target),
@@ -113,7 +114,7 @@ impl Fake {
     }
 }
 
-/// Whatever a service answers but the one thing, nobody is gone by it.
+/// Only a well-formed response that covers exactly the requested subjects can prove them absent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lies_and_accidents_are_no_success() {
     type Odd = fn(&Asked) -> (u16, String);
@@ -123,7 +124,7 @@ async fn lies_and_accidents_are_no_success() {
         (|_| (200, "<html>gone</html>".into()), Reason::Refused),
         (|_| (200, r#"{"people": []}"#.into()), Reason::Refused),
         (|_| (200, r#"{"state": "gone"}"#.into()), Reason::Refused),
-        // Of another message, of nobody, of somebody twice.
+        // An unknown ID, a repeated ID in place of another, and an extra entry.
         (
             |a| {
                 let other = a.everybody("gone").to_string();
@@ -147,7 +148,7 @@ async fn lies_and_accidents_are_no_success() {
             },
             Reason::Refused,
         ),
-        // The word for another question.
+        // A state that belongs to the erase endpoint.
         (
             |a| (200, a.everybody("erased").to_string()),
             Reason::Refused,
@@ -176,7 +177,7 @@ async fn lies_and_accidents_are_no_success() {
         let c = fake.connector();
         let failure = probe(&*c, &people, &[]).await.unwrap_err();
         assert_eq!(failure.reason, reason, "{n}: {failure}");
-        assert_eq!(fake.asked().len(), 1, "{n}: asked again, or elsewhere");
+        assert_eq!(fake.asked().len(), 1, "{n}: the request was retried or redirected");
     }
 }
 
@@ -208,7 +209,7 @@ async fn each_person_has_an_answer_of_their_own() {
     assert!(gone(0) && gone(2) && gone(3));
 }
 
-/// Until when a proof says that copies may have somebody.
+/// The evidence states until when the service's backups may hold a subject's data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copies_are_bounded_as_the_service_and_the_workflow_say() {
     let days = |n: i64| SignedDuration::from_hours(24 * n);
@@ -260,14 +261,15 @@ async fn what_is_sent_is_little_and_signed() {
         let at: i64 = one.header("webhook-timestamp").parse().unwrap();
         assert!((Timestamp::now().as_second() - at).abs() < 60);
     }
-    // The contract's example is what is sent.
+    // The requests have the same fields as the example in the OpenAPI document.
     let contract: Value = serde_yaml::from_str(CONTRACT).unwrap();
     let example = contract.pointer("/components/schemas/People/example/people/0");
     let names = |of: &Value| of.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
     assert_eq!(names(example.unwrap()), names(&asked[0].body["people"][0]));
 }
 
-/// The same message as long as nobody has answered it, and another one afterwards.
+/// A retry reuses the message ID and body until the service responds successfully. The next erasure
+/// gets a new ID.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repeated_message_has_its_id() {
     let answers = Mutex::new(vec![200, 200, 503, 0]);
@@ -305,7 +307,7 @@ async fn a_service_is_tried_out_before_anybody_needs_it() {
     assert!(findings[0].detail.contains("eraseURL"), "{findings:?}");
 }
 
-/// Keeps what it is handed.
+/// An export writer that collects each record and file as a string.
 #[derive(Default)]
 struct Kept(Vec<String>);
 
@@ -333,7 +335,7 @@ impl ExportWriter for Kept {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_export_is_handed_on_line_by_line() {
-    // The contract's own example, and a file in two pieces.
+    // The OpenAPI document's example, plus a second chunk of its file.
     let contract: Value = serde_yaml::from_str(CONTRACT).unwrap();
     let example =
         "/paths/~1export/post/responses/200/content/application~1x-ndjson/example".to_owned();
@@ -396,7 +398,7 @@ async fn half_an_export_is_none() {
         let exported = c.export(subjects(&people)[0], &mut Kept::default()).await;
         assert_eq!(exported.is_ok(), fine, "{exported:?}");
     }
-    // Who gives no URL is told which.
+    // Without an export URL, the error names the missing field.
     let fake = Fake::new(|_| (200, String::new())).await;
     let c = connector(&target(&fake.url), fake.credentials.path(), LIMITS);
     let people = [person(1)];

@@ -1,4 +1,4 @@
-//! A desk whose visitor is given, and the ledger that it shows.
+//! The fixture for desk tests: a real ledger, and a desk that serves a preset user without sign-in.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,10 +21,11 @@ use tower::ServiceExt as _;
 
 use crate::ledger::desk::{Desk as Ledger, both};
 
-/// Who reads this on a page has found a leak.
+/// Marker in the identifiers of test subjects. It must not appear in logs, or on a page unless the
+/// user requested the subject's data.
 pub const CANARY: &str = "zanzibar.canary";
 
-/// Lets everybody in as the same visitor.
+/// Authenticates every request as the same user.
 struct Given(Visitor);
 
 impl Reception for Given {
@@ -33,6 +34,7 @@ impl Reception for Given {
     }
 }
 
+/// Returns a user who has at most the `list` and `get` permissions.
 pub fn visitor(list: bool, get: bool) -> Visitor {
     Visitor {
         user: "desk:ada@example.com".to_owned(),
@@ -45,14 +47,14 @@ pub fn visitor(list: bool, get: bool) -> Visitor {
     }
 }
 
-/// Somebody who sees what was done, and none of the people it was done to.
+/// Returns a user who may read requests and the audit log, but may not identify data subjects.
 pub fn auditor() -> Visitor {
     let mut auditor = visitor(true, true);
     auditor.may.audit = true;
     auditor
 }
 
-/// Somebody who may do everything but audit.
+/// Returns a team lead, who has every permission except `audit`.
 pub fn lead(name: &str) -> Visitor {
     Visitor {
         user: format!("desk:{name}@example.com"),
@@ -77,7 +79,7 @@ pub struct Bed {
     app: Router,
 }
 
-/// A page.
+/// A buffered HTTP response from the desk.
 #[derive(Debug)]
 pub struct Page {
     pub status: u16,
@@ -85,7 +87,7 @@ pub struct Page {
     pub text: String,
 }
 
-/// A desk that reads from these instances.
+/// Creates a desk that reads the ledger from the given PostgreSQL hosts.
 pub fn desk(ledger: &Ledger, hosts: &[&str], visitor: Visitor) -> Arc<Desk> {
     Arc::new(unshared(ledger, hosts, visitor))
 }
@@ -98,7 +100,8 @@ pub fn with_authenticator(ledger: &Ledger, hosts: &[&str], reception: Arc<dyn Re
     of_workflow(ledger, &workflow(ledger, hosts), reception)
 }
 
-/// A desk whose workflow also declares `customerId`, which no target uses. One target requires `email`.
+/// Creates a desk whose workflow also declares `customerId`, which no target uses. One target
+/// requires `email`.
 pub fn with_second_identifier(ledger: &Ledger, visitor: Visitor) -> Arc<Desk> {
     let mut workflow = workflow(ledger, &[&ledger.bed.address]);
     workflow.identifiers.push("customerId".into());
@@ -107,7 +110,7 @@ pub fn with_second_identifier(ledger: &Ledger, visitor: Visitor) -> Arc<Desk> {
     Arc::new(of_workflow(ledger, &workflow, Arc::new(Given(visitor))))
 }
 
-/// The desk of a workflow with another name than `w`, two identifiers, and these targets and laws.
+/// Creates the desk of a workflow with the given name, targets and laws, and with two identifiers.
 pub fn named_desk(
     ledger: &Ledger,
     name: &str,
@@ -150,18 +153,19 @@ impl Bed {
         }
     }
 
-    /// From now on it is somebody else who looks.
+    /// Replaces the desk with one that serves `user`.
     pub fn visitor(&mut self, visitor: Visitor) {
         self.show(desk(&self.ledger, &[&self.ledger.bed.address], visitor));
     }
 
-    /// From now on it is this desk.
+    /// Routes later requests to `desk`.
     pub fn show(&mut self, desk: Arc<Desk>) {
         self.app = pages::router(desk.clone());
         self.desk = desk;
     }
 
-    /// From now on the team has letters of its own.
+    /// Replaces the desk with one that serves a read-only user and loads custom letter templates
+    /// from `dir`.
     pub fn letters(&mut self, folder: &Path) {
         let hosts = [&*self.ledger.bed.address];
         let desk = unshared(&self.ledger, &hosts, visitor(true, true));
@@ -185,7 +189,8 @@ impl Bed {
         self.answer(request.body(Body::empty()).unwrap()).await
     }
 
-    /// Sends a form of a page: that which goes there, with these fields beside its hidden ones.
+    /// Submits the page's form whose action is `path`, with its hidden inputs and the URL-encoded
+    /// `fields`. Panics if the page has no such form.
     pub async fn press(&self, page: &Page, address: &str, fields: &str) -> Page {
         let begin = format!("method=\"post\" action=\"{address}\">");
         let (_, form) = page.text.split_once(&begin).unwrap_or_else(|| {

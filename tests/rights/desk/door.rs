@@ -1,4 +1,4 @@
-//! `kubectl domicile desk`, from the printed link to a page of a desk that runs.
+//! Tests `kubectl domicile desk`, from the link that it prints to a page of a running desk.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -22,7 +22,7 @@ use crate::bounded;
 use crate::gateway::bed::{Bed, WORKFLOW};
 use crate::servers::{program, until};
 
-/// Starts the workflow's desk, as the operator would. Its port.
+/// Starts the workflow's desk as the operator would, and returns its HTTPS port.
 async fn desk(bed: &Bed) -> u16 {
     #[derive(clap::Parser)]
     struct Line {
@@ -53,10 +53,11 @@ async fn desk(bed: &Bed) -> u16 {
     tokio::spawn(server::run_with(args, client, stop, move |addresses| {
         let _ = tx.send(addresses);
     }));
-    rx.await.expect("it listens").https.port()
+    rx.await.expect("the desk listens").https.port()
 }
 
-/// What the command asks of an API server. `State`: the authority.
+/// Serves the Kubernetes API requests that the command makes. The state is the CA certificate, in
+/// PEM format.
 async fn answer(State(authority): State<String>, request: Request) -> Response {
     let body = match request.uri().path() {
         "/apis/domicile.dev/v1alpha1/namespaces/records/rightsworkflows/consumers" => json!({
@@ -80,7 +81,8 @@ async fn answer(State(authority): State<String>, request: Request) -> Response {
     axum::Json(body).into_response()
 }
 
-/// Writes a kubeconfig, and a kubectl that carries connections to this port.
+/// Starts a fake API server and writes a kubeconfig for it. Also writes a fake `kubectl` that
+/// reports a port-forward on `desk_port`.
 async fn cluster(dir: &Path, authority: String, desk: u16) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let server = format!("http://{}", listener.local_addr().unwrap());
@@ -140,7 +142,7 @@ async fn the_printed_link_leads_to_the_desk() {
         let cookie = opened.headers()["set-cookie"].to_str().unwrap();
         let cookie = cookie.split(';').next().unwrap().to_owned();
         let id = filed.id();
-        until("the list has what was filed", async || {
+        until("the list shows the submitted request", async || {
             let page = browser.get(place).header("cookie", &cookie).send().await.unwrap();
             assert!(page.headers().contains_key("content-security-policy"));
             page.status() == 200 && page.text().await.unwrap().contains(&id)
@@ -149,7 +151,7 @@ async fn the_printed_link_leads_to_the_desk() {
         let nowhere = browser.get(format!("{place}/nowhere")).header("cookie", &cookie);
         assert_eq!(nowhere.send().await.unwrap().status(), 404);
 
-        // It ends with what it has started.
+        // On SIGTERM, the command stops its child process and exits successfully.
         let process = i32::try_from(command.id().unwrap()).unwrap();
         kill(Pid::from_raw(process), Signal::SIGTERM).unwrap();
         assert!(command.wait().await.unwrap().success());

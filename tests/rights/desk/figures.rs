@@ -1,4 +1,5 @@
-//! A year's figures, and the register, of an invented year that was counted by hand.
+//! Tests the annual compliance metrics and the request register against fixed expected values for a
+//! synthetic year.
 
 use domicile::api::rights_workflow::Regime;
 use domicile::ledger::Act;
@@ -11,7 +12,7 @@ use super::canary;
 use crate::bounded;
 use crate::ledger::desk::Desk as Ledger;
 
-/// A year with a request of each sort.
+/// Builds a history of past requests, viewed by an auditor.
 struct Past {
     bed: Bed,
 }
@@ -36,7 +37,8 @@ impl Past {
         self.ledger().file(&filing, &self.bed.targets()).await
     }
 
-    /// A deletion that both systems have carried out: they had something of the person, or not.
+    /// Submits a deletion and completes it in both targets. `found` is whether they had data of the
+    /// subject.
     async fn deleted(&self, regimes: &[Regime], found: bool) -> Uuid {
         let id = self.file(Kind::Deletion, regimes).await;
         for system in ["a", "b"] {
@@ -51,7 +53,8 @@ impl Past {
         id
     }
 
-    /// It was received and ended then; it was due thirty days after it came.
+    /// Sets the times at which a closed request was received and closed. Its deadline becomes 30
+    /// days after receipt.
     async fn was(&self, id: Uuid, received: &str, ended: &str) {
         let sql = format!(
             "UPDATE ledger.closed SET received_at = '{received}', closed_at = '{ended}', \
@@ -102,7 +105,7 @@ async fn a_years_figures_are_right_also_when_its_records_are_deleted() {
         let done = Act::Close { outcome: Some("done".to_owned()) };
         let corrected = past.acted(Kind::Correction, done).await;
         past.was(corrected, "2020-09-01T10:00Z", "2020-09-01T11:00Z").await;
-        // New Year has come in the European Union, and not in California.
+        // It is already 2021 in the European Union, but still 2020 in California.
         let edge = past.deleted(&both, true).await;
         past.was(edge, "2021-01-01T05:00Z", "2021-01-01T06:00Z").await;
         let open = past.file(Kind::Deletion, &eu).await;
@@ -149,7 +152,8 @@ async fn a_years_figures_are_right_also_when_its_records_are_deleted() {
         let next = past.bed.get("/figures.csv?year=2021").await;
         assert!(next.text.contains(&format!("{gdpr},received,1,0,0,0\n")), "{}", next.text);
 
-        // A month later nobody knows any more which requests these were.
+        // With a retention period of one month, the requests are purged but the metrics stay the
+        // same.
         assert_eq!(past.ledger().worker.forget_old(1).await, Ok(9));
         assert_eq!(past.bed.get(&format!("/requests/{whole}")).await.status, 404);
         assert_eq!(past.bed.get("/figures.csv?year=2020").await.text, table.text);

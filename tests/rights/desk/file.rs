@@ -1,4 +1,5 @@
-//! Filing at a desk, for whoever wrote, called or came to the counter.
+//! Tests the desk's form for submitting a request on behalf of a data subject who wrote, called or
+//! came in person.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use super::bed::{Bed, CANARY, Page, desk, lead, visitor, with_second_identifier}
 use crate::bounded;
 use crate::log::logged;
 
-/// The request that an answer leads to.
+/// Asserts that the response redirects to a receipt and returns the new request's ID.
 fn filed(page: &Page) -> String {
     assert_eq!(page.status, 303, "{page:?}");
     let place = page.headers["location"].to_str().unwrap();
@@ -30,7 +31,7 @@ async fn a_form_is_one_request_however_often_it_is_sent() {
         let form = bed.get("/file").await;
         assert_eq!(form.status, 200, "{form:?}");
         let press = || bed.press(&form, "/file", "");
-        assert_eq!(press().await.status, 422, "nobody is named");
+        assert_eq!(press().await.status, 422, "the form has no identifier");
         let fields = fields("deletion");
         let press = || bed.press(&form, "/file", &fields);
         let (first, second) = tokio::join!(press(), press());
@@ -55,7 +56,8 @@ async fn a_form_is_one_request_however_often_it_is_sent() {
             request.text
         );
 
-        // Whoever goes back and asks for something else asks anew, and isn't made to write it again.
+        // If the user goes back and changes the form, the desk reports a conflict and keeps the
+        // input. Submitting that page creates a new request.
         let changed = bed.press(&form, "/file", &self::fields("access")).await;
         assert_eq!(changed.status, 409, "{changed:?}");
         assert!(
@@ -106,7 +108,7 @@ async fn what_takes_a_second_person_is_approved_by_another_one() {
         );
         assert!(!own.text.contains(&approve), "it isn't offered");
 
-        // As a colleague sees it.
+        // Another user may approve the request.
         bed.visitor(lead("ben"));
         let page = bed.get(&address).await;
         assert!(
@@ -155,7 +157,7 @@ async fn what_is_wrong_is_said_at_its_field_and_nothing_is_lost() {
         ] {
             assert!(wrong.text.contains(said), "{said}: {}", wrong.text);
         }
-        // By the rules of gateways.
+        // The desk applies the same validation as the gateway.
         let late = bed
             .press(
                 &wrong,
@@ -172,7 +174,7 @@ async fn what_is_wrong_is_said_at_its_field_and_nothing_is_lost() {
         );
         assert!(
             late.headers.get("etag").is_none_or(|tag| tag == "\"\""),
-            "nothing of it is kept"
+            "the response must not be cacheable"
         );
 
         bed.visitor(visitor(true, true));
@@ -189,7 +191,7 @@ async fn what_is_wrong_is_said_at_its_field_and_nothing_is_lost() {
         bed.show(Arc::new(ending));
         let closed = bed.press(&form, "/file", &fields("deletion")).await;
         assert_eq!(closed.status, 503);
-        assert!(bed.ledger.counts().await.empty, "nothing was filed");
+        assert!(bed.ledger.counts().await.empty, "nothing was submitted");
     })
     .await;
 }
@@ -241,7 +243,7 @@ async fn configured_identifier_labels_replace_the_derived_ones() {
     .await;
 }
 
-/// The legal date runs from the first request.
+/// The statutory deadline runs from the original request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_is_filed_again_keeps_the_day_on_which_they_asked() {
     bounded(async {
@@ -287,7 +289,8 @@ async fn a_second_open_request_of_the_same_type_is_pointed_out() {
         let note = format!("already has <a href=\"/requests/{first}\">");
         assert!(receipt.contains(&note), "{receipt}");
 
-        // The note would disclose whose request the other one is.
+        // Without the verb `identify`, the note is omitted: it would disclose whose request the
+        // other one is.
         let mut clerk = lead("ben");
         clerk.may.identify = false;
         bed.visitor(clerk);

@@ -1,4 +1,4 @@
-//! The overview page and the query behind it.
+//! Tests the overview page and the query behind it.
 
 use domicile::ledger::Act;
 use domicile::ledger::desk::Overview;

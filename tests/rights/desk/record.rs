@@ -1,4 +1,4 @@
-//! The record as an auditor gets it at the desk, and checks it elsewhere.
+//! Tests how an auditor reads the audit log at the desk, downloads it, and verifies it offline.
 
 use domicile::cli::attest::{Verify, verify};
 use domicile::desk::visitor::{Permissions, Visitor};
@@ -77,7 +77,7 @@ async fn an_auditor_takes_the_record_away_and_checks_it() {
 async fn an_auditor_reads_and_filters_the_audit_log() {
     bounded(async {
         let mut bed = Bed::new().await;
-        // More than one batch of the ledger.
+        // More entries than the desk reads from the ledger in one batch.
         let entries = "SELECT ledger.write_down(gen_random_uuid(), CASE WHEN n > 1000 THEN 'user/ben' ELSE 'user/cy' END, '{\"act\": \"approve\"}') \
              FROM generate_series(1, 1060) n";
         bed.ledger.root.batch_execute(entries).await.unwrap();

@@ -1,4 +1,4 @@
-//! Refusing a request at the desk, and finding refused requests later.
+//! Tests refusing a request at the desk and finding refused requests later.
 
 use domicile::ledger::Act;
 use domicile::ledger::acts::{Refusal, RefusalReason};

@@ -1,4 +1,5 @@
-//! Acknowledgments and final responses, the dates and metrics that depend on them, and the checks before a request is closed.
+//! Tests acknowledgments and final responses, the dates and metrics that depend on them, and the
+//! checks before a request is closed.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Opening a request by the reference in a letter or in a list.
+//! Tests opening a request by the reference that a letter or a list shows.
 
 use domicile::ledger::Act;
 use domicile::ledger::model::{Filing, Kind};

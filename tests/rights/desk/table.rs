@@ -1,4 +1,5 @@
-//! Filing a table at a desk: from the file, over what is in doubt, to the table with its results.
+//! Tests the desk's bulk import: uploading a spreadsheet, resolving its ambiguities, submitting it,
+//! and downloading the results.
 
 use axum::body::Body;
 use axum::http::Request;
@@ -40,7 +41,8 @@ async fn upload(bed: &Bed, table: &str) -> Page {
     send(bed, ADDRESS, vec![part("file", true, table.as_bytes())]).await
 }
 
-/// What a browser would send of a page's form, with these fields filled in.
+/// Submits the page's form as a browser would. Each override sets the first field whose name starts
+/// with the given prefix.
 async fn press(bed: &Bed, page: &Page, address: &str, filled_in: &[(&str, &str)]) -> Page {
     let (_, form) = page
         .text
@@ -95,7 +97,7 @@ async fn a_table_is_filed_as_the_page_shows_it_and_nobody_twice() {
         for said in ["no column is recognized as the date received", "Weg damit", "B (Art)"] {
             assert!(asks.text.contains(said), "{said}: {}", asks.text);
         }
-        assert!(!asks.text.contains("value=\"file\""), "nothing can be filed yet: {}", asks.text);
+        assert!(!asks.text.contains("value=\"file\""), "nothing can be submitted yet: {}", asks.text);
 
         let today = Timestamp::now().to_zoned(TimeZone::UTC).date().to_string();
         let settled = [("say.received", &*today), ("say.kind", "Weg damit=deletion"), ("do", "look")];
@@ -103,10 +105,11 @@ async fn a_table_is_filed_as_the_page_shows_it_and_nobody_twice() {
         for said in ["Submit 1 request<", "Deletion: 1", "Row 3, column A (E-Mail): the value is not a valid email address", "&quot;Weg damit&quot; means Deletion"] {
             assert!(shown.text.contains(said), "{said}: {}", shown.text);
         }
-        // Nobody is erased by a word that was misunderstood unseen.
+        // Recognized terms are listed too, so that a misread term cannot cause an erasure
+        // unnoticed.
         let (_, known) = asks.text.split_once("id=\"known\"").unwrap();
         assert!(known.contains(">Auskunft</label>"), "{known}");
-        // What isn't shown isn't filed.
+        // Settings that have not been previewed cannot be submitted.
         let changed = press(&bed, &shown, ADDRESS, &[("column.1", "B="), ("do", "file")]).await;
         assert!(changed.text.contains("Update preview"), "{}", changed.text);
         assert!(bed.ledger.counts().await.empty);
@@ -122,13 +125,13 @@ async fn a_table_is_filed_as_the_page_shows_it_and_nobody_twice() {
         assert!(results.text.contains(&format!("{CANARY}@mail.example;Weg damit;{id};filed;")), "{}", results.text);
         assert!(results.text.contains(&format!(";{id};same as row 2;")), "{}", results.text);
 
-        // Nor twice, whoever does it.
+        // Importing the same file again creates no duplicates, even for another user.
         bed.visitor(lead("ben"));
         let asks = upload(&bed, &table).await;
         let shown = press(&bed, &asks, ADDRESS, &settled).await;
         let again = press(&bed, &shown, ADDRESS, &[("do", "file")]).await;
         assert!(again.text.contains("0 submitted, 1 already submitted"), "{}", again.text);
-        // What a page carries is for whom it was made.
+        // The state in a preview's form is valid only for the user who loaded it.
         bed.visitor(lead("ada"));
         let foreign = press(&bed, &shown, ADDRESS, &[("do", "file")]).await;
         assert_eq!(foreign.status, 422, "{foreign:?}");
@@ -185,7 +188,7 @@ async fn what_is_no_table_or_too_large_a_one_is_refused_at_once() {
         assert!(paper.text.contains("the file is a PDF"), "{}", paper.text);
         let none = send(&bed, ADDRESS, vec![part("do", false, b"look")]).await;
         assert!(none.text.contains("Choose a file first"), "{}", none.text);
-        // Never read: it would never end.
+        // The body never ends, so the desk must reject the upload without reading it.
         let endless = futures::stream::pending::<Result<Vec<u8>, std::io::Error>>();
         let request = Request::post(ADDRESS)
             .header(

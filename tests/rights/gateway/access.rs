@@ -1,4 +1,4 @@
-//! Who gets in.
+//! Tests the gateway's authentication and authorization, by bearer token and by client certificate.
 
 use std::time::{Duration, Instant};
 
@@ -25,7 +25,7 @@ async fn nobody_unknown_and_nobody_without_the_right_gets_in() {
         let https = gateway.addresses.https;
         let file = deletion("1");
 
-        // Without, with a wrong, with another's token.
+        // No token, a token without permission, an invalid token, and a token for another audience.
         let mut nobody = Client::new(https, &gateway.authority, None, None);
         let answer = nobody.file(None, &file).await;
         assert_eq!((answer.status, answer.problem()), (401, "unauthenticated"));
@@ -109,12 +109,13 @@ async fn nobody_unknown_and_nobody_without_the_right_gets_in() {
                 .status,
             200
         );
-        // The document says nothing of anybody.
+        // The OpenAPI document holds no personal data and needs no authentication.
         let document = nobody.get("/openapi.json").await;
         assert_eq!(document.status, 200);
         assert!(document.body["paths"]["/v1/requests"]["post"].is_object());
 
-        // Certificates: of the right authority and name; of the right authority; of another authority.
+        // Client certificates: the trusted CA with an allowed name, the trusted CA with another
+        // name, and an untrusted CA.
         let with = |pair| Client::new(https, &gateway.authority, None, Some(pair));
         assert_eq!(
             with(clients.pair(&["mailroom"]))
@@ -130,20 +131,21 @@ async fn nobody_unknown_and_nobody_without_the_right_gets_in() {
             .try_ask(post("/v1/requests", None, &file))
             .await;
         assert!(refused.is_err(), "{refused:?}");
-        // A gateway that wasn't told of an authority takes no certificate for anything.
+        // A gateway without `--client-ca` ignores client certificates.
         let plain = bed.gateway(&[]).await;
         let pair = clients.pair(&["mailroom"]);
         let mut client = Client::new(plain.addresses.https, &plain.authority, None, Some(pair));
         assert_eq!(client.file(None, &file).await.status, 401);
 
-        // One question for a token and verb, however many ask; and known ones go on while the API server is away.
+        // Reviews are cached per token and verb, and cached callers are still served while the API
+        // server is unavailable.
         let before = bed.kube.asked();
         let mut client = gateway.client("portal-token");
         for _ in 0..20 {
             assert_eq!(client.file(None, &file).await.status, 201);
         }
         let asked = bed.kube.asked() - before;
-        assert!(asked <= 6, "{asked} questions for 20 requests");
+        assert!(asked <= 6, "{asked} reviews for 20 requests");
         bed.kube.answers(Answers::Refusing);
         let path = format!("/v1/requests/{}/withdraw", accepted.id());
         let answer = gateway
@@ -155,14 +157,15 @@ async fn nobody_unknown_and_nobody_without_the_right_gets_in() {
             (503, "authentication-unavailable")
         );
         assert!(answer.headers.contains_key("retry-after"));
-        // Longer than an answer is used without asking again; also if it hangs, nobody who is known waits for it.
+        // Run for longer than a review is cached. Even if the API server hangs, a cached caller
+        // must not wait for it.
         bed.kube.answers(Answers::Silent);
         let deadline = Instant::now() + Duration::from_secs(16);
         while Instant::now() < deadline {
             let begin = Instant::now();
             assert_eq!(client.file(None, &file).await.status, 201);
             let took = begin.elapsed();
-            assert!(took < Duration::from_secs(2), "{took:?} for somebody known");
+            assert!(took < Duration::from_secs(2), "{took:?} for a cached caller");
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         assert_no_leak(&bed);

@@ -1,5 +1,5 @@
-//! A bed for gateways: a real PostgreSQL with a real ledger, a real server over real TLS, and an API server of a few
-//! lines that knows tokens.
+//! The fixture for gateway tests: a ledger on a real PostgreSQL server, a real gateway over TLS,
+//! and a fake API server that reviews tokens.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,10 +20,11 @@ use crate::postgres_server::{PORT, Server, connect};
 use crate::servers::{Authority, folder, until};
 
 pub const WORKFLOW: &str = "consumers";
-/// Who reads this in a log, or anywhere but in the ledger's ciphertext, has found a leak.
+/// Marker in the identifiers of test subjects. It must not appear in a log or anywhere else outside
+/// the ledger's ciphertext.
 pub const CANARY: &str = "zanzibar.canary";
 
-/// A ledger, and all that a gateway needs.
+/// A ledger, with the certificates, keys and configuration that a gateway needs.
 pub struct Bed {
     pub postgres: Server,
     pub authority: Authority,
@@ -34,7 +35,7 @@ pub struct Bed {
 impl Bed {
     pub async fn new() -> Self {
         let authority = Authority::new();
-        // It logs every statement and parameter.
+        // Log every statement and parameter, so that tests can search the server log for leaks.
         let settings = "shared_buffers = 16MB\nmax_connections = 60\nfsync = off\n\
             log_min_duration_statement = 0\nlog_parameter_max_length = -1\nlog_parameter_max_length_on_error = -1\n";
         let hba = "local all postgres trust\nhostssl all +domicile_rights all cert\n";
@@ -62,7 +63,7 @@ impl Bed {
         bed
     }
 
-    /// The superuser, in the ledger's database.
+    /// Connects to the ledger's database as the superuser.
     pub async fn superuser(&self) -> tokio_postgres::Client {
         let config = self.postgres.as_superuser(&database(WORKFLOW));
         connect(&config).await.unwrap()
@@ -83,7 +84,7 @@ impl Bed {
     fn write_keys(&self) {
         std::fs::create_dir_all(self.keys()).unwrap();
         std::fs::write(self.keys().join("hash"), [7; 32]).unwrap();
-        // A test may run at midnight.
+        // Write tomorrow's key too, because a test may run across midnight.
         let today = Timestamp::now().to_zoned(TimeZone::UTC).date();
         for (n, days) in [0, 1].into_iter().enumerate() {
             let day = today.checked_add(days.days()).unwrap();
@@ -104,14 +105,14 @@ impl Bed {
         .unwrap()
     }
 
-    /// The ledger, as a worker.
+    /// Returns a ledger client with the worker role.
     pub fn worker(&self) -> Ledger {
         let database: Database = self.workflow().ledger;
         let name = role(WORKFLOW, Role::Worker);
         Ledger::new(&database, &name, &self.tls(Role::Worker), 2, "test").unwrap()
     }
 
-    /// Settings of a gateway, with free ports.
+    /// Returns a gateway's arguments, with ephemeral ports and the `extra_args` appended.
     pub fn args(&self, more: &[&str]) -> gateway::Args {
         #[derive(clap::Parser)]
         struct Line {
@@ -144,7 +145,7 @@ impl Bed {
                 let _ = tx.send(addresses);
             },
         ));
-        let addresses = rx.await.expect("it listens");
+        let addresses = rx.await.expect("the gateway listens");
         let gateway = Gateway {
             addresses,
             authority: self.authority.pem.clone(),
@@ -159,7 +160,7 @@ impl Bed {
     }
 }
 
-/// A gateway that runs.
+/// A gateway task, which is aborted on drop.
 pub struct Gateway {
     pub addresses: Addresses,
     pub authority: String,
@@ -174,17 +175,18 @@ impl Drop for Gateway {
 }
 
 impl Gateway {
-    /// A client with this token.
+    /// Returns a client that authenticates with this bearer token.
     pub fn client(&self, token: &str) -> client::Client {
         client::Client::new(self.addresses.https, &self.authority, Some(token), None)
     }
 
-    /// A probe's answer. Status 0: there is none.
+    /// Returns the status and body of a GET on the plain HTTP port. Status 0 means that there was
+    /// no response.
     pub async fn probe(&self, path: &str) -> (u16, String) {
         client::plain(self.addresses.http, path).await
     }
 
-    /// A metric's value, by the line that it begins.
+    /// Returns the value of the first metric line that starts with `prefix`.
     pub async fn metric(&self, line: &str) -> Option<f64> {
         let text = self.probe("/metrics").await.1;
         let found = text.lines().find_map(|l| l.strip_prefix(line))?;
@@ -192,7 +194,7 @@ impl Gateway {
     }
 }
 
-/// The workflow's targets.
+/// Returns the workflow's targets.
 pub fn targets() -> Vec<Target> {
     serde_json::from_value(json!([
         {"name": "accounts", "regions": ["here"], "system": {"type": "PostgreSQL",

@@ -1,4 +1,4 @@
-//! A client of HTTP over real TLS.
+//! An HTTPS client for gateway tests.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// One connection at a time, made anew when it has ended.
+/// Keeps one HTTP/1.1 connection and reconnects when it has been closed.
 pub struct Client {
     address: SocketAddr,
     tls: TlsConnector,
@@ -25,7 +25,7 @@ pub struct Client {
     sender: Option<SendRequest<Body>>,
 }
 
-/// An answer.
+/// A buffered response. `body` is null unless the response is JSON.
 #[derive(Debug)]
 pub struct Answer {
     pub status: u16,
@@ -36,7 +36,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The last part of a problem's type.
+    /// Asserts that the response is a problem document and returns the last segment of its type.
     pub fn problem(&self) -> &str {
         assert_eq!(
             self.headers["content-type"], "application/problem+json",
@@ -47,7 +47,7 @@ impl Answer {
         kind.strip_prefix("https://domicile.dev/problems/").unwrap()
     }
 
-    /// The id of the request that it speaks of.
+    /// Returns the request ID in the response body.
     pub fn id(&self) -> String {
         self.body["id"]
             .as_str()
@@ -89,14 +89,15 @@ impl Client {
         }
     }
 
-    /// A connection to write bytes to.
+    /// Opens a TLS connection for sending raw bytes.
     pub async fn raw(&self) -> std::io::Result<TlsStream<TcpStream>> {
         let stream = TcpStream::connect(self.address).await?;
         let name = ServerName::try_from("localhost").unwrap();
         self.tls.connect(name, stream).await
     }
 
-    /// Asks. `Err`: there was no answer.
+    /// Sends a request. Returns an error if the connection fails or no response arrives within 40
+    /// seconds.
     pub async fn try_ask(&mut self, mut request: Request<Body>) -> Result<Answer, String> {
         let headers = request.headers_mut();
         headers.insert("host", "localhost".parse().unwrap());
@@ -137,7 +138,7 @@ impl Client {
     }
 
     pub async fn ask(&mut self, request: Request<Body>) -> Answer {
-        self.try_ask(request).await.expect("an answer")
+        self.try_ask(request).await.expect("a response")
     }
 
     pub async fn get(&mut self, path: &str) -> Answer {
@@ -145,12 +146,12 @@ impl Client {
             .await
     }
 
-    /// Posts JSON.
+    /// Posts a JSON body.
     pub async fn post(&mut self, path: &str, body: &Value) -> Answer {
         self.ask(post(path, None, body)).await
     }
 
-    /// Files a request.
+    /// Submits a data subject request, with an optional idempotency key.
     pub async fn file(&mut self, key: Option<&str>, body: &Value) -> Answer {
         self.ask(post("/v1/requests", key, body)).await
     }
@@ -164,7 +165,8 @@ pub fn post(path: &str, key: Option<&str>, body: &Value) -> Request<Body> {
     request.body(Body::from(body.to_string())).unwrap()
 }
 
-/// A GET over plain HTTP. Status 0: there was no answer.
+/// Sends a GET over plain HTTP and returns the status and body. Status 0 means that there was no
+/// response.
 pub async fn plain(address: SocketAddr, path: &str) -> (u16, String) {
     let ask = async {
         let mut stream = TcpStream::connect(address).await?;

@@ -1,4 +1,5 @@
-//! Somebody asks for a copy of their data: it is fetched once, by who may, and whole. And what a person carries out.
+//! Tests export downloads, which need the `fetch` verb and count only when complete, and requests
+//! that staff complete manually.
 
 use std::io::{Cursor, Read as _};
 use std::time::Duration;
@@ -19,7 +20,8 @@ fn asks(kind: &str) -> Value {
     json!({"kind": kind, "identifiers": {"customerId": CANARY}, "regimes": ["eu-gdpr"]})
 }
 
-/// A worker that exports the next person from each target: `photo` as a file, and a row that has markup in it.
+/// Acts as a worker that exports the next data subject from each target: a row that contains HTML
+/// markup, and `photo` as a file.
 pub(super) async fn export(bed: &Bed, worker: &Ledger, photo: &[u8]) {
     let keyring = Keyring::read(&bed.keys()).unwrap();
     for target in targets() {
@@ -53,7 +55,7 @@ pub(super) async fn export(bed: &Bed, worker: &Ledger, photo: &[u8]) {
     }
 }
 
-/// Reads some of an archive, and goes away.
+/// Reads the first `byte_count` bytes of a download response and then disconnects.
 async fn break_off(gateway: &Gateway, path: &str, after: usize) {
     let mut wire = gateway.client("officer-token").raw().await.unwrap();
     let request = format!(
@@ -91,18 +93,18 @@ async fn a_copy_is_fetched_once_by_who_may_and_a_broken_download_costs_nothing()
         let early = officer.get(&archive).await;
         assert_eq!((early.status, early.problem()), (409, "wrong-state"));
 
-        // Random, so that it stays as large as it is.
+        // Random bytes do not compress, so the archive keeps its size.
         let photo: Vec<u8> = (0..1_000_000).map(|_| rand::random()).collect();
         export(&bed, &worker, &photo).await;
         let ready = forms.get(&path).await;
         assert_eq!(ready.body["state"], "ready", "{ready:?}");
         assert!(ready.body["fetchBy"].is_string());
         assert_eq!(ready.body["steps"][0]["outcome"], "exported");
-        // Who files, reads and changes requests may not see what they are about.
+        // The verbs to submit, read and update requests do not grant access to the exported data.
         let refused = forms.get(&archive).await;
         assert_eq!((refused.status, refused.problem()), (403, "forbidden"));
 
-        // At its beginning, in the middle, and just before its end.
+        // Abort near the start, in the middle and just before the end.
         for after in [100, 1_000_000, 1_990_000] {
             break_off(&gateway, &archive, after).await;
         }
@@ -152,7 +154,7 @@ async fn a_copy_is_fetched_once_by_who_may_and_a_broken_download_costs_nothing()
             .unwrap()
             .get(0);
         assert_eq!(left, 0);
-        // The same form once more is the same request.
+        // Submitting again with the same idempotency key returns the closed request.
         assert_eq!(
             forms.file(Some("copy-1"), &asks("access")).await.status,
             200
@@ -168,7 +170,7 @@ async fn corrections_and_opt_outs_wait_in_the_list_until_a_person_closes_them() 
         let bed = Bed::new().await;
         let gateway = bed.gateway(&[]).await;
         let mut client = gateway.client("forms-token");
-        // None of the targets need know the person.
+        // A correction does not need the identifiers that the targets require.
         let mut correction = asks("correction");
         correction["identifiers"] = json!({"email": CANARY});
         let correction = client.file(None, &correction).await;
@@ -215,7 +217,7 @@ async fn corrections_and_opt_outs_wait_in_the_list_until_a_person_closes_them() 
         let archive = format!("/v1/requests/{}/archive", opt_out.id());
         let none = gateway.client("officer-token").get(&archive).await;
         assert_eq!((none.status, none.problem()), (409, "wrong-state"));
-        until("the other is counted", async || {
+        until("the opt-out appears in the metrics", async || {
             let metric = r#"rights_other_requests{type="opt-out",state="in-review"} "#;
             gateway.metric(metric).await == Some(1.0)
         })

@@ -1,4 +1,5 @@
-//! Why a request doesn't end, who was found nowhere, and what a person can do about both.
+//! Tests how the API reports requests that are blocked or match no data subject, and the actions
+//! that resolve them.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use super::deletion;
 use crate::bounded;
 use crate::servers::until;
 
-/// A ledger, a gateway, a worker that knows the workflow's targets, and a client that may do everything.
+/// Starts a ledger and a gateway. Also returns a worker that has published the workflow's targets,
+/// and a client that may submit, read and update requests.
 async fn start() -> (Bed, Gateway, Ledger, Client) {
     let bed = Bed::new().await;
     let gateway = bed.gateway(&[]).await;
@@ -25,7 +27,8 @@ async fn start() -> (Bed, Gateway, Ledger, Client) {
     (bed, gateway, worker, client)
 }
 
-/// A worker that takes all steps of a target, and says this of each.
+/// Acts as a worker that claims the steps of `target` and reports `result` for each. Returns the
+/// number of steps.
 async fn finish(worker: &Ledger, target: &str, how: impl Fn() -> How) -> usize {
     let lease = Duration::from_secs(60);
     let claimed = worker.claim(target, "here", "w", 100, lease).await.unwrap();
@@ -44,7 +47,7 @@ async fn finish(worker: &Ledger, target: &str, how: impl Fn() -> How) -> usize {
     counted.len()
 }
 
-/// It is done, and there was something of the person or not.
+/// Returns a successful result whose evidence records whether the target had data of the subject.
 fn done(found: bool) -> How {
     let evidence = json!({Evidence::FOUND: found, "rows": {"customer": u8::from(found)}});
     let evidence = evidence.as_object().unwrap().clone();
@@ -56,7 +59,7 @@ async fn state(client: &mut Client, id: &str) -> String {
     read.body["state"].as_str().unwrap().to_owned()
 }
 
-/// Posts nothing: a decision.
+/// Posts an action with a null body. Returns the response's status and body.
 async fn decide(client: &mut Client, id: &str, what: &str) -> (u16, Value) {
     let path = format!("/v1/requests/{id}/{what}");
     let answer = client.post(&path, &Value::Null).await;
@@ -83,7 +86,7 @@ async fn who_is_found_nowhere_is_looked_for_by_a_person() {
         assert_eq!(
             decide(&mut client, &stranger, "close").await.0,
             409,
-            "it is open"
+            "an open request cannot be closed"
         );
         for target in ["accounts", "sessions"] {
             assert_eq!(finish(&worker, target, || done(false)).await, 3);
@@ -93,7 +96,7 @@ async fn who_is_found_nowhere_is_looked_for_by_a_person() {
         let mut waiting = ids(&mut client, "in-review").await;
         waiting.sort();
         assert_eq!(waiting, [stranger.clone(), misspelt.clone()]);
-        until("it is counted", async || {
+        until("the metrics count both states", async || {
             gateway
                 .metric(r#"rights_open_requests{state="in-review"} "#)
                 .await
@@ -105,7 +108,7 @@ async fn who_is_found_nowhere_is_looked_for_by_a_person() {
         })
         .await;
 
-        // Nobody by that name; again, and too late for something else.
+        // Closing confirms that there is no match. It is idempotent, and a later retry is rejected.
         for _ in 0..2 {
             let (status, body) = decide(&mut client, &stranger, "close").await;
             assert_eq!(
@@ -121,7 +124,7 @@ async fn who_is_found_nowhere_is_looked_for_by_a_person() {
         }
         assert_eq!(decide(&mut client, &stranger, "retry").await.0, 409);
 
-        // The rule was corrected, and there she is.
+        // After the rule is corrected, a retry finds the data subject.
         let (status, body) = decide(&mut client, &misspelt, "retry").await;
         assert_eq!((status, &body["state"]), (200, &json!("open")), "{body}");
         assert_eq!(finish(&worker, "accounts", || done(true)).await, 1);
@@ -177,9 +180,10 @@ async fn a_request_that_does_not_end_says_why_and_when_it_is_tried_next() {
         assert!(next > Timestamp::now(), "{read}");
         assert_eq!(sessions["heldUp"]["detail"], "there is no table reader");
 
-        // The same for all requests together, to the API and to the command line.
+        // The API and the CLI's probe endpoint report the same details, aggregated over all
+        // requests.
         let of_all = client.get("/v1/counts").await.body;
-        until("it is counted", async || {
+        until("the probe endpoint has the same counts", async || {
             let counted = gateway.probe("/counts").await.1;
             let counted: Value = serde_json::from_str(&counted).unwrap();
             counted["targets"] == of_all["targets"]
@@ -201,7 +205,7 @@ async fn a_request_that_does_not_end_says_why_and_when_it_is_tried_next() {
             Some(1.0)
         );
 
-        // Whoever has mended it needn't wait.
+        // After a fix, a manual retry skips the backoff.
         for _ in 0..2 {
             let (status, body) = decide(&mut client, &id, "retry").await;
             assert_eq!(
@@ -216,7 +220,7 @@ async fn a_request_that_does_not_end_says_why_and_when_it_is_tried_next() {
     .await;
 }
 
-/// Writes the workflow as the operator does, without these targets.
+/// Rewrites `workflow.json` without `target`, as the operator would.
 fn take_out(bed: &Bed, target: &str) -> Workflow {
     let mut workflow = bed.workflow();
     workflow.targets.retain(|t| t.name != target);
@@ -242,14 +246,14 @@ async fn a_target_that_is_gone_is_ended_by_a_persons_word() {
         let waiting = client.file(None, &waiting).await.id();
         assert_eq!(finish(&worker, "accounts", || done(true)).await, 1);
 
-        // While the workflow has it, it is carried out.
+        // A target that is still in the workflow cannot be retired.
         let forms = "forms-token";
         let (status, body) = retire(&gateway, forms, "sessions", "switched-off").await;
         assert_eq!(status, 409, "{body}");
         assert!(body["type"].as_str().unwrap().ends_with("/target-in-use"));
         let now = take_out(&bed, "sessions");
         until(
-            "the gateway has heard of it, and the workers haven't",
+            "the gateway has reloaded the workflow ahead of the workers",
             async || {
                 let (_, body) = retire(&gateway, forms, "sessions", "switched-off").await;
                 body["detail"]
@@ -268,7 +272,7 @@ async fn a_target_that_is_gone_is_ended_by_a_persons_word() {
         );
         let what = step["heldUp"]["detail"].as_str().unwrap();
         assert!(what.contains("POST /v1/targets/sessions/retire"), "{what}");
-        until("it is counted", async || {
+        until("the metrics count the retired steps", async || {
             gateway
                 .metric(r#"rights_retired_steps{sink="sessions"} "#)
                 .await
@@ -307,7 +311,8 @@ async fn a_target_that_is_gone_is_ended_by_a_persons_word() {
     .await;
 }
 
-/// A target needs an address now, which the request lacks: the person was filed again with it.
+/// A target now requires an email address that the request lacks, so the subject's request is
+/// resubmitted with one.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_can_never_be_carried_out_ends_once_the_person_was_filed_anew() {
     bounded(async {
@@ -336,7 +341,8 @@ async fn what_can_never_be_carried_out_ends_once_the_person_was_filed_anew() {
     .await;
 }
 
-/// The rules leave something out: it stands in the proof, and nobody closes a request over it by itself.
+/// An omission is recorded in the request's evidence, and the request cannot be closed until the
+/// workflow accepts the omission.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_the_rules_leave_out_is_told_with_what_to_do_and_stands_in_the_proof() {
     bounded(async {
@@ -366,7 +372,7 @@ async fn what_the_rules_leave_out_is_told_with_what_to_do_and_stands_in_the_proo
         let (status, body) = decide(&mut client, &id, "close").await;
         assert_eq!(status, 409, "{body}");
         assert!(body["detail"].as_str().unwrap().ends_with(why), "{body}");
-        until("it is counted", async || {
+        until("the metrics count the held request", async || {
             gateway.metric("rights_held_requests ").await == Some(1.0)
         })
         .await;
@@ -383,7 +389,7 @@ async fn what_the_rules_leave_out_is_told_with_what_to_do_and_stands_in_the_proo
         );
         let named = json!([{"about": "audit.history", "accepted": {"reason": "NobodyInIt"}}]);
         assert_eq!(read["steps"][0]["omissions"], named);
-        until("it is counted", async || {
+        until("the metrics show no finding and no held request", async || {
             let findings = gateway.metric(r#"rights_rule_findings{sink="accounts"} "#);
             findings.await == Some(0.0)
                 && gateway.metric("rights_held_requests ").await == Some(0.0)
@@ -418,7 +424,7 @@ async fn a_workflow_that_is_being_deleted_lets_requests_end_and_takes_no_others(
             (200, &json!("closed"))
         );
         let counts = client.get("/v1/counts").await.body;
-        assert_eq!(counts["open"], 0, "nothing was filed: {counts}");
+        assert_eq!(counts["open"], 0, "no new request was accepted: {counts}");
     })
     .await;
 }

@@ -1,4 +1,5 @@
-//! What a gateway takes: bad input, large and slow requests, many at once.
+//! Tests the gateway's handling of invalid input, oversized and slow requests, and bulk
+//! submissions.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -24,7 +25,7 @@ async fn bad_input_is_refused_with_words_and_good_input_is_kept_as_it_is() {
         let mut client = gateway.client("forms-token");
         let secret = format!("{CANARY}-in-a-wrong-place");
 
-        // JSON.
+        // Malformed JSON.
         for broken in [
             format!(r#"{{"kind": "deletion", "identifiers": {{"customerId": "{secret}""#),
             secret.clone(),
@@ -41,7 +42,7 @@ async fn bad_input_is_refused_with_words_and_good_input_is_kept_as_it_is() {
         request.headers_mut().insert("content-type", "text/plain".parse().unwrap());
         assert_eq!(client.ask(request).await.problem(), "unsupported-media-type");
 
-        // Content.
+        // Well-formed JSON with invalid content.
         for (body, kind, pointer) in [
             (json!([]), "wrong-type", ""),
             (json!({"identifiers": {"customerId": "1"}}), "missing-field", ""),
@@ -72,7 +73,7 @@ async fn bad_input_is_refused_with_words_and_good_input_is_kept_as_it_is() {
             assert_eq!(fault(&answer), (kind.to_owned(), pointer.to_owned()), "{body}");
             assert!(!answer.text.contains(CANARY), "{answer:?}");
         }
-        // What is known is said.
+        // The error lists the regimes and identifiers that the workflow supports.
         let answer = client.post("/v1/requests", &json!({"kind": "deletion", "identifiers": {"phone": "1"}, "regimes": ["br-lgpd"]})).await;
         assert_eq!(answer.problem(), "invalid-request");
         for known in ["us-ca-ccpa, eu-gdpr", "customerId, email"] {
@@ -90,7 +91,8 @@ async fn bad_input_is_refused_with_words_and_good_input_is_kept_as_it_is() {
         assert_eq!(client.get("/v1/requests?order=asc").await.problem(), "malformed-request");
         assert_eq!(count(&bed).await, 0);
 
-        // Values that would be something else if they were ever pasted into a statement, a pattern or a path.
+        // These values would change meaning if they were interpolated into a SQL statement, a
+        // pattern or a path.
         let worker = bed.worker();
         let keyring = Keyring::read(&bed.keys()).unwrap();
         let values = [
@@ -128,7 +130,8 @@ async fn large_and_slow_requests_take_nobodys_place() {
             )
         };
 
-        // Ten megabytes, said beforehand: refused at the sight of the header, while the client still has all of it.
+        // A declared length of 10 MiB is rejected from the header alone, before the client sends
+        // the body.
         let mut stream = client.raw().await.unwrap();
         let length = format!("Content-Length: {}\r\n", 10 << 20);
         stream.write_all(head(&length).as_bytes()).await.unwrap();
@@ -138,7 +141,8 @@ async fn large_and_slow_requests_take_nobodys_place() {
         assert!(answer.starts_with("HTTP/1.1 413"), "{answer}");
         assert!(answer.contains("problems/too-large"), "{answer}");
 
-        // Ten megabytes in pieces, without a word: refused once the limit is passed, and not read to the end.
+        // A chunked body of 10 MiB is rejected once it exceeds the limit, and is not read to the
+        // end.
         let mut stream = client.raw().await.unwrap();
         stream
             .write_all(head("Transfer-Encoding: chunked\r\n").as_bytes())
@@ -158,9 +162,9 @@ async fn large_and_slow_requests_take_nobodys_place() {
         assert_eq!(answer, b"HTTP/1.1 413");
         drop(read);
         let sent = sender.await.unwrap();
-        assert!(sent < 10 << 20, "all of it was read");
+        assert!(sent < 10 << 20, "the gateway read the whole body");
 
-        // Headers without end, in size and in time.
+        // Headers that are too large, and headers that are never completed.
         let mut stream = client.raw().await.unwrap();
         let endless = format!("X: {}\r\n", "x".repeat(1000)).repeat(60);
         let _ = stream.write_all(head(&endless).as_bytes()).await;
@@ -169,7 +173,7 @@ async fn large_and_slow_requests_take_nobodys_place() {
         assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 431"), "{answer}");
         let mut slow = client.raw().await.unwrap();
         slow.write_all(b"GET /v1/counts HTTP/1.1\r\nHost: ").await.unwrap();
-        // And a body that never comes.
+        // A body that never arrives.
         let mut waiting = client.raw().await.unwrap();
         waiting
             .write_all(head("Content-Length: 100\r\n").as_bytes())
@@ -182,7 +186,7 @@ async fn large_and_slow_requests_take_nobodys_place() {
         let mut rest = Vec::new();
         let _ = slow.read_to_end(&mut rest).await;
         assert!(began.elapsed() < Duration::from_secs(40), "{rest:?}");
-        until("all places are free again", async || {
+        until("all connection and request slots are free", async || {
             gateway.metric("rights_connections ").await == Some(0.0)
                 && gateway.metric("rights_requests_in_flight ").await == Some(0.0)
         })
@@ -202,7 +206,7 @@ async fn one_bad_request_of_a_bulk_keeps_out_none_of_the_others() {
         let mut items: Vec<Value> = (0..100).map(item).collect();
         items[41]["request"]["identifiers"] = json!({"email": format!("{CANARY}-41")});
         items[42]["request"]["regimes"] = json!([format!("{CANARY}-42")]);
-        // The same again, and the same key for another.
+        // Add a duplicate, and a different request that reuses an idempotency key.
         items.push(item(7));
         items.push(json!({"request": canary("other"), "idempotencyKey": "k-8"}));
         let answer = client
@@ -236,7 +240,7 @@ async fn one_bad_request_of_a_bulk_keeps_out_none_of_the_others() {
             let id = results[n]["id"].as_str().unwrap();
             assert_eq!(client.get(&format!("/v1/requests/{id}")).await.status, 200);
         }
-        // The whole again: nothing new.
+        // Repeating the whole call creates nothing.
         let again = client
             .post("/v1/requests/bulk", &json!({"requests": items}))
             .await;
@@ -257,13 +261,13 @@ async fn one_bad_request_of_a_bulk_keeps_out_none_of_the_others() {
                 kind
             );
         }
-        // A thousand are one transaction.
+        // The maximum of 1,000 requests is accepted in one call.
         let thousand: Vec<Value> = (1000..2000).map(item).collect();
         let answer = client
             .post("/v1/requests/bulk", &json!({"requests": thousand}))
             .await;
         assert_eq!(answer.body["accepted"], 1000, "{}", answer.status);
-        // More than the client may.
+        // Further batches exceed the client's rate limit.
         let more: Vec<Value> = (3000..4000).map(item).collect();
         let mut limited = None;
         for _ in 0..3 {
@@ -275,7 +279,7 @@ async fn one_bad_request_of_a_bulk_keeps_out_none_of_the_others() {
                 break;
             }
         }
-        let limited = limited.expect("a limit");
+        let limited = limited.expect("the rate limit is reached");
         assert_eq!((limited.status, limited.problem()), (429, "rate-limited"));
         assert!(limited.headers.contains_key("retry-after"));
         assert_no_leak(&bed);

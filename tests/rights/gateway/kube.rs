@@ -1,4 +1,5 @@
-//! An API server that knows tokens and who may do what, and can be away.
+//! A fake Kubernetes API server that serves TokenReviews and SubjectAccessReviews and can simulate
+//! an outage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -8,14 +9,14 @@ use axum::http::{Request, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
 
-/// How it answers.
+/// How the fake API server responds.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum Answers {
     #[default]
     Truly,
-    /// With an error.
+    /// Responds with status 500.
     Refusing,
-    /// Never.
+    /// Never responds.
     Silent,
 }
 
@@ -25,9 +26,9 @@ pub struct Fake {
 }
 
 struct State {
-    /// Token to user and audience.
+    /// The user and audience of each token.
     tokens: BTreeMap<String, (String, String)>,
-    /// User, namespace, name, verb.
+    /// The RBAC grants, as (user, namespace, workflow name, verb).
     roles: BTreeSet<(String, String, String, String)>,
     answers: Answers,
     asked: usize,
@@ -50,7 +51,7 @@ impl Default for State {
                 state.roles.insert((user.to_owned(), namespace, name, verb));
             }
         }
-        // May do everything, in another namespace.
+        // A user with the same verbs, but in another namespace.
         let of = ("stranger".to_owned(), "domicile".to_owned());
         state.tokens.insert("stranger-token".to_owned(), of);
         for verb in ["create", "get", "list", "update"] {
@@ -58,13 +59,13 @@ impl Default for State {
             let [user, namespace, name, verb] = role;
             state.roles.insert((user, namespace, name, verb));
         }
-        // May read only.
+        // A read-only user.
         let of = ("reader".to_owned(), "domicile".to_owned());
         state.tokens.insert("reader-token".to_owned(), of);
         let role = ["reader", "records", super::bed::WORKFLOW, "get"].map(str::to_owned);
         let [user, namespace, name, verb] = role;
         state.roles.insert((user, namespace, name, verb));
-        // May fetch what people asked for, and read the request.
+        // A user who may read requests and download exports.
         let of = ("officer".to_owned(), "domicile".to_owned());
         state.tokens.insert("officer-token".to_owned(), of);
         for verb in ["get", "fetch"] {
@@ -72,7 +73,7 @@ impl Default for State {
             let [user, namespace, name, verb] = role;
             state.roles.insert((user, namespace, name, verb));
         }
-        // For the API server itself, not for gateways.
+        // A token whose audience is the API server instead of the gateway.
         let of = ("forms".to_owned(), "kubernetes".to_owned());
         state.tokens.insert("api-server-token".to_owned(), of);
         state
@@ -100,7 +101,6 @@ impl Fake {
         }
     }
 
-    /// How often it was asked.
     pub fn asked(&self) -> usize {
         self.state.lock().unwrap().asked
     }

@@ -1,4 +1,5 @@
-//! Too much at a time, stops, and a ledger that is killed: nothing that was acknowledged is lost.
+//! Tests that no acknowledged request is lost under overload, during a graceful shutdown, or when
+//! PostgreSQL is killed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ async fn what_is_too_much_is_refused_before_anything_is_lost_and_a_stop_loses_no
         let bed = Bed::new().await;
         let gateway = bed.gateway(&["--in-flight=8"]).await;
         let https = gateway.addresses.https;
-        // A ledger that takes nothing for the moment.
+        // The table lock blocks all submissions.
         let superuser = bed.superuser().await;
         superuser
             .batch_execute("BEGIN; LOCK TABLE ledger.request IN ACCESS EXCLUSIVE MODE")
@@ -28,7 +29,7 @@ async fn what_is_too_much_is_refused_before_anything_is_lost_and_a_stop_loses_no
             let mut client = gateway.client("forms-token");
             tasks.spawn(async move { client.file(Some(&format!("load-{n}")), &canary(n)).await });
         }
-        until("all places are taken and the rest is refused", async || {
+        until("all slots are taken and the remaining requests are rejected", async || {
             gateway.metric("rights_requests_in_flight ").await == Some(8.0)
                 && gateway
                     .metric(r#"rights_refused_total{reason="overloaded"} "#)
@@ -61,7 +62,8 @@ async fn what_is_too_much_is_refused_before_anything_is_lost_and_a_stop_loses_no
         }
         assert_eq!(count(&bed).await, 8);
 
-        // A stop while filings are under way: they are answered, and the connections end; nobody new gets in.
+        // On shutdown, the gateway completes the submissions in flight and closes their
+        // connections, but accepts no new connection.
         superuser
             .batch_execute("BEGIN; LOCK TABLE ledger.request IN ACCESS EXCLUSIVE MODE")
             .await
@@ -71,16 +73,16 @@ async fn what_is_too_much_is_refused_before_anything_is_lost_and_a_stop_loses_no
             let mut client = gateway.client("forms-token");
             tasks.spawn(async move { client.file(None, &canary(n)).await });
         }
-        until("four are under way", async || {
+        until("four requests are in flight", async || {
             gateway.metric("rights_requests_in_flight ").await == Some(4.0)
         })
         .await;
         gateway.stop.cancel();
-        until("it is no longer ready", async || {
+        until("the gateway is no longer ready", async || {
             gateway.probe("/readyz").await.0 != 200
         })
         .await;
-        until("nobody listens", async || {
+        until("the listener is closed", async || {
             tokio::net::TcpStream::connect(https).await.is_err()
         })
         .await;
@@ -93,7 +95,7 @@ async fn what_is_too_much_is_refused_before_anything_is_lost_and_a_stop_loses_no
         }
         let mut gateway = gateway;
         let ended = tokio::time::timeout(Duration::from_secs(20), &mut gateway.task).await;
-        ended.expect("it ends").unwrap().unwrap();
+        ended.expect("the gateway exits").unwrap().unwrap();
         assert_eq!(count(&bed).await, 12);
         assert_no_leak(&bed);
     })
@@ -117,10 +119,11 @@ async fn every_acknowledged_request_is_found_after_the_ledger_was_killed() {
                         break;
                     }
                     let key = format!("kill-{c}-{n}");
-                    // As a client does: the same again until it is answered.
+                    // Retry with the same idempotency key until the request is acknowledged, as a
+                    // real client would.
                     loop {
                         let request = post("/v1/requests", Some(&key), &canary(&key));
-                        let answer = client.try_ask(request).await.expect("an answer");
+                        let answer = client.try_ask(request).await.expect("a response");
                         match answer.status {
                             200 | 201 => break acknowledged.push(answer.id()),
                             503 => {
@@ -139,11 +142,12 @@ async fn every_acknowledged_request_is_found_after_the_ledger_was_killed() {
         }
         for round in 0..3 {
             let before = count(&bed).await;
-            until("filings go in", async || count(&bed).await > before + 100).await;
+            until("submissions are stored", async || count(&bed).await > before + 100).await;
             bed.postgres.kill();
             if round == 1 {
-                // Longer than a request waits: clients must be told, and not be left hanging.
-                until("some are told to come back", async || {
+                // Keep PostgreSQL down for longer than a request waits. Clients must get a 503
+                // instead of hanging.
+                until("a request is rejected as ledger-unavailable", async || {
                     gateway
                         .metric(r#"rights_refused_total{reason="ledger-unavailable"} "#)
                         .await
@@ -154,7 +158,7 @@ async fn every_acknowledged_request_is_found_after_the_ledger_was_killed() {
             bed.postgres.run().await;
         }
         let before = count(&bed).await;
-        until("filings go in", async || count(&bed).await > before + 100).await;
+        until("submissions are stored", async || count(&bed).await > before + 100).await;
         enough.store(true, Ordering::Relaxed);
         let (mut ids, mut away) = (Vec::new(), 0);
         while let Some(done) = tasks.join_next().await {
@@ -162,7 +166,7 @@ async fn every_acknowledged_request_is_found_after_the_ledger_was_killed() {
             ids.append(&mut acknowledged);
             away += told;
         }
-        assert!(away > 0, "nobody was told to come back");
+        assert!(away > 0, "no client received a 503");
         let distinct: BTreeSet<uuid::Uuid> = ids.iter().map(|id| id.parse().unwrap()).collect();
         assert_eq!(distinct.len(), ids.len(), "two keys gave the same request");
         let superuser = bed.superuser().await;
@@ -173,10 +177,10 @@ async fn every_acknowledged_request_is_found_after_the_ledger_was_killed() {
         let there: BTreeSet<uuid::Uuid> = rows.iter().map(|r| r.get(0)).collect();
         let lost = distinct.difference(&there).count();
         assert_eq!(lost, 0, "of {} acknowledged", distinct.len());
-        // Each key once: what was tried again is the same request.
+        // Retries created no duplicates: there is one request per idempotency key.
         assert_eq!(there.len(), distinct.len());
         println!(
-            "{} acknowledged, {away} times told to come back",
+            "{} acknowledged, {away} responses with status 503",
             distinct.len()
         );
         assert_no_leak(&bed);

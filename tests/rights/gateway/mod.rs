@@ -1,4 +1,4 @@
-//! Gateways over real TLS, with a ledger in a real PostgreSQL.
+//! Tests the gateway's API over TLS, against a ledger in a real PostgreSQL server.
 
 mod access;
 pub mod bed;
@@ -29,13 +29,14 @@ fn deletion(customer: &str) -> Value {
     json!({"kind": "deletion", "identifiers": {"customerId": customer}})
 }
 
-/// A canary as a person's identifiers.
+/// Returns a deletion request whose identifiers contain the canary string.
 fn canary(n: impl std::fmt::Display) -> Value {
     json!({"kind": "deletion", "identifiers": {
         "customerId": format!("{CANARY}-{n}"), "email": format!("{n}@{CANARY}.example")}})
 }
 
-/// What is wrong by an answer 422, if it is one kind of thing at one place: its type and its place.
+/// Returns the problem type and JSON pointer of a 422 response. Asserts that all of its errors
+/// share them.
 fn fault(answer: &Answer) -> (String, String) {
     assert_eq!(answer.status, 422, "{answer:?}");
     let errors = answer.body["errors"].as_array().unwrap();
@@ -58,13 +59,13 @@ async fn count(bed: &Bed) -> i64 {
     row.unwrap().get(0)
 }
 
-/// No identifier in any log, ours or PostgreSQL's.
+/// Asserts that neither the gateway's log nor PostgreSQL's contains an identifier or a token.
 fn assert_no_leak(bed: &Bed) {
     let (ours, theirs) = (logged(), bed.postgres.log());
-    for (whose, log) in [("ours", &ours), ("PostgreSQL's", &theirs)] {
+    for (whose, log) in [("the gateway log", &ours), ("the PostgreSQL log", &theirs)] {
         assert!(log.len() > 100, "{whose} is empty");
         for secret in [CANARY, "forms-token", "portal-token"] {
-            // PostgreSQL shows bytes in hexadecimal.
+            // PostgreSQL logs `bytea` values in hexadecimal.
             let hex: String = secret.bytes().map(|b| format!("{b:02x}")).collect();
             for form in [secret, &hex] {
                 let line = log.lines().find(|l| l.contains(form));
@@ -80,7 +81,7 @@ async fn a_request_from_filing_to_its_end() {
         let gateway = bed.gateway(&[]).await;
         let mut client = gateway.client("forms-token");
 
-        // The same key.
+        // A repeated idempotency key returns the original request.
         let first = client.file(Some("key-1"), &canary(1)).await;
         assert_eq!(first.status, 201, "{first:?}");
         let id = first.id();
@@ -93,7 +94,7 @@ async fn a_request_from_filing_to_its_end() {
         assert_eq!((again.status, again.id()), (200, id.clone()), "{again:?}");
         let other = client.file(Some("key-1"), &canary(2)).await;
         assert_eq!((other.status, other.problem()), (409, "idempotency-key-reused"));
-        // Another client's key of the same name is another key; no key is no key.
+        // Idempotency keys are scoped to the client. Requests without a key are never deduplicated.
         let foreign = gateway.client("portal-token").file(Some("key-1"), &canary(1)).await;
         assert_eq!(foreign.status, 201, "{foreign:?}");
         let keyless = [client.file(None, &canary(1)).await, client.file(None, &canary(1)).await];
@@ -101,12 +102,12 @@ async fn a_request_from_filing_to_its_end() {
         assert_eq!(ids.len(), 4);
         assert_eq!(count(&bed).await, 4);
 
-        // Workers hear of it.
+        // A submission notifies the workers.
         let worker = bed.worker();
         let listener = worker.listener();
         listener.heard().await;
         let heard = tokio::spawn(async move { listener.heard().await });
-        until("workers hear of a filing", async || {
+        until("workers are notified of a submission", async || {
             client.file(None, &canary("wake")).await;
             heard.is_finished()
         })
@@ -150,13 +151,14 @@ async fn a_request_from_filing_to_its_end() {
             let late = client.post(&format!("{its}/{what}"), &body).await;
             assert_eq!((late.status, late.problem()), (409, "wrong-state"), "{what}");
         }
-        // Begun with, it can't be withdrawn.
+        // A request cannot be withdrawn once a worker has claimed one of its steps.
         let claimed = worker.claim("accounts", "here", "w", 1000, Duration::from_secs(60)).await.unwrap();
         assert!(claimed.iter().any(|c| c.step.request.to_string() == id));
         let late = client.post(&format!("{path}/withdraw"), &Value::Null).await;
         assert_eq!((late.status, late.problem()), (409, "wrong-state"));
 
-        // Paper mail that is nearly due comes first; pages; counts.
+        // A backdated request by mail has the nearest deadline and is listed first. Pagination and
+        // counts agree with the full list.
         let mut letter = canary(4);
         letter["channel"] = json!("operator");
         letter["receivedAt"] = json!(now.checked_sub((20 * 24).hours()).unwrap());

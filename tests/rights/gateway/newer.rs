@@ -1,4 +1,4 @@
-//! What a newer version has written into the ledger, for this one to live with.
+//! Tests that the gateway tolerates ledger rows written by a newer release.
 
 use jiff::Timestamp;
 use serde_json::json;
@@ -7,7 +7,8 @@ use super::bed::Bed;
 use super::canary;
 use crate::bounded;
 
-/// It is shown as any other; only its law's extension isn't known.
+/// The request can be read, listed and withdrawn. Only an extension fails, because the regime's
+/// rules for it are unknown.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_under_a_law_of_tomorrow() {
     bounded(async {

@@ -1,4 +1,4 @@
-//! Requests as people, editors and forms write them.
+//! Tests request bodies as users, text editors and web forms produce them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::client::{Answer, Client, post};
 use super::{assert_no_leak, count, deletion};
 use crate::bounded;
 
-/// Sends these bytes as they are.
+/// Posts `body` unchanged.
 async fn send(client: &mut Client, path: &str, body: Vec<u8>) -> Answer {
     let mut request = post(path, None, &Value::Null);
     *request.body_mut() = Body::from(body);
@@ -32,7 +32,7 @@ async fn a_request_from_a_file_is_taken_or_refused_with_its_cause() {
             ("/v1/requests", &one, 201),
             ("/v1/requests/bulk", &many, 200),
         ] {
-            // As Notepad and PowerShell write UTF-8.
+            // Notepad and PowerShell start UTF-8 files with a byte order mark.
             let marked = format!("\u{feff}{text}").into_bytes();
             let answer = send(&mut client, path, marked).await;
             assert_eq!(answer.status, status, "{answer:?}");
@@ -75,7 +75,7 @@ async fn numbers_are_their_digits_and_a_person_may_have_several_addresses() {
         let bed = Bed::new().await;
         let gateway = bed.gateway(&[]).await;
         let mut client = gateway.client("forms-token");
-        // More digits than any type of number holds, and so not to be written with json!.
+        // This number has too many digits for a JSON number type, so `json!` cannot express it.
         let card = "89014103211118510720123";
         let body = format!(
             r#"{{"kind":"deletion","identifiers":{{"customerId":[{card},7],"email":["b@x.example","a@x.example"]}}}}"#
@@ -85,7 +85,7 @@ async fn numbers_are_their_digits_and_a_person_may_have_several_addresses() {
         let filed = client.ask(request).await;
         assert_eq!(filed.status, 201, "{filed:?}");
 
-        // The same, written otherwise.
+        // The same identifiers in another order and notation are the same request.
         let again = json!({"kind": "deletion", "identifiers": {
             "email": ["a@x.example", "b@x.example", "a@x.example"], "customerId": ["7", card]}});
         let again = client.file(Some("k"), &again).await;
@@ -104,7 +104,7 @@ async fn numbers_are_their_digits_and_a_person_may_have_several_addresses() {
         assert_eq!(person.values("customerId"), ["7", card]);
         let addresses: BTreeSet<_> = person.values("email").iter().map(String::as_str).collect();
         assert_eq!(addresses, BTreeSet::from(["a@x.example", "b@x.example"]));
-        // Whoever asks for one of them again is known by each.
+        // Each value has its own hash, so a later request can be matched by any one of them.
         let hashes = "SELECT cardinality(names) FROM ledger.request";
         let row = bed.superuser().await.query_one(hashes, &[]).await.unwrap();
         assert_eq!(row.get::<_, i32>(0), 4);

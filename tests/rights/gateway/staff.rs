@@ -12,7 +12,8 @@ use super::*;
 
 const CLERK_VERBS: [&str; 5] = ["list", "get", "create", "update", "identify"];
 
-/// Starts a gateway with this two-person rule, and the users `clerk`, `ada` and `ben`. The last two are leads.
+/// Starts a gateway that requires two-person approval for the kinds in `second_person`, with the
+/// users `clerk`, `ada` and `ben`. The last two are leads.
 async fn start_gateway(bed: &Bed, second_person: &[RequestKind]) -> Gateway {
     for user in ["clerk", "ada", "ben"] {
         bed.kube.grant(user, &CLERK_VERBS);

@@ -1,4 +1,4 @@
-//! A table that a person files from a terminal.
+//! Tests the CLI's spreadsheet import against a gateway.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,7 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 
-/// Files a table as the program does, but for the way to the gateway.
+/// Submits a spreadsheet as the CLI does, but through the test client. With `drop_first_response`,
+/// the first response is lost after the gateway has processed the call.
 pub(super) async fn file(
     table: &Understood,
     client: client::Client,
@@ -52,7 +53,7 @@ async fn a_table_is_filed_once_however_often_it_is_sent() {
             now,
         };
         let today = now.strftime("%d.%m.%Y");
-        // More than a bulk has, and one person twice.
+        // More rows than one bulk call accepts, with one data subject listed twice.
         let people = (0..1200).map(|n| format!("{CANARY}-{n};{n}@{CANARY}.example;Löschung;{today}\n"));
         let text = format!("Liste\n\nKundennummer;E-Mail;Art;Eingang\n{}{CANARY}-0;0@{CANARY}.example;löschen;{today}\n;nobody;;\n", people.collect::<String>());
         let read = |text: &str| understand(text.as_bytes(), &Settings::default(), &facts).unwrap();
@@ -67,7 +68,8 @@ async fn a_table_is_filed_once_however_often_it_is_sent() {
         assert_eq!(outcomes[&1204].reference, outcomes[&4].reference);
         assert_eq!(outcomes[&1205].result, "not filed");
 
-        // The same people in another order, and one more.
+        // A second spreadsheet with the columns in another order, one known data subject and one
+        // new one.
         let more = format!("E-Mail;Kundennummer;Art;Eingang\nx@{CANARY}.example;{CANARY}-x;Löschung;{today}\n5@{CANARY}.example;{CANARY}-5;Löschung;{today}\n");
         let table = read(&more);
         let again = file(&table, gateway.client("forms-token"), &facts, false).await;

@@ -1,4 +1,5 @@
-//! What people do with requests: once, by whoever comes first, and never without a word in the record.
+//! Tests user actions on requests: each applies once, the first of two concurrent actions wins, and
+//! each is written to the audit log.
 
 use domicile::api::names::rights::Role;
 use domicile::ledger::acts::{Acted, Refusal, RefusalReason, Seen};
@@ -12,7 +13,7 @@ use super::bed::*;
 use super::desk::{Desk, both};
 use crate::bounded;
 
-/// Entries of the record about a request, as they were written.
+/// Returns a request's audit entries in the order in which they were written.
 async fn record(desk: &Desk, about: Uuid) -> Vec<Value> {
     let sql = "SELECT entry FROM ledger.record WHERE request = $1 ORDER BY id";
     let rows = desk.root.query(sql, &[&about]).await.unwrap();
@@ -54,7 +55,7 @@ async fn what_was_done_is_in_the_record_once_and_what_failed_is_not() {
             assert_eq!(act(Act::Approve).await, Ok(changed));
             assert_eq!(act(extend("complexity")).await, Ok(changed));
         }
-        // A gateway of an earlier release doesn't say who asks.
+        // A gateway of an earlier release does not pass the user.
         let old = format!("SELECT gateway.withdraw('{id}')");
         desk.root.batch_execute(&old).await.unwrap();
         assert_eq!(act(Act::Retry).await, Ok(Changed::TooLate));
@@ -98,14 +99,14 @@ async fn of_two_who_act_at_once_one_is_told_of_the_other() {
             assert_eq!(second.by.as_deref(), Some(first));
             assert_eq!(record(&desk, id).await.len(), 1);
         }
-        // A button that is pressed twice, or of which the answer was lost, counts once.
+        // A double click, or a retry after a lost response, is applied once.
         let id = desk.file(&unproven(), &both()).await;
         let press = || console.act_on_seen(id, "ada", &Act::Approve, shown);
         let pressed = tokio::join!(press(), press(), press());
         let yes = || Ok(Acted::Changed(Changed::Yes));
         assert_eq!(pressed, (yes(), yes(), yes()));
         assert_eq!(record(&desk, id).await.len(), 1);
-        // What workers did since is no colleague's deed.
+        // If workers changed the state in the meantime, the conflict names no user.
         let shown = Seen {
             state: State::Open,
             entry: i64::MAX,
@@ -148,7 +149,8 @@ async fn a_refused_request_ends_with_its_reason_unless_somebody_was_erased() {
                 [decision.outcome, decision.reason, decision.section].map(Option::unwrap),
                 ["refused", "exempt", "Art. 17(3)(b)"]
             );
-            // It isn't the person who took it back.
+            // A refusal is not a withdrawal by the data subject, even where both lead to the same
+            // state.
             let withdrawn = desk.gateway.act(id, "ben", &Act::Withdraw).await;
             assert_eq!(withdrawn, Ok(Changed::TooLate));
         }
@@ -193,7 +195,7 @@ async fn the_record_is_kept_as_long_as_requests_are() {
         assert_eq!(
             record(&desk, open).await.len(),
             1,
-            "nobody knows yet what comes of it"
+            "the entries of an open request are retained"
         );
     })
     .await;
@@ -206,13 +208,13 @@ async fn nobody_sees_who_asked_before_the_look_is_certain() {
         let console = desk.bed.ledger("w", Role::Desk);
         let id = desk.file(&unproven(), &both()).await;
         let Looked::At(sealed) = console.look(id, "ada").await.unwrap() else {
-            panic!("somebody asked");
+            panic!("access was not granted");
         };
         let opened = desk.keyring.open(id, sealed.key_epoch, &sealed.wrapped_key, &sealed.sealed);
         assert_eq!(opened.unwrap().values("email"), ["zanzibar.canary@mail.example"]);
         assert_eq!(record(&desk, id).await.len(), 1);
 
-        // Who reads and takes the entry back reads nothing.
+        // A transaction that could still roll back its audit entry cannot read the identifiers.
         let person = "SELECT count(*) FROM desk.person((SELECT max(id) FROM ledger.record))";
         let seen = async || -> i64 { desk.root.query_one(person, &[]).await.unwrap().get(0) };
         assert_eq!(seen().await, 1);
@@ -222,7 +224,7 @@ async fn nobody_sees_who_asked_before_the_look_is_certain() {
         desk.root.batch_execute("SAVEPOINT s").await.unwrap();
         assert_eq!(seen().await, 0);
         desk.root.batch_execute("ROLLBACK").await.unwrap();
-        // A ticket is good for a moment.
+        // A ticket expires after one minute.
         let age = "UPDATE ledger.record SET at = at - interval '2 minutes'";
         desk.root.batch_execute(age).await.unwrap();
         assert_eq!(seen().await, 0);
@@ -232,10 +234,10 @@ async fn nobody_sees_who_asked_before_the_look_is_certain() {
         desk.root.batch_execute(many).await.unwrap();
         assert_eq!(console.look(id, "ada").await, Ok(Looked::TooMany));
         assert!(matches!(console.look(id, "ben").await, Ok(Looked::At(_))));
-        // A lead permits more, and nobody does so for themselves.
+        // A lead can reset another user's access limit, but not their own.
         assert_eq!(console.stopped().await, Ok(vec!["ada".to_owned()]));
         for (user, who, permitted) in [("ada", "ada", false), ("ben", "ada", false), ("ada", "ben", true), ("ada", "ben", false)] {
-            assert_eq!(console.permit(user, who).await, Ok(permitted), "{who} permits {user}");
+            assert_eq!(console.permit(user, who).await, Ok(permitted), "{who} resets the limit of {user}");
         }
         assert!(matches!(console.look(id, "ada").await, Ok(Looked::At(_))));
         assert_eq!(console.stopped().await, Ok(Vec::new()));

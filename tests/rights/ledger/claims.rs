@@ -1,4 +1,5 @@
-//! Claims: the earliest deadline first, one worker each, and only the present lease counts.
+//! Tests step claims: the earliest deadline goes first, each step goes to one worker, and only the
+//! current lease can finish it.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -56,10 +57,11 @@ async fn eight_that_claim_at_once_never_get_the_same_and_keep_the_order() {
         let mut seen = HashSet::new();
         for task in tasks {
             let mine = task.await.unwrap();
-            // Nothing came in meanwhile, so nobody finds an earlier one after a later one.
+            // No request was submitted in the meantime, so each worker receives deadlines in
+            // ascending order.
             assert!(mine.windows(2).all(|w| w[0].deadline <= w[1].deadline));
             for claimed in mine {
-                assert!(seen.insert(claimed.step), "twice");
+                assert!(seen.insert(claimed.step), "a step was claimed twice");
             }
         }
         assert_eq!(seen.len(), 2_000);
@@ -87,7 +89,7 @@ async fn by_deadline_then_by_receipt_also_across_regions_that_changed() {
             it.received_at = now + Duration::from_secs(received);
             let due = now + Duration::from_secs(86_400 * due);
             let it = keyring.seal(&it, None, due).unwrap();
-            // The target's regions were changed in the middle, and written in another order.
+            // The target's regions change between submissions and are listed in a different order.
             let regions: &[&str] = if n % 2 == 0 {
                 &[HERE]
             } else {
@@ -135,14 +137,14 @@ async fn a_lease_that_ran_out_is_anothers_and_the_first_changes_nothing() {
             .await
             .unwrap();
         let mut second = Vec::new();
-        until("the lease ran out", async || {
+        until("the lease has expired", async || {
             second = claim(&worker, "crm", 1).await;
             !second.is_empty()
         })
         .await;
         assert_eq!(second[0].step, stalled[0].step);
         assert_ne!(second[0].lease, stalled[0].lease);
-        // A worker that died there is to be seen.
+        // The expired lease counts as a failure, which makes a crashed worker visible.
         assert_eq!((second[0].attempts, second[0].failures), (2, 1));
         assert_eq!(worker.finish(&[absent(&stalled[0])]).await, Ok(vec![false]));
         assert_eq!(
@@ -172,7 +174,7 @@ async fn a_lease_that_ran_out_is_anothers_and_the_first_changes_nothing() {
     .await;
 }
 
-/// A claim isn't waited for by the quorum: what a failover makes of it.
+/// A claim does not wait for the synchronous standbys, so a failover can lose it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_that_a_failover_forgot_counts_for_nothing() {
     bounded(async {
@@ -201,10 +203,10 @@ async fn a_claim_that_a_failover_forgot_counts_for_nothing() {
         assert_eq!(
             worker.finish(&[absent(&forgotten[0])]).await,
             Ok(vec![false]),
-            "nobody has it"
+            "the step is not leased"
         );
         let second = claim(&worker, "crm", 1).await;
-        // A counter would be the same for both.
+        // A counter could not serve as the lease ID, because it has the same value for both claims.
         assert_eq!(second[0].attempts, forgotten[0].attempts);
         assert_eq!(
             worker.finish(&[absent(&forgotten[0])]).await,
@@ -240,7 +242,7 @@ async fn the_last_two_steps_finished_at_once_close_the_request() {
                 let worker = worker.clone();
                 tasks.push(tokio::spawn(async move {
                     let mut claimed = claim(&worker, target, 100).await;
-                    // In any order.
+                    // Finish the steps in a different order than they were claimed.
                     claimed.sort_by_key(|c| {
                         c.step
                             .request
@@ -297,7 +299,7 @@ async fn given_back_untouched_unproven_and_raised() {
         );
 
         let first = claim(&worker, "crm", 1).await;
-        // What was erased is on record, though nothing proves it yet, until somebody does.
+        // A released step keeps its unverified erasure evidence until a later attempt verifies it.
         let mut back = finished(&first[0], How::Release);
         back.erased = Some(evidence());
         assert_eq!(worker.finish(&[back]).await, Ok(vec![true]));
@@ -309,7 +311,8 @@ async fn given_back_untouched_unproven_and_raised() {
         assert_eq!((second[0].attempts, second[0].failures), (1, 0));
         assert_eq!(second[0].erasure, Some(evidence()));
 
-        // A target that fails for everybody counts for whoever waits for it, and says why.
+        // A target-wide failure counts every pending step of the target as failing and reports its
+        // cause.
         let lasts = Duration::from_secs(60);
         let trouble = Some(("credentials", "no password"));
         worker.tell("crm", HERE, trouble, lasts).await.unwrap();
@@ -332,13 +335,13 @@ async fn given_back_untouched_unproven_and_raised() {
             (0, &None)
         );
 
-        // A connector that has nothing to show has done nothing.
+        // A success without evidence counts as a failed attempt.
         let unproven = finished(&second[0], How::Done(Outcome::Absent, Evidence::default()));
         assert_eq!(worker.finish(&[unproven]).await, Ok(vec![true]));
         let view = gateway.read(it.id).await.unwrap().unwrap();
         assert_eq!(view.steps[0].outcome, None);
         assert_eq!(view.steps[0].last_failure.as_deref(), Some("no-evidence"));
-        assert_eq!(claim(&worker, "crm", 1).await, [], "later");
+        assert_eq!(claim(&worker, "crm", 1).await, [], "the step is backing off");
 
         let counts = observer.counts().await.unwrap();
         assert_eq!((counts.steps[0].raised, counts.steps[0].waiting), (1, 1));

@@ -1,4 +1,4 @@
-//! One workflow's ledger, and what a person, a gateway and a worker do with it.
+//! A fixture for one workflow's ledger, with helpers that act as the gateway and as a worker.
 
 use domicile::api::names::rights::Role;
 use domicile::ledger::model::{Evidence, Filing, Outcome, State};
@@ -10,7 +10,8 @@ use uuid::Uuid;
 use super::bed::*;
 use super::{HERE, claim, finished};
 
-/// One workflow's ledger, as everybody who uses it.
+/// One workflow's ledger, with a superuser session and clients for the gateway, worker and observer
+/// roles.
 pub struct Desk {
     pub bed: Bed,
     pub root: Session,
@@ -26,14 +27,15 @@ impl Desk {
         Self::named("w").await
     }
 
-    /// The ledger of a workflow with this name.
+    /// Creates the ledger of the named workflow.
     pub async fn named(workflow: &str) -> Self {
         let bed = Bed::start(&[]).await;
         let root = bed.workflow(workflow).await;
         Self::at(bed, root, workflow)
     }
 
-    /// One with the schema of an earlier release. Nobody of this one can do anything there before it is upgraded.
+    /// Creates a ledger with the schema of an earlier release. The current clients cannot use it
+    /// until it is upgraded.
     pub async fn of_schema(version: usize) -> Self {
         let bed = Bed::start(&[]).await;
         let root = bed.workflow_of_schema("w", version).await;
@@ -53,7 +55,7 @@ impl Desk {
         }
     }
 
-    /// One whose workers have said that the workflow has these targets.
+    /// Creates a ledger whose workers have published `targets`.
     pub async fn with(targets: &[Target]) -> Self {
         let desk = Self::new().await;
         desk.worker.adopt(1, targets).await.unwrap();
@@ -67,7 +69,8 @@ impl Desk {
         filing.id
     }
 
-    /// Ends every step that a target's workers can claim, and says whether there was anything.
+    /// Finishes up to 100 claimable steps of `target`, with `found` in their evidence. Returns the
+    /// number of steps.
     pub async fn finish(&self, target: &str, found: Option<bool>) -> usize {
         let claimed = claim(&self.worker, target, 100).await;
         let done = || How::Done(Outcome::Absent, said(found));
@@ -77,13 +80,13 @@ impl Desk {
         results.len()
     }
 
-    /// A worker takes the first step of a target, and says this of it.
+    /// Claims the next step of `target` and reports `result` for it.
     pub async fn end_first(&self, target: &str, how: How) {
         let claimed = claim(&self.worker, target, 1).await;
         self.end(finished(&claimed[0], how)).await;
     }
 
-    /// A worker says how a step that it holds has ended, and that counts.
+    /// Reports the result of a claimed step, and asserts that the ledger accepts it.
     pub async fn end(&self, step: Finished) {
         assert_eq!(self.worker.finish(&[step]).await, Ok(vec![true]));
     }
@@ -101,6 +104,8 @@ impl Desk {
     }
 }
 
+/// Returns evidence that records whether the target had data of the subject. `None` leaves that
+/// unknown.
 pub fn said(found: Option<bool>) -> Evidence {
     let mut evidence = Evidence::default();
     evidence.0.insert("rows".to_owned(), 0.into());
@@ -110,6 +115,7 @@ pub fn said(found: Option<bool>) -> Evidence {
     evidence
 }
 
+/// Returns a deletion request for a new data subject.
 pub fn reviewed(reviewed: bool) -> Filing {
     Filing {
         reviewed,
@@ -122,7 +128,7 @@ pub fn ended(counts: &Counts, state: State) -> u64 {
     of.map_or(0, |ended| ended.count)
 }
 
-/// Two targets of this region.
+/// Returns the targets `a` and `b` in the test region.
 pub fn both() -> [Target; 2] {
     [target("a", &[HERE]), target("b", &[HERE])]
 }

@@ -1,4 +1,5 @@
-//! Nobody is called gone who may be there: other rules, a claim that a failover forgot, a request that can't be carried out.
+//! Tests that the ledger reports no erasure and no missing match that it cannot be sure of: after a
+//! rule change, after a failover that lost a claim, or when a step cannot run.
 
 use domicile::ledger::model::{Evidence, Outcome, State};
 use domicile::ledger::workflow_file::{System, Target};
@@ -20,13 +21,13 @@ fn cache(keys: &[&str]) -> Target {
     }
 }
 
-/// As a worker says it.
+/// Returns evidence in the format that a worker reports.
 fn proof(found: bool) -> Evidence {
     let proof = json!({"erased": [{"keys": 1}], "found": found, "probed": {"keys": 0}});
     Evidence(proof.as_object().unwrap().clone())
 }
 
-/// Done by a worker that knows the target like this.
+/// Returns a successful result from a worker that uses the rules of `target_config`.
 fn done(claimed: &Claimed, by: &Target, found: bool) -> Finished {
     let until = Timestamp::now() + Duration::from_secs(60);
     let how = How::Done(Outcome::Bounded { until }, proof(found));
@@ -36,7 +37,6 @@ fn done(claimed: &Claimed, by: &Target, found: bool) -> Finished {
     }
 }
 
-/// It failed, and is tried again after so long.
 fn failed(reason: &'static str, after: Duration) -> How {
     How::Retry {
         after,
@@ -45,13 +45,13 @@ fn failed(reason: &'static str, after: Duration) -> How {
     }
 }
 
-/// A worker tries the first step of a target, and fails for an hour.
+/// Fails the next step of `target` with a backoff of one hour.
 async fn fail(desk: &Desk, target: &str, reason: &'static str) {
     let how = failed(reason, Duration::from_secs(3_600));
     desk.end_first(target, how).await;
 }
 
-/// A worker erases the person of a target's first step, and is to look again in a minute.
+/// Reports an erasure for the next step of `target` that is to be verified after one minute.
 async fn settle(desk: &Desk, target: &str, erasure: Evidence) {
     let after = Duration::from_secs(60);
     let how = How::Settle { after, erasure };
@@ -68,7 +68,7 @@ async fn a_target_whose_rules_change_is_done_again_by_the_new_ones() {
         let id = desk.file(&reviewed(false), &before).await;
         let first = claim(&desk.worker, "a", 1).await;
         desk.end(done(&first[0], &old, true)).await;
-        // Other times change nothing: the rules are the same.
+        // A different settle time is not a rule change.
         let mut slower = before.clone();
         slower[0].settle_seconds = 60;
         desk.worker.adopt(2, &slower).await.unwrap();
@@ -80,10 +80,11 @@ async fn a_target_whose_rules_change_is_done_again_by_the_new_ones() {
             (State::Open, StepState::Ready)
         );
 
-        // By a worker that hasn't heard of the new rules yet; it isn't given the step again at once.
+        // A worker that still has the old rules finishes the step. The step is requeued with a
+        // delay.
         let again = claim(&desk.worker, "a", 1).await;
         let kept = again[0].erasure.clone().unwrap();
-        assert_eq!(kept.found(), Some(true), "what the old rules found is kept");
+        assert_eq!(kept.found(), Some(true), "the match under the old rules is preserved");
         assert_eq!(kept.0.get("probed"), None);
         desk.end(done(&again[0], &old, true)).await;
         assert_eq!(desk.state(id).await, State::Open);
@@ -93,7 +94,7 @@ async fn a_target_whose_rules_change_is_done_again_by_the_new_ones() {
         desk.end(done(&last[0], &new, true)).await;
         assert_eq!(desk.state(id).await, State::Closed);
 
-        // Nobody closes what was read by old rules only.
+        // A request that was searched only with outdated rules cannot be closed manually.
         let id = desk.file(&reviewed(true), &after).await;
         let claimed = claim(&desk.worker, "a", 1).await;
         desk.end(done(&claimed[0], &new, false)).await;
@@ -111,7 +112,8 @@ async fn a_target_whose_rules_change_is_done_again_by_the_new_ones() {
     .await;
 }
 
-/// A claim doesn't wait for the quorum. The new primary hasn't heard of it, and somebody may have been erased under it.
+/// A claim does not wait for the synchronous standbys. The new primary may not know of a claim
+/// under which data was erased.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_failover_nobody_is_said_to_be_found_nowhere_who_may_have_been_erased() {
     bounded(async {
@@ -130,7 +132,8 @@ async fn after_a_failover_nobody_is_said_to_be_found_nowhere_who_may_have_been_e
         let root = desk.bed.superuser("postgres").await;
         root.batch_execute("SELECT pg_promote()").await.unwrap();
 
-        // What was begun may have been begun again, unheard. What nobody began can be taken back.
+        // A step that was attempted before may have been claimed again without a trace. A request
+        // that was never attempted can still be withdrawn.
         assert_eq!(
             desk.gateway.act(failed, "ben", &Act::Withdraw).await,
             Ok(Changed::TooLate)
@@ -150,7 +153,7 @@ async fn after_a_failover_nobody_is_said_to_be_found_nowhere_who_may_have_been_e
             let doubted = step.erasure.as_ref().map(|erasure| &erasure.0["erased"][0]);
             let expected = json!({"unanswered": true});
             let expected = (step.step.request == old).then_some(&expected);
-            assert_eq!(doubted, expected, "nobody can have claimed the others");
+            assert_eq!(doubted, expected, "the other steps were not claimable before the failover");
         }
         let results: Vec<_> = claimed
             .iter()
@@ -189,14 +192,14 @@ async fn what_lacks_an_identifier_ends_by_the_word_that_the_person_was_filed_ane
             Ok(Changed::Already)
         );
         let view = desk.read(id).await;
-        assert_eq!(view.steps[0].state, StepState::Waiting, "another reason");
+        assert_eq!(view.steps[0].state, StepState::Waiting, "the step failed for another reason");
         assert_eq!(view.steps[1].outcome, Some(Outcome::Retired));
         let record = &view.steps[1].evidence.as_ref().unwrap().0;
         assert_eq!(
             (&record["by"], &record["reason"]),
             (&Value::from("desk"), &Value::from("filed-anew"))
         );
-        // The workflow has the target, and it isn't asked for again under this request.
+        // Target `b` is still in the workflow, but its step is not recreated for this request.
         assert_eq!(desk.worker.hurry("a").await, Ok(1));
         assert_eq!(desk.finish("a", Some(true)).await, 1);
         assert_eq!(desk.state(id).await, State::Closed);
@@ -243,7 +246,8 @@ async fn what_settles_fails_no_more_and_a_target_that_moved_says_why_it_fails() 
     .await;
 }
 
-/// A rule may be changed together with the upgrade, and workers of the release before don't say by which rules they work.
+/// Rules can change together with an upgrade, and workers of the previous release do not report
+/// which rules they used.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_an_older_worker_did_counts_only_once_it_must_know_the_rules() {
     bounded(async {
@@ -263,7 +267,8 @@ async fn what_an_older_worker_did_counts_only_once_it_must_know_the_rules() {
         assert_eq!(desk.finish("b", Some(false)).await, 1);
         assert_eq!(desk.read(id).await.steps[0].state, StepState::Ready);
 
-        // It may still have the old rules. It isn't given the step over and over meanwhile.
+        // The worker may still have the old rules. The step is delayed, so that the worker does not
+        // claim it in a loop.
         older().await;
         let step = &desk.read(id).await.steps[0];
         assert_eq!(step.state, StepState::Waiting);
@@ -318,7 +323,7 @@ async fn who_was_erased_from_a_target_that_is_gone_was_found() {
         let desk = Desk::new().await;
         let both = both();
         let cases = [
-            // As the release before wrote it.
+            // The evidence format of the previous release.
             (json!({"erased": [{"rows": {"a": 1}}]}), State::Closed),
             (
                 json!({"erased": [{"rows": {"a": 0}}], "found": false}),
@@ -343,7 +348,8 @@ async fn who_was_erased_from_a_target_that_is_gone_was_found() {
     .await;
 }
 
-/// The API server was restored from a backup, and the workflow counts its states from there.
+/// After the API server is restored from a backup, the workflow's revisions continue from a lower
+/// number.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_older_state_of_the_workflow_counts_once_nobody_says_the_later_one() {
     bounded(async {

@@ -1,4 +1,5 @@
-//! How requests end: somebody was erased, nobody was found, nobody can read it any more; while the workflow's targets change.
+//! Tests which final state a request reaches (closed, no match or unreadable), including while the
+//! workflow's targets change.
 
 use std::time::Duration;
 
@@ -21,20 +22,20 @@ async fn who_was_found_nowhere_ends_apart_from_who_was_erased() {
         let one = |found| (Some(false), found);
         for (what, (first, second), review, expected) in [
             (
-                "nothing anywhere, and a person looks",
+                "no match, with manual review",
                 one(Some(false)),
                 true,
                 State::InReview,
             ),
             (
-                "nothing anywhere",
+                "no match",
                 one(Some(false)),
                 false,
                 State::NobodyFound,
             ),
-            ("something in one", one(Some(true)), false, State::Closed),
+            ("a match in one target", one(Some(true)), false, State::Closed),
             (
-                "an answer was lost, or is of an earlier release",
+                "unknown match, from a lost response or an earlier release",
                 one(None),
                 false,
                 State::Closed,
@@ -46,7 +47,7 @@ async fn who_was_found_nowhere_ends_apart_from_who_was_erased() {
             assert_eq!(desk.finish("b", second).await, 1);
             assert_eq!(desk.state(id).await, expected, "{what}");
             if expected == State::InReview {
-                // Looked at, corrected, and tried anew; then there is nobody indeed.
+                // A reviewer retries the request, which again finds no match, and then closes it.
                 assert_eq!(
                     desk.gateway.act(id, "ben", &Act::Retry).await,
                     Ok(Changed::Yes)
@@ -97,7 +98,8 @@ async fn who_was_found_nowhere_ends_apart_from_who_was_erased() {
             (2, 2)
         );
 
-        // A worker died in the middle: it may have erased them, so nobody can say that there was nothing.
+        // A worker that crashed during a step may have erased data, so the ledger can no longer
+        // report that there was no match.
         let id = desk.file(&reviewed(false), &both[..1]).await;
         let short = Duration::from_millis(50);
         let dead = desk
@@ -106,7 +108,7 @@ async fn who_was_found_nowhere_ends_apart_from_who_was_erased() {
             .await
             .unwrap();
         let mut next = Vec::new();
-        until("the lease ran out", async || {
+        until("the lease has expired", async || {
             next = claim(&desk.worker, "a", 1).await;
             !next.is_empty()
         })
@@ -114,7 +116,7 @@ async fn who_was_found_nowhere_ends_apart_from_who_was_erased() {
         assert_eq!(dead[0].erasure, None);
         let left = next[0].erasure.clone().unwrap();
         assert!(!left.0.is_empty() && left.found().is_none());
-        // Given back untouched, it may have been erased all the same.
+        // Releasing the step does not clear the possible erasure.
         desk.end(finished(&next[0], How::Release)).await;
         assert_eq!(
             desk.gateway.act(id, "ben", &Act::Withdraw).await,
@@ -123,7 +125,8 @@ async fn who_was_found_nowhere_ends_apart_from_who_was_erased() {
         let again = claim(&desk.worker, "a", 1).await;
         assert_eq!(again[0].erasure, Some(left));
 
-        // Where everybody says that there was nothing, nothing was erased, and it can be taken back.
+        // A request can be withdrawn if every finished step reports no match, because nothing was
+        // erased.
         for (found, expected) in [(Some(false), Changed::Yes), (None, Changed::TooLate)] {
             let id = desk.file(&reviewed(true), &both).await;
             assert_eq!(desk.finish("b", found).await, 1);
@@ -153,9 +156,9 @@ async fn a_request_ends_only_when_it_is_done_in_every_target_that_the_workflow_h
         assert_eq!(desk.state(open).await, State::NobodyFound);
         let open = desk.file(&reviewed(false), &one).await;
 
-        // Somebody noticed that another system has people, too.
+        // Target `b` is added to the workflow.
         desk.worker.adopt(2, &both).await.unwrap();
-        // A worker that hasn't heard of it yet changes nothing.
+        // A worker with the older revision has no effect.
         desk.worker.adopt(1, &one).await.unwrap();
         assert_eq!(
             desk.gateway.act(waits, "ben", &Act::Approve).await,
@@ -166,9 +169,9 @@ async fn a_request_ends_only_when_it_is_done_in_every_target_that_the_workflow_h
         assert_eq!(
             desk.state(open).await,
             State::Open,
-            "b has still to be done"
+            "target b is still pending"
         );
-        // There, nobody has looked yet, so nobody can say that there is no such person.
+        // Target `b` has not been searched yet, so the request cannot be closed as having no match.
         assert_eq!(
             desk.gateway
                 .act(review, "desk", &Act::Close { outcome: None })
@@ -182,7 +185,7 @@ async fn a_request_ends_only_when_it_is_done_in_every_target_that_the_workflow_h
             assert_eq!((view.state, view.steps.len()), (State::Closed, 2));
         }
 
-        // A system is switched off: a person's word ends what waits for it, and nothing else does.
+        // Target `b` is decommissioned. Its pending steps end only when a user retires it.
         let stuck = desk.file(&reviewed(false), &both).await;
         let alone = desk.file(&reviewed(false), &[b]).await;
         desk.finish("a", Some(false)).await;
@@ -208,7 +211,7 @@ async fn a_request_ends_only_when_it_is_done_in_every_target_that_the_workflow_h
             Ok(Some(0))
         );
         let view = desk.read(stuck).await;
-        // Of those that are left, none had anything.
+        // None of the remaining targets had a match.
         assert_eq!(view.state, State::NobodyFound);
         assert_eq!(view.steps[1].outcome, Some(Outcome::Retired));
         let record = &view.steps[1].evidence.as_ref().unwrap().0;
@@ -216,7 +219,8 @@ async fn a_request_ends_only_when_it_is_done_in_every_target_that_the_workflow_h
             (record["by"].as_str(), record["reason"].as_str()),
             (Some("desk"), Some("switched-off"))
         );
-        // Who was asked for there only is looked for in what there is now; and there again if it comes back.
+        // A request whose only target was retired runs against the current targets, and against the
+        // retired one again if it is added back.
         assert_eq!(desk.state(alone).await, State::Open);
         desk.worker.adopt(4, &both).await.unwrap();
         assert_eq!(desk.finish("a", Some(false)).await, 1);
@@ -234,7 +238,7 @@ async fn a_target_that_moved_takes_its_steps_along_and_what_failed_is_hurried() 
         let desk = Desk::with(&there).await;
         let id = desk.file(&reviewed(false), &there).await;
         assert_eq!(claim(&desk.worker, "a", 1).await, []);
-        // Of the same state of the workflow: it is the target's store that moved.
+        // The workflow's revision is unchanged, because it is the target's store that moved.
         desk.worker.adopt(1, &[target("a", &[HERE])]).await.unwrap();
         let retry = How::Retry {
             after: Duration::from_secs(3_600),
@@ -242,7 +246,7 @@ async fn a_target_that_moved_takes_its_steps_along_and_what_failed_is_hurried() 
             detail: "x".repeat(600),
         };
         desk.end_first("a", retry).await;
-        // Whoever looks is told why, and not by one word.
+        // The failure's detail is reported with its reason, truncated to 500 characters.
         let step = &desk.read(id).await.steps[0];
         assert_eq!(step.detail.as_ref().map(String::len), Some(500));
         let counts = desk.counts().await;
@@ -256,7 +260,8 @@ async fn a_target_that_moved_takes_its_steps_along_and_what_failed_is_hurried() 
         assert_eq!(desk.worker.hurry("a").await, Ok(0));
         assert_eq!(claim(&desk.worker, "a", 1).await.len(), 1);
 
-        // What is found in a target's rules is there as long as a worker of its region says so.
+        // Only findings from the target's current regions are kept, until a worker there stops
+        // reporting them.
         let finding = Finding::new(Weight::Fails, "table a isn't there");
         for region in [HERE, "there"] {
             desk.worker
@@ -273,7 +278,8 @@ async fn a_target_that_moved_takes_its_steps_along_and_what_failed_is_hurried() 
         desk.worker.report("a", HERE, None, &[]).await.unwrap();
         assert_eq!(desk.counts().await.findings, []);
 
-        // Nobody has worked on it for long: its pods can't start, say.
+        // No worker has checked the target for several minutes, for example because its pods cannot
+        // start.
         assert_eq!(desk.read(id).await.steps[0].held_up, None);
         desk.root
             .batch_execute(
@@ -302,12 +308,12 @@ async fn requests_whose_keys_are_lost_end_as_that_and_later_ones_go_on() {
             desk.file(&waits, &targets).await,
             desk.file(&reviewed(true), &targets).await,
         ];
-        // One of them is in a worker's hands, and half done.
+        // One of the requests is half done and has a leased step.
         desk.finish("a", Some(true)).await;
         let held = claim(&desk.worker, "b", 1).await;
         let accepted_at = desk.counts().await.at;
         let new = desk.file(&reviewed(true), &targets).await;
-        // Of another day's key nobody's request is concerned.
+        // Losing another day's key affects no request.
         let today = accepted_at.to_zoned(TimeZone::UTC).date();
         let of = |day| LostKeys { day, accepted_at };
         let other = of(today.yesterday().ok());
@@ -352,7 +358,7 @@ async fn two_workers_that_finish_the_last_two_steps_at_once_leave_none_open() {
             desk.gateway.file(&filings, &targets).await.unwrap();
             let (a, b) = tokio::join!(desk.finish("a", Some(false)), desk.finish("b", Some(false)));
             assert_eq!((a, b), (40, 40));
-            // Each has got the step that it lacked, once.
+            // Each request has received the missing step for target `c` exactly once.
             assert_eq!(desk.finish("c", Some(false)).await, 40);
         }
         let counts = desk.counts().await;
@@ -364,7 +370,7 @@ async fn two_workers_that_finish_the_last_two_steps_at_once_leave_none_open() {
     .await;
 }
 
-/// Gateways and workers of the release before go on while the new schema is there.
+/// Gateways and workers of the previous release keep running against the new schema.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_an_older_gateway_filed_and_an_older_worker_finished_ends_as_before() {
     bounded(async {
@@ -387,9 +393,10 @@ async fn what_an_older_gateway_filed_and_an_older_worker_finished_ends_as_before
             assert_eq!(said, answer);
         }
         let id = one.trim_matches('\'').parse().unwrap();
-        assert_eq!(desk.state(id).await, State::Closed, "it doesn't say that there was nothing");
+        assert_eq!(desk.state(id).await, State::Closed, "the older evidence does not claim that there was no match");
 
-        // Found nowhere by a newer worker: a person looks, since the older gateway didn't say that nobody does.
+        // If a newer worker finds no match, the request goes to review, because the older gateway
+        // cannot opt out of it.
         let file = file.replace("000001", "000002");
         desk.root.batch_execute(&file).await.unwrap();
         desk.finish("a", Some(false)).await;

@@ -1,5 +1,5 @@
-//! Copies of people's data: who gets to make them, that none is mixed up or half, and what becomes of them. And what only a person
-//! carries out.
+//! Tests exports for access requests (claiming, completeness, delivery and expiry) and the request
+//! kinds that staff complete manually.
 
 use domicile::ledger::model::{Filing, Finding, Kind, State, Weight};
 use domicile::ledger::workflow_file::Target;
@@ -25,7 +25,8 @@ async fn claim_export(worker: &Ledger, target: &str) -> Option<Claimed> {
 }
 
 impl Desk {
-    /// A worker exports the next person from a target: these pieces.
+    /// Acts as a worker that claims the next export step of `target`, stores `chunks` and completes
+    /// the step.
     pub async fn export(&self, target: &Target, pieces: &[&[u8]], found: bool) -> StepId {
         let step = claim_export(&self.worker, &target.name).await.unwrap();
         let key = self
@@ -61,11 +62,12 @@ impl Desk {
     }
 }
 
-/// The one mistake that nobody could undo: somebody asks for a copy of their data, and is erased.
+/// Erasing a data subject who only asked for an export would be irreversible.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whoever_claims_erasures_never_gets_somebody_who_wants_a_copy() {
     bounded(async {
-        // Filed to the schema of an earlier release, and upgraded while workers of that release go on.
+        // Submit a request under the schema of an earlier release, whose workers keep running after
+        // the upgrade.
         let mut desk = Desk::of_schema(5).await;
         let targets = both();
         let before = Uuid::now_v7();
@@ -86,7 +88,7 @@ async fn whoever_claims_erasures_never_gets_somebody_who_wants_a_copy() {
             let claimed = claim(&desk.worker, target, 100).await;
             let ids: Vec<Uuid> = claimed.iter().map(|c| c.step.request).collect();
             assert_eq!(ids, [before, deletion]);
-            // Not even if the ledger itself has made the mistake.
+            // This holds even if the export step is in the erasure queue by mistake.
             let wrong = "UPDATE ledger.step SET lane = -lane WHERE request = $1 AND lane IN \
                          (SELECT id FROM ledger.lane WHERE target = $2)";
             assert_eq!(desk.root.execute(wrong, &[&copy, &target]).await.unwrap(), 1);
@@ -130,7 +132,7 @@ async fn a_copy_waits_until_somebody_has_it_and_then_nothing_of_it_is_left() {
         let pieces = desk.gateway.pieces(id, lane, 1).await.unwrap();
         assert_eq!(pieces.len(), 2);
         assert_eq!(*key.open(lane, 1, &pieces[0].1).unwrap(), large);
-        assert!(key.open(lane, 2, &pieces[0].1).is_err(), "of another place");
+        assert!(key.open(lane, 2, &pieces[0].1).is_err(), "a chunk is bound to its position");
 
         assert_eq!(
             desk.gateway
@@ -152,7 +154,7 @@ async fn a_copy_waits_until_somebody_has_it_and_then_nothing_of_it_is_left() {
         assert_eq!(desk.gateway.archive(id).await, Ok(None));
         assert_eq!((desk.pieces().await, desk.erased().await), (0, 0));
 
-        // Found nowhere: a person looks, as for a deletion.
+        // An access request without a match goes to review, like a deletion.
         let stranger = desk.file(&asks(Kind::Access), &targets).await;
         for target in &targets {
             desk.export(target, &[b""], false).await;
@@ -166,7 +168,7 @@ async fn a_copy_waits_until_somebody_has_it_and_then_nothing_of_it_is_left() {
         desk.export(&targets[0], &[b"there"], true).await;
         desk.export(&targets[1], &[b""], false).await;
         assert_eq!(desk.state(stranger).await, State::Ready);
-        // Taken back, though it is done: nothing was erased.
+        // A completed export can still be withdrawn, because nothing was erased.
         assert_eq!(
             desk.gateway.act(stranger, "ben", &Act::Withdraw).await,
             Ok(Changed::Yes)
@@ -192,26 +194,26 @@ async fn nothing_is_ready_that_isnt_whole() {
         for n in 0..3 {
             assert_eq!(keep(&slow, n).await, Kept::Yes);
         }
-        assert_eq!(keep(&slow, 2).await, Kept::Yes, "its answer was lost");
-        assert_eq!(keep(&slow, 4).await, Kept::Lost, "one is missing");
+        assert_eq!(keep(&slow, 2).await, Kept::Yes, "a retry after a lost response is accepted");
+        assert_eq!(keep(&slow, 4).await, Kept::Lost, "chunk 3 is missing");
         assert_eq!(desk.pieces().await, 3);
 
-        // Another has the step: what the first one still says changes nothing.
+        // After another worker has claimed the step, calls from the first worker have no effect.
         tokio::time::sleep(brief * 2).await;
         let step = claim_export(&desk.worker, "a").await.unwrap();
-        assert_eq!(step.failures, 1, "it is seen that the first one was lost");
+        assert_eq!(step.failures, 1, "the expired lease counts as a failure");
         assert_eq!(step.erasure, None, "nothing was erased");
         assert_eq!(keep(&slow, 3).await, Kept::Lost);
         assert!(!desk.deliver(&slow, &targets[0], 3, true).await);
         assert_eq!(keep(&step, 0).await, Kept::Yes);
-        assert_eq!(desk.pieces().await, 1, "the first piece replaces what was left");
-        assert!(!desk.deliver(&step, &targets[0], 2, true).await, "one is missing");
+        assert_eq!(desk.pieces().await, 1, "the first chunk replaces those of the previous attempt");
+        assert!(!desk.deliver(&step, &targets[0], 2, true).await, "chunk 1 is missing");
         assert_eq!(desk.state(id).await, State::Open);
         assert_eq!(keep(&step, 1).await, Kept::Yes);
         assert!(desk.deliver(&step, &targets[0], 2, true).await);
         assert_eq!(desk.state(id).await, State::Ready);
 
-        // More than there is room for is refused, and takes nothing.
+        // A chunk beyond the size limit is rejected.
         let id = desk.file(&asks(Kind::Access), &targets).await;
         let step = claim_export(&desk.worker, "a").await.unwrap();
         assert_eq!(keep(&step, 0).await, Kept::Yes);
@@ -232,7 +234,7 @@ async fn what_nobody_fetches_expires_and_says_so() {
         let late = desk.file(&asks(Kind::Access), &targets).await;
         desk.export(&targets[0], &[b"x"], true).await;
         assert_eq!(desk.worker.expire().await, Ok(0));
-        // Due eight days ago; but it was ready only yesterday.
+        // The deadline passed eight days ago, but the export has only been ready for one day.
         let due = "UPDATE ledger.request SET answer_by = now() - interval '8 days', ready_at = now() - interval '1 day'";
         desk.root.batch_execute(due).await.unwrap();
         assert_eq!(desk.worker.expire().await, Ok(0));
@@ -364,7 +366,7 @@ async fn copies_are_work_of_their_own_and_earlier_programs_hear_of_them_in_their
     .await;
 }
 
-/// An incomplete copy isn't handed over unnoticed.
+/// An incomplete export must not be delivered unnoticed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_is_held_as_long_as_the_rules_leave_something_out() {
     bounded(async {
@@ -384,7 +386,7 @@ async fn a_copy_is_held_as_long_as_the_rules_leave_something_out() {
             Ok(Changed::TooLate)
         );
 
-        // The table was emptied and dropped.
+        // The table was dropped, so the worker no longer reports the omission.
         let told = desk.worker.report("a", HERE, None, &[]).await;
         assert_eq!(told, Ok(true));
         assert_eq!(desk.worker.resume().await, Ok(1));

@@ -1,4 +1,5 @@
-//! The register, read part by part while requests go on; the figures are tried at the desk.
+//! Tests paging through the request register while requests change state. The desk's tests cover
+//! the compliance metrics.
 
 use domicile::api::names::rights::Role;
 use domicile::api::rights_workflow::Regime;
@@ -25,7 +26,7 @@ async fn a_request_that_ends_meanwhile_is_in_the_register_once() {
         let year = Year::new(this_year(&laws, Timestamp::now()), &laws).unwrap();
         let first = reader.register(&year, None, 2).await.unwrap();
         assert_eq!(first.next, Some(filed[1]));
-        // What was there as open, and what is yet to come.
+        // Close the open request on the first page and those on later pages.
         desk.finish("a", Some(true)).await;
         desk.finish("b", Some(true)).await;
         let (mut all, mut next) = (first.entries, first.next);

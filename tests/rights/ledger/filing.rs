@@ -1,4 +1,4 @@
-//! Filing, reading, changing, listing; and a request's whole life.
+//! Tests submitting, reading, changing and listing requests, and a request's full lifecycle.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ async fn a_request_lives_and_ends_and_leaves_nothing_of_the_person() {
         assert!(view.steps.iter().all(|s| s.state == StepState::Ready));
         assert_eq!(gateway.read(Uuid::now_v7()).await, Ok(None));
 
-        // In no other region, and of no other target.
+        // A step cannot be claimed from another region or for another target.
         assert_eq!(
             worker.claim("cache", "there", "w", 9, super::LEASE).await,
             Ok(vec![])
@@ -65,7 +65,7 @@ async fn a_request_lives_and_ends_and_leaves_nothing_of_the_person() {
             Ok(vec![true])
         );
 
-        // One fails, and is tried again later; the other settles first.
+        // One step fails and is retried later. The other waits for its settle time.
         let later = Duration::from_millis(50);
         let said = [
             finished(
@@ -88,7 +88,7 @@ async fn a_request_lives_and_ends_and_leaves_nothing_of_the_person() {
         assert_eq!(
             worker.finish(&said).await,
             Ok(vec![false, false]),
-            "said twice"
+            "repeated results are ignored"
         );
         let view = gateway.read(one.id).await.unwrap().unwrap();
         let step = |target: &str| view.steps.iter().find(|s| s.target == target).unwrap();
@@ -100,7 +100,7 @@ async fn a_request_lives_and_ends_and_leaves_nothing_of_the_person() {
         assert_eq!(counts.steps[1].raised, 0);
 
         let mut again = Vec::new();
-        until("both are due again", async || {
+        until("both steps are due again", async || {
             again.extend(claim(&worker, "crm", 9).await);
             again.extend(claim(&worker, "cache", 9).await);
             again.len() == 2
@@ -126,7 +126,7 @@ async fn a_request_lives_and_ends_and_leaves_nothing_of_the_person() {
         assert_eq!(outcomes.filter(|o| *o == Outcome::Absent).count(), 1);
         assert_eq!(observer.counts().await.unwrap().epochs, []);
 
-        // What is left of the person: keyed hashes on the list of who was erased.
+        // Only the keyed hashes in `ledger.erased` remain of the data subject.
         let rows = root
             .query("SELECT name, hash FROM ledger.erased ORDER BY name", &[])
             .await
@@ -181,7 +181,8 @@ async fn the_same_is_filed_once_whenever_it_is_said_again() {
             sealed(&keyring, &filing, 30)
         };
         let one = with("a@example.org", "k1");
-        // Within one call: new, the same, another content by the same key, and the same id again.
+        // One call contains a new request, a duplicate, different content under the same key, and a
+        // repeated ID.
         let (same, other) = (with("a@example.org", "k1"), with("b@example.org", "k1"));
         let two = with("c@example.org", "k2");
         let said = [one.clone(), same, other.clone(), two.clone(), two.clone()];
@@ -193,7 +194,7 @@ async fn the_same_is_filed_once_whenever_it_is_said_again() {
             Filed::Same(two.id),
         ];
         assert_eq!(gateway.file(&said, &targets).await, Ok(expected));
-        // Without a key, by id; and another content under an id that is taken.
+        // Without an idempotency key, the ID identifies duplicates and conflicts.
         let plain = sealed(&keyring, &filing("d@example.org"), 30);
         assert_eq!(
             gateway.file(std::slice::from_ref(&plain), &targets).await,
@@ -205,10 +206,10 @@ async fn the_same_is_filed_once_whenever_it_is_said_again() {
             gateway.file(&[plain.clone(), forged], &targets).await,
             Ok(vec![Filed::Same(plain.id), Filed::Conflict(plain.id)])
         );
-        // One step each, whatever was said.
+        // Each request has one step, however often it was submitted.
         assert_eq!(claim(&worker, "crm", 100).await.len(), 3);
 
-        // After it ended, one way or the other.
+        // Duplicates are still detected after a request is closed or withdrawn.
         let again = with("a@example.org", "k1");
         let three = with("f@example.org", "k3");
         gateway
@@ -273,7 +274,7 @@ async fn of_many_that_file_the_same_at_once_one_files_it() {
         let targets = std::sync::Arc::new([target("crm", &[HERE])]);
         let mut tasks = Vec::new();
         for task in 0..8_u32 {
-            // Ten keys, in another order each.
+            // Each task submits the same ten idempotency keys in a different order.
             let filings: Vec<_> = (0..10_u32)
                 .map(|n| {
                     let n = (n * 7 + task * 3) % 10;
@@ -365,7 +366,7 @@ async fn approval_withdrawal_and_extension() {
             );
             it
         };
-        // Not carried out before it is approved.
+        // Workers cannot claim a request before it is approved.
         let asked = file("a@example.org", 10, true).await;
         assert_eq!(claim(&worker, "crm", 9).await, []);
         let view = gateway.read(asked.id).await.unwrap().unwrap();
@@ -382,7 +383,7 @@ async fn approval_withdrawal_and_extension() {
             Ok(Changed::Already)
         );
 
-        // What is extended comes later.
+        // An extended request is ordered by its new deadline.
         let sooner = file("b@example.org", 20, false).await;
         let to = sooner.answer_by + Duration::from_secs(86_400);
         assert_eq!(
@@ -460,7 +461,7 @@ async fn approval_withdrawal_and_extension() {
         assert!(listed[1].extended);
         assert_eq!(claim(&worker, "crm", 1).await[0].step.request, sooner.id);
 
-        // In a worker's hands it can't be withdrawn, and after something is done neither.
+        // A request cannot be withdrawn while a step is leased, or after a step has erased data.
         assert_eq!(
             gateway.act(sooner.id, "ben", &Act::Withdraw).await,
             Ok(Changed::TooLate)
@@ -475,7 +476,7 @@ async fn approval_withdrawal_and_extension() {
             gateway.act(sooner.id, "ben", &Act::Withdraw).await,
             Ok(Changed::TooLate)
         );
-        // What only failed can.
+        // A request whose steps have only failed can be withdrawn.
         let crm = claim(&worker, "crm", 1).await;
         assert_eq!(crm[0].step.request, asked.id);
         assert_eq!(
@@ -563,7 +564,7 @@ async fn lists_are_walked_page_by_page_without_a_gap() {
             bed.ledger("w", Role::Worker),
         );
         let targets = [target("crm", &[HERE])];
-        // Many with one deadline, half of them to be approved.
+        // Many requests share a deadline, and half of them need approval.
         let received = now();
         let filings: Vec<_> = (0..50_u32)
             .map(|n| {

@@ -1,4 +1,5 @@
-//! Programs of the release before, which a rollback brings back: they refuse any word that they don't know.
+//! Tests the SQL functions that the previous release calls after a rollback. Its clients reject any
+//! enum value that they do not know.
 
 use domicile::ledger::model::State;
 use domicile::ledger::{Act, Changed};
@@ -39,7 +40,7 @@ async fn they_hear_of_new_states_by_words_that_they_know() {
         assert_eq!(
             view["steps"][1].get("outcome"),
             None,
-            "a word that they don't know"
+            "older clients do not know this outcome"
         );
         assert_eq!(read(uuid::Uuid::nil()).await, Value::Null);
 

@@ -1,5 +1,6 @@
-//! The ledger on a real PostgreSQL: what is accepted is kept, what is claimed is one worker's, what is ended is proven,
-//! and nobody may do more than it needs.
+//! Tests the ledger on a real PostgreSQL server: accepted requests are durable, a claimed step
+//! belongs to one worker, a closed request has evidence, and each role has only the privileges that
+//! it needs.
 
 mod acts;
 pub mod bed;
@@ -30,7 +31,7 @@ use domicile::ledger::model::{Evidence, Outcome};
 use domicile::ledger::{Claimed, Finished, How, Ledger};
 
 const LEASE: Duration = Duration::from_secs(30);
-/// Where its targets are.
+/// The region of the test targets and workers.
 pub const HERE: &str = "here";
 
 fn evidence() -> Evidence {

@@ -1,4 +1,5 @@
-//! What the rules leave out: no request ends over it that nobody has accepted, and each proof names it.
+//! Tests omissions (data that no rule covers): an omission holds requests until it is accepted, and
+//! each request's evidence names it.
 
 use domicile::api::rights_workflow::{AcceptedBecause, AcceptedOmission};
 use domicile::ledger::model::{Acceptance, Finding, Omission, Outcome, State, Weight};
@@ -24,14 +25,15 @@ fn accepted(target: &str, omission: &str) -> AcceptedOmission {
 }
 
 impl Desk {
-    /// A worker has looked at the rules of a target. Whether that counts.
+    /// Acts as a worker that reports `findings` for the rules of `target`. Returns whether the
+    /// ledger accepted the report.
     async fn look(&self, target: &Target, found: &[Finding]) -> bool {
         let rules = target.rules();
         let told = self.worker.report(&target.name, HERE, Some(&rules), found);
         told.await.unwrap()
     }
 
-    /// Whether it waits in review since something is left out.
+    /// Returns whether the request is held in review because of an omission.
     async fn is_held(&self, id: Uuid) -> bool {
         let view = self.read(id).await;
         assert!(!view.held || view.state == State::InReview);
@@ -61,7 +63,7 @@ async fn nobodys_request_ends_over_what_the_rules_leave_out_before_somebody_has_
         assert_eq!(
             desk.state(first).await,
             State::Closed,
-            "advice holds nobody up"
+            "advice does not hold a request"
         );
         assert_eq!(desk.read(first).await.steps[0].omissions, []);
 
@@ -86,7 +88,7 @@ async fn nobodys_request_ends_over_what_the_rules_leave_out_before_somebody_has_
             };
             assert_eq!(view.steps[0].omissions, [left_out]);
             assert_eq!(view.steps[1].omissions, []);
-            // Nor does it by a person's word for this request alone.
+            // A user cannot close an individual held request either.
             let closed = desk
                 .gateway
                 .act(id, "desk", &Act::Close { outcome: None })
@@ -101,7 +103,8 @@ async fn nobodys_request_ends_over_what_the_rules_leave_out_before_somebody_has_
         assert_eq!((counts.held, counts.nobody_found()), (3, 0));
         assert_eq!(desk.worker.resume().await, Ok(0));
 
-        // Something else is accepted; and this, by a worker that knows another revision.
+        // Accepting other omissions has no effect, nor has an acceptance from a worker with another
+        // revision.
         let other = [accepted("b", "audit.history"), accepted("a", "audit")];
         desk.worker.accept(1, &other).await.unwrap();
         let this = [accepted("a", "audit.history")];
@@ -127,7 +130,7 @@ async fn nobodys_request_ends_over_what_the_rules_leave_out_before_somebody_has_
         assert_eq!((counts.held, counts.nobody_found()), (0, 1));
         let of_history = counts.findings.iter().find(|f| f.finding == history());
         assert_eq!(of_history.unwrap().accepted, Some(why));
-        // Of whom nobody was found a person has the last word, as ever.
+        // A request without a match still needs the usual manual review.
         let closed = desk
             .gateway
             .act(nobody[0], "desk", &Act::Close { outcome: None })
@@ -156,9 +159,9 @@ async fn a_rule_that_completes_them_is_carried_out_before_a_request_ends() {
         desk.worker.adopt(2, &[more.clone(), b]).await.unwrap();
         assert!(
             !desk.look(&a, &[]).await,
-            "by the old rules nobody can say that"
+            "a report for the old rules is ignored"
         );
-        // While rules fail, nobody can say it either.
+        // A report with a blocking finding does not clear the omission either.
         let fails = Finding::new(Weight::Fails, "the target doesn't answer");
         assert!(desk.look(&more, &[fails]).await);
         assert_eq!(desk.worker.resume().await, Ok(0));
@@ -168,7 +171,7 @@ async fn a_rule_that_completes_them_is_carried_out_before_a_request_ends() {
         assert_eq!(
             claim(&desk.worker, "b", 1).await,
             [],
-            "nothing is new there"
+            "the rules of target b are unchanged"
         );
         let again = claim(&desk.worker, "a", 1).await;
         let how = How::Done(Outcome::Absent, said(Some(true)));
@@ -216,7 +219,7 @@ async fn an_erasure_that_would_orphan_omitted_rows_waits_for_new_rules_or_an_acc
         };
         desk.worker.adopt(2, &[complete.clone(), b]).await.unwrap();
         assert!(desk.look(&complete, &[]).await);
-        // Another worker may still have the former rules.
+        // Another worker may still have the old rules.
         assert_eq!(claim(&desk.worker, "a", 1).await, []);
         desk.root.batch_execute(age_rules).await.unwrap();
         assert_eq!(claim(&desk.worker, "a", 1).await.len(), 1);
@@ -238,11 +241,11 @@ async fn an_upgrade_holds_requests_over_what_was_known_to_be_left_out() {
             desk.finish(target, Some(true)).await;
         }
         assert!(desk.is_held(id).await);
-        // It had no name then, and is accepted by its words.
+        // The older release gave the omission no name, so the acceptance quotes its text.
         desk.worker.accept(1, &[accepted("a", "list history")]).await.unwrap();
         assert_eq!(desk.worker.resume().await, Ok(1));
         assert_eq!(desk.state(id).await, State::Closed);
-        // A worker of this release gives it a name: it is accepted all the same.
+        // The acceptance still matches after a current worker has named the omission.
         let named = Finding::new(Weight::LeavesOut, "list history").about("history");
         assert!(desk.look(&targets[0], &[named]).await);
         let id = desk.file(&reviewed(true), &targets).await;

@@ -1,4 +1,5 @@
-//! Reaching the primary: whichever host it is, with whatever certificate is there now.
+//! Tests that the ledger client finds the primary on any host, reconnects after a restart, and uses
+//! the current certificate.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,8 @@ async fn hosts_that_say_nothing_cost_nothing() {
         let bed = Bed::start(&[]).await;
         bed.workflow("w").await;
         let mut database = bed.database("w");
-        // Their kernels accept, and nobody is there: frozen. The last before the primary refuses.
+        // These hosts accept TCP connections but never respond, like frozen servers. The last host
+        // before the primary refuses connections.
         let frozen: Vec<_> = (101..104)
             .map(|host| {
                 let address = format!("{}{host}", bed.address.strip_suffix('1').unwrap());
@@ -53,7 +55,8 @@ async fn a_standby_is_no_primary_and_nobody_is_waited_for_without_a_limit() {
             .await
             .unwrap();
         root.batch_execute("SELECT pg_reload_conf()").await.unwrap();
-        // What is chosen at the start of a session isn't overruled by the server's default, so a standby is made of it.
+        // The client's startup options override the server's read-only default, so the test has to
+        // restart the server as a standby.
         let ledger = bed.ledger("w", Role::Gateway);
         assert!(ledger.read(Uuid::nil()).await.is_ok());
         drop(root);
@@ -72,7 +75,7 @@ async fn a_standby_is_no_primary_and_nobody_is_waited_for_without_a_limit() {
             Err(LedgerError::Unavailable("no primary was found"))
         );
         assert!(began.elapsed() < Duration::from_secs(30));
-        // A call that is made during a failover gets its answer after it.
+        // A call made during a failover completes after the promotion.
         let waiting = {
             let ledger = ledger.clone();
             tokio::spawn(async move { ledger.read(Uuid::nil()).await })
@@ -97,7 +100,7 @@ async fn after_a_restart_at_most_the_calls_under_way_notice() {
         assert!(all().await.iter().all(Result::is_ok));
         bed.kill();
         bed.run().await;
-        // The connections were closed while they idled.
+        // The pooled connections were closed while idle.
         assert!(all().await.iter().all(Result::is_ok));
     })
     .await;
@@ -119,7 +122,8 @@ async fn a_renewed_certificate_is_used_without_a_restart() {
         assert!(refused.to_string().contains("certificate"), "{refused}");
         bed.authority.issue(&bed.path(&name), &name);
         assert_eq!(ledger.read(Uuid::nil()).await, Ok(None));
-        // Nor is a server believed that another authority vouches for, or that has another name.
+        // Connecting through a host name other than the server's fails, and so does an empty host
+        // list.
         let mut database = bed.database("w");
         database.hosts = vec!["localhost".to_owned()];
         assert!(
@@ -147,7 +151,7 @@ async fn who_listens_hears_also_after_the_server_was_away() {
                 .await
                 .is_ok()
         };
-        assert!(heard().await, "once it is connected");
+        assert!(heard().await, "the listener signals when it connects");
         for _ in 0..100 {
             waker.wake();
         }
@@ -164,9 +168,9 @@ async fn who_listens_hears_also_after_the_server_was_away() {
         };
         assert_eq!(notifications().await, 1);
         bed.kill();
-        assert!(heard().await, "that the connection is gone");
+        assert!(heard().await, "the listener signals when the connection is lost");
         bed.run().await;
-        assert!(heard().await, "that it is back");
+        assert!(heard().await, "the listener signals when it reconnects");
         waker.wake();
         assert!(heard().await);
     })

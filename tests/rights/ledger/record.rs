@@ -1,4 +1,4 @@
-//! The record as a chain: all that was done is in it, and whoever changes it is found out.
+//! Tests the audit log's hash chain: it contains every action, and verification detects tampering.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -33,7 +33,7 @@ use crate::clusters::run;
 use crate::postgres_server::PORT;
 use crate::servers::bin;
 
-/// An API server that keeps what the operator makes, by its path.
+/// A fake Kubernetes API server that stores the operator's objects by URL path.
 #[derive(Clone, Default)]
 struct Objects(Arc<Mutex<BTreeMap<String, Value>>>);
 
@@ -58,7 +58,8 @@ impl Objects {
         if *method == Method::POST {
             let name = body["metadata"]["name"].as_str().unwrap_or("event");
             let path = format!("{path}/{name}");
-            // Only the key is secret, and nobody else reads it.
+            // Convert `stringData` to `data` as the API server does. The only Secret here is the
+            // signing key.
             for (name, text) in body["stringData"].as_object().cloned().unwrap_or_default() {
                 use base64::Engine as _;
                 let text = text.as_str().unwrap();
@@ -87,7 +88,7 @@ impl Objects {
     }
 }
 
-/// An operator, as far as it signs the record of the workflow `w`.
+/// The part of the operator that signs the audit log of the workflow `w`.
 pub struct Operator {
     objects: Objects,
     ctx: Context,
@@ -128,14 +129,15 @@ impl Operator {
         }
     }
 
-    /// Looks at a ledger, and signs what is new.
+    /// Signs the ledger's new audit entries.
     pub async fn sign(&self, bed: &Bed) {
         let session = bed.reach("w", Role::Observer).await.unwrap();
         let signed = sign(&self.ctx, &self.workflow, &session, Timestamp::now());
         signed.await.unwrap();
     }
 
-    /// What it has signed last, where nobody reaches it who has the ledger.
+    /// Returns the last signed head from its ConfigMap, which access to the ledger alone cannot
+    /// change.
     fn head(&self) -> String {
         let map = self
             .objects
@@ -144,7 +146,7 @@ impl Operator {
     }
 }
 
-/// The record as the desk gives it, in this session.
+/// Reads the audit log in this session, as the desk exports it.
 async fn entries(root: &Session) -> Vec<Entry> {
     let row = root.query_one("SELECT desk.record(0, 100000)", &[]).await;
     serde_json::from_value(row.unwrap().get(0)).unwrap()
@@ -167,7 +169,7 @@ async fn holds(root: &Session) -> CheckedRecord {
 
 async fn refused(root: &Session) -> String {
     let checked = check(&entries(root).await, &KnownElsewhere::default());
-    checked.expect_err("it was changed").to_string()
+    checked.expect_err("the audit log was tampered with").to_string()
 }
 
 fn unproven() -> Filing {
@@ -177,7 +179,8 @@ fn unproven() -> Filing {
     }
 }
 
-/// Files some requests and does something with each.
+/// Submits `requests` requests and approves or withdraws each, which writes one audit entry per
+/// request.
 async fn act(desk: &Desk, requests: usize) -> Vec<Uuid> {
     let mut ids = Vec::new();
     for n in 0..requests {
@@ -200,7 +203,7 @@ async fn what_is_done_is_signed_and_nobody_waits_for_that() {
         let operator = Operator::new();
         operator.sign(&desk.bed).await;
         act(&desk, 3).await;
-        // An application has a transaction open for hours.
+        // An application's long-running transaction must not delay signing.
         let idle = desk.bed.superuser("postgres").await;
         let open = "BEGIN; SELECT pg_current_xact_id()";
         idle.batch_execute(open).await.unwrap();
@@ -208,7 +211,7 @@ async fn what_is_done_is_signed_and_nobody_waits_for_that() {
         let checked = holds(&desk.root).await;
         assert_eq!((checked.entries, checked.signed.number), (3, 3));
 
-        // While the chain grows, others act.
+        // Actions are not blocked while another transaction extends the chain.
         let held = desk.bed.superuser(&database("w")).await;
         act(&desk, 1).await;
         held.batch_execute("BEGIN; SELECT ledger.link()")
@@ -231,7 +234,7 @@ async fn what_is_done_is_signed_and_nobody_waits_for_that() {
             assert_eq!(about.count(), 1);
         }
         assert!(!format!("{all:?}").contains("canary"));
-        // A gateway may ask how much there is to do, but doesn't sign.
+        // A gateway may call the observer's functions, but cannot store a signature.
         let gateway = desk.bed.reach("w", Role::Gateway).await.unwrap();
         let forged = "SELECT observer.sign(8, '{}')";
         gateway.client.batch_execute(forged).await.unwrap();
@@ -240,7 +243,7 @@ async fn what_is_done_is_signed_and_nobody_waits_for_that() {
     .await;
 }
 
-/// Changes of one entry of the record, by its number, $1; $2 is another's.
+/// Statements that tamper with the audit entry numbered `$1`. `$2` is the number of another entry.
 const CHANGES: [&str; 10] = [
     "UPDATE ledger.record SET entry = replace(entry, 'ben', 'eve') WHERE number = $1",
     "UPDATE ledger.record SET at = at + interval '1 microsecond' WHERE number = $1",
@@ -266,7 +269,7 @@ async fn whatever_is_changed_in_the_ledger_is_found() {
         assert_eq!(holds(&desk.root).await.entries, 24);
         let mut random = StdRng::seed_from_u64(7);
         for turn in 0..100 {
-            // The last one alone can go unseen until the operator looks.
+            // Skip the last entry, because only the operator can detect that it was removed.
             let one = random.random_range(1..24);
             let other = one % 23 + 1;
             let change = CHANGES[turn % CHANGES.len()];
@@ -284,7 +287,7 @@ async fn whatever_is_changed_in_the_ledger_is_found() {
         }
         holds(&desk.root).await;
 
-        // The end is missed by the operator, who says so from then on.
+        // The operator detects a truncated log and records the loss in every later signature.
         desk.root
             .batch_execute("DELETE FROM ledger.record WHERE number > 22")
             .await
@@ -301,7 +304,7 @@ async fn whatever_is_changed_in_the_ledger_is_found() {
             .unwrap()
             .iter()
             .any(|(path, event)| path.contains("/events/") && event["reason"] == "RecordBroken");
-        assert!(event, "nobody is told");
+        assert!(event, "no RecordBroken event was emitted");
         let known = KnownElsewhere {
             since: Some(operator.head()),
             ..KnownElsewhere::default()
@@ -325,12 +328,12 @@ async fn texts_go_after_a_while_and_the_chain_stays() {
         act(&desk, 2).await;
         operator.sign(&desk.bed).await;
         assert_eq!(desk.worker.forget_old(24).await, Ok(2));
-        // Of the four old requests two are open still.
+        // Two of the four old requests are still open.
         let all = entries(&desk.root).await;
         let told: Vec<bool> = all.iter().map(|e| e.text.is_some()).collect();
         assert_eq!(told, [true, false, true, false, true, true]);
         assert_eq!(holds(&desk.root).await.gone, 2);
-        // What was done lately stays.
+        // Recent entries are kept even if their request is purged.
         let age = "UPDATE ledger.closed SET closed_at = closed_at - interval '3 years'";
         desk.root.batch_execute(age).await.unwrap();
         assert_eq!(desk.worker.forget_old(24).await, Ok(1));
@@ -339,7 +342,7 @@ async fn texts_go_after_a_while_and_the_chain_stays() {
     .await;
 }
 
-/// Puts the ledger of one server in the place of another's, as a restore of a store does.
+/// Replaces the ledger on `to` with a dump of the one on `from`, as restoring a store does.
 async fn restore(from: &Bed, to: &Bed) {
     let file = to.path("ledger.dump");
     let name = database("w");
@@ -363,11 +366,13 @@ async fn restore(from: &Bed, to: &Bed) {
     note_restore(&restored).await.unwrap();
 }
 
-/// The record is carried to and fro between two servers, each of which counts its transactions by itself.
+/// Restores the ledger back and forth between two servers with independent XID counters, and checks
+/// that no audit entry is lost.
 async fn restores(rounds: usize) {
     let mut desk = Desk::with(&both()).await;
     let mut other = Desk::new().await;
-    // Far ahead, so that what is restored there and back seems to come from the future.
+    // Advance the first server's XIDs, so that its rows appear to come from the future on the other
+    // server.
     let ahead =
         "DO $$ BEGIN FOR n IN 1..5000 LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END $$";
     desk.root.batch_execute(ahead).await.unwrap();
@@ -376,7 +381,7 @@ async fn restores(rounds: usize) {
     for round in 0..rounds {
         act(&desk, 2).await;
         operator.sign(&desk.bed).await;
-        // What isn't in the chain yet comes along, too.
+        // Entries that are not yet chained must survive the restore too.
         act(&desk, 1).await;
         let texts = "SELECT entry FROM ledger.record";
         let rows = desk.root.query(texts, &[]).await.unwrap();

@@ -1,4 +1,5 @@
-//! Contact addresses of closed requests: which are kept, under which key, and for how long.
+//! Tests the contact addresses of closed requests: which are kept, under which key, and for how
+//! long.
 
 use domicile::api::names::rights::Role;
 use domicile::api::rights_workflow::Regime;
@@ -57,7 +58,7 @@ impl Desk {
         id
     }
 
-    /// The requests on the to-do list for this work, in the order of submission.
+    /// Returns the requests that have a pending task of this kind, in the order of submission.
     async fn pending(&self, work: Work) -> Vec<Uuid> {
         let instances = self.bed.instances("w", &[&self.bed.address]);
         let list = instances.to_do(&[work], None, 100).await.unwrap().what;
@@ -183,7 +184,8 @@ async fn a_bulk_close_keeps_contacts_before_any_worker_has_reported_the_desk() {
 async fn a_contact_gets_its_own_key_and_releases_the_old_days_key() {
     bounded(async {
         let desk = Desk::tracking_responses().await;
-        // With only tomorrow's key, the request is encrypted under another day's key than the one that the worker uses.
+        // A keyring with only tomorrow's key encrypts the request under a different epoch than the
+        // one that the worker uses.
         let submission_day = today().tomorrow().unwrap();
         let single_day = folder();
         for name in ["hash".to_owned(), format!("epoch-{submission_day}")] {
@@ -290,7 +292,8 @@ async fn an_upgrade_from_version_22_tracks_open_requests_and_not_closed_ones() {
         let answers: Vec<_> = register.entries.iter().map(|entry| entry.answer).collect();
         assert_eq!(answers, [Answered::Whole, Answered::Open, Answered::Open]);
 
-        // A desk of version 22 fails to parse a count of work that it does not know.
+        // A desk of schema version 22 fails to parse the count of a task kind that it does not
+        // know.
         let old_call = "SELECT desk.to_do('{carry-out}', '-infinity', $1, 10, 10) -> 'counts'";
         let counts: Value = desk.root.query_one(old_call, &[&Uuid::nil()]).await.unwrap().get(0);
         let expected = serde_json::json!({"approve": 0, "nobody-found": 0, "carry-out": 1, "hand-over": 0, "file-again": 0});

@@ -1,4 +1,5 @@
-//! That what is closed, leased or backing off costs nothing: counted in rows that PostgreSQL touched, not in time.
+//! Tests that closed requests and leased or backed-off steps do not slow the ledger down. Cost is
+//! measured in rows read, not in time.
 
 use domicile::api::names::rights::Role;
 use domicile::ledger::demand::Asker;
@@ -8,8 +9,8 @@ use tokio_postgres::Client;
 use super::bed::*;
 use crate::bounded;
 
-/// Open requests that are leased, back off, are ready; and closed ones. Written directly, since it is the ledger's
-/// answers that are looked at here.
+/// Inserts open requests whose steps are leased, backing off or ready, and closed requests. Writes
+/// to the tables directly, because only the queries are under test.
 pub async fn fill(root: &Client, leased: u32, waiting: u32, ready: u32, closed: u32) {
     let open = leased + waiting + ready;
     root.batch_execute(&format!(
@@ -42,15 +43,18 @@ pub async fn fill(root: &Client, leased: u32, waiting: u32, ready: u32, closed: 
     .unwrap();
 }
 
-/// By which people are found: a table that ledgers of earlier releases don't have.
+/// Fills the search index. It is separate from `seed_requests`, because ledgers of earlier releases
+/// lack the table.
 const MENTION: &str = "INSERT INTO ledger.mention (request, person) SELECT id, substring(hashes FOR 16) FROM ledger.request";
 
-/// What one statement touched: sequential scans and rows of each table.
+/// Runs `sql` in a transaction that is rolled back. Returns each table's name, sequential scans and
+/// rows read.
 async fn touched(root: &mut Client, sql: &str) -> Vec<(String, i64, i64)> {
     let so_far = "SELECT relname::text, coalesce(seq_scan, 0), coalesce(seq_tup_read, 0) + coalesce(idx_tup_fetch, 0) \
          FROM pg_stat_xact_user_tables WHERE schemaname = 'ledger' ORDER BY 1";
     let transaction = root.transaction().await.unwrap();
-    // They hold what earlier transactions did, too, as long as that isn't passed on.
+    // The counters include earlier transactions until their statistics are flushed, so take the
+    // difference.
     let before = transaction.query(so_far, &[]).await.unwrap();
     transaction.batch_execute(sql).await.unwrap();
     let after = transaction.query(so_far, &[]).await.unwrap();
@@ -94,7 +98,7 @@ async fn nothing_walks_over_what_is_closed_leased_or_backing_off() {
              array_agg(0::float8), array_agg(NULL::text), array_agg('absent'::text), array_agg(NULL::timestamptz), \
              array_agg(NULL::text), array_agg('{\"rows\": 1}'::jsonb)) \
              FROM public.held";
-        // Before and after PostgreSQL knows how large the tables are: a plan of the first day must not last.
+        // Run before and after ANALYZE: a plan that was made for empty tables must not persist.
         for analyzed in [false, true] {
             if analyzed {
                 root.batch_execute("ANALYZE ledger.request, ledger.step, ledger.closed").await.unwrap();
@@ -107,10 +111,10 @@ async fn nothing_walks_over_what_is_closed_leased_or_backing_off() {
             .unwrap();
             for (what, sql, request, step, closed) in [
                 ("claim", "SELECT * FROM worker.claim('crm', 'here', 'w', 50, 30)", 60, 160, 0),
-                ("claim of nothing", "SELECT * FROM worker.claim('cache', 'here', 'w', 50, 30)", 0, 0, 0),
+                ("empty claim", "SELECT * FROM worker.claim('cache', 'here', 'w', 50, 30)", 0, 0, 0),
                 // With response tracking, each of the 50 requests reads back its own closed row.
                 ("finish", finish, 250, 250, 50),
-                ("file", &file, 20, 10, 10),
+                ("submit", &file, 20, 10, 10),
                 ("read", &format!("SELECT gateway.show({one})"), 2, 2, 1),
                 ("withdraw", &format!("SELECT gateway.withdraw({one})"), 5, 10, 1),
                 (
@@ -122,7 +126,7 @@ async fn nothing_walks_over_what_is_closed_leased_or_backing_off() {
                     0,
                 ),
                 (
-                    "list of ended ones",
+                    "list closed requests",
                     "SELECT * FROM gateway.list_ended('closed', now() - interval '364 days 20 hours', \
                      '00000000-0000-0000-0000-000000000000', 50)",
                     0,
@@ -130,7 +134,7 @@ async fn nothing_walks_over_what_is_closed_leased_or_backing_off() {
                     60,
                 ),
                 (
-                    "what there is to do",
+                    "list tasks",
                     "SELECT desk.tasks('{approve,nobody-found,carry-out,hand-over,file-again,acknowledge,respond}', '-infinity', \
                      '00000000-0000-0000-0000-000000000000', 50, 1000)",
                     0,
@@ -154,21 +158,21 @@ async fn nothing_walks_over_what_is_closed_leased_or_backing_off() {
                     0,
                 ),
                 (
-                    "list of the last ones that ended",
+                    "list recently closed requests",
                     "SELECT desk.ended('{closed,withdrawn}', NULL, 'infinity', 'ffffffff-ffff-ffff-ffff-ffffffffffff', 50)",
                     0,
                     0,
                     110,
                 ),
                 (
-                    "list of corrections that ended",
+                    "list closed corrections",
                     "SELECT desk.ended('{closed,withdrawn}', 'correction', 'infinity', 'ffffffff-ffff-ffff-ffff-ffffffffffff', 50)",
                     0,
                     0,
                     0,
                 ),
                 (
-                    "part of the register",
+                    "register page",
                     "SELECT desk.register('-infinity', 'infinity', '00000000-0000-0000-0000-000000000000', 50)",
                     150,
                     120,
@@ -176,13 +180,14 @@ async fn nothing_walks_over_what_is_closed_leased_or_backing_off() {
                 ),
                 // Every count stops at the limit, however many requests there are.
                 ("overview", "SELECT desk.overview(8, 100)", 1_000, 0, 1_000),
-                ("find a person", "SELECT desk.search(ARRAY[sha256('7')], 'ada')", 0, 0, 0),
-                // It steps over what is leased, of which there are never so many that last longer than what waits.
-                ("hurry", "SELECT worker.hurry('crm', 100)", 0, 20_400, 0),
-                ("give up nothing", "SELECT worker.give_up(NULL, now() - interval '9 days', 100)", 0, 0, 0),
-                ("give up a day without any", "SELECT worker.give_up(current_date - 9, now(), 100)", 0, 0, 0),
-                ("forget", "SELECT worker.forget(11, 100)", 0, 0, 400),
-                ("forget nothing", "SELECT worker.forget(24, 100)", 0, 0, 0),
+                ("search for a subject", "SELECT desk.search(ARRAY[sha256('7')], 'ada')", 0, 0, 0),
+                // This skips over leased steps. In practice, few leases end later than the backoff
+                // of a waiting step.
+                ("retry failed steps", "SELECT worker.hurry('crm', 100)", 0, 20_400, 0),
+                ("close unreadable requests, none match", "SELECT worker.give_up(NULL, now() - interval '9 days', 100)", 0, 0, 0),
+                ("close unreadable requests of an unused epoch", "SELECT worker.give_up(current_date - 9, now(), 100)", 0, 0, 0),
+                ("purge", "SELECT worker.forget(11, 100)", 0, 0, 400),
+                ("purge, none match", "SELECT worker.forget(24, 100)", 0, 0, 0),
             ] {
                 let touched = touched(&mut root.client, sql).await;
                 for (table, most) in [("request", request), ("step", step), ("closed", closed)] {
@@ -191,7 +196,7 @@ async fn nothing_walks_over_what_is_closed_leased_or_backing_off() {
                     assert!(*rows <= most, "{what} touches {rows} rows of {table} (analyzed: {analyzed})");
                 }
             }
-            // Counts look at what is open, all of it, and at nothing else.
+            // The counts read all open requests and no closed ones.
             let touched = touched(&mut root.client, "SELECT observer.counts()").await;
             assert_eq!((of(&touched, "closed").1, of(&touched, "closed").2), (0, 0));
             assert!(of(&touched, "step").2 <= 110_000);
@@ -226,7 +231,8 @@ async fn the_census_reads_a_few_contacts_for_each_day() {
     .await;
 }
 
-/// Says how long each call takes. Gigabytes: with more than a million closed ones, `TMPDIR` should name a disk.
+/// Prints the latency of each ledger call. Needs gigabytes of space: with more than a million
+/// closed requests, `TMPDIR` should be on a disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make soak: a million open requests and a million closed ones"]
 async fn a_million_requests() {
@@ -262,7 +268,7 @@ async fn a_million_requests() {
             .file(std::slice::from_ref(&it), &targets)
             .await
             .unwrap();
-        note("file one", began);
+        note("submit 1", began);
         let began = std::time::Instant::now();
         let claimed = super::claim(&worker, "crm", 100).await;
         note("claim 100", began);
@@ -285,7 +291,7 @@ async fn a_million_requests() {
     for _ in 0..50 {
         let began = std::time::Instant::now();
         desk.to_do(&Work::ALL, None, 51).await.unwrap();
-        note("to do", began);
+        note("list tasks", began);
         let began = std::time::Instant::now();
         console.search(&[[7; 32]], "ada").await.unwrap();
         note("find", began);
@@ -305,7 +311,7 @@ async fn a_million_requests() {
             .collect();
         let began = std::time::Instant::now();
         gateway.file(&some, &targets).await.unwrap();
-        note("file 1000", began);
+        note("submit 1000", began);
     }
     for (what, mut of) in times {
         of.sort_by(f64::total_cmp);

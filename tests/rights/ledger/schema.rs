@@ -1,4 +1,4 @@
-//! How the schema comes to be, and what it makes impossible.
+//! Tests schema migration and version checks, and the constraints that rule out invalid states.
 
 use domicile::api::names::rights::{Role, database};
 use domicile::ledger::migrate::KNOWN;
@@ -73,7 +73,8 @@ async fn a_newer_schema_is_gone_on_with_only_if_it_says_so() {
         let refused = bed.ledger("w", Role::Observer).counts().await.unwrap_err();
         assert!(refused.to_string().contains("newer than this release supports"), "{refused}");
 
-        // And a program that is newer than the schema waits for it.
+        // A client that is newer than the schema reports the ledger as unavailable until it is
+        // migrated.
         root.batch_execute(&format!(
             "DELETE FROM ledger.schema_version WHERE version >= {KNOWN}"
         ))
@@ -92,7 +93,7 @@ async fn a_newer_schema_is_gone_on_with_only_if_it_says_so() {
 async fn a_ledger_that_is_not_made_yet_is_unavailable_and_not_an_error_for_ever() {
     bounded(async {
         let bed = Bed::start(&[]).await;
-        // Certificates are there, the database isn't.
+        // The certificate exists, but the database does not.
         let worker = "rights-w-worker";
         bed.authority.issue(&bed.path(worker), worker);
         let ledger = bed.ledger("w", Role::Worker);
@@ -107,7 +108,8 @@ async fn a_ledger_that_is_not_made_yet_is_unavailable_and_not_an_error_for_ever(
     .await;
 }
 
-/// Not even the owner can write these: what a bug in a function would otherwise make true.
+/// Constraints reject these states even for the owner, which guards against bugs in the SQL
+/// functions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn false_states_are_impossible() {
     bounded(async {
@@ -119,7 +121,8 @@ async fn false_states_are_impossible() {
         let one = sealed(&keyring, &filing("a@example.org"), 30);
         let two = sealed(&keyring, &filing("b@example.org"), 31);
         gateway.file(&[one.clone(), two], &targets).await.unwrap();
-        // The first is closed but for one step, the second has a step that is leased.
+        // The first request has one finished step and one pending step. The second has a leased
+        // step.
         let a = claim(&worker, "a", 2).await;
         worker.finish(&[absent(&a[0])]).await.unwrap();
         let impossible = async |what: &str, sql: &str| {
@@ -128,7 +131,7 @@ async fn false_states_are_impossible() {
             assert!(["23514", "23503", "23502"].contains(&code.as_str()), "{what}: {code}");
         };
         impossible(
-            "a request ends over a step that is left",
+            "a request is deleted while it has steps",
             "DELETE FROM ledger.request",
         )
         .await;
@@ -149,22 +152,22 @@ async fn false_states_are_impossible() {
             .await;
         }
         impossible(
-            "bounded, by no time",
+            "a bounded outcome without a time",
             "UPDATE ledger.step SET outcome = 'bounded' WHERE state = 'done'",
         )
         .await;
         impossible(
-            "excepted, by no law",
+            "an excepted outcome without a legal section",
             "UPDATE ledger.step SET outcome = 'excepted' WHERE state = 'done'",
         )
         .await;
         impossible(
-            "an outcome that isn't one",
+            "an unknown outcome",
             "UPDATE ledger.step SET outcome = 'skipped' WHERE state = 'done'",
         )
         .await;
         impossible(
-            "leased by nobody",
+            "a leased step without a lease",
             "UPDATE ledger.step SET lease = NULL WHERE state = 'leased'",
         )
         .await;
@@ -174,7 +177,7 @@ async fn false_states_are_impossible() {
         )
         .await;
         impossible(
-            "an extension that shortens",
+            "an extension that shortens the deadline",
             "UPDATE ledger.request SET extended_to = answer_by - interval '1 day', extension_reason = 'x'",
         )
         .await;
@@ -192,20 +195,20 @@ async fn false_states_are_impossible() {
         ];
         for steps in steps {
             impossible(
-                "closed without proof of every step",
+                "closed without evidence for every step",
                 &closed.replace("STATE,", "'closed',").replace("STEPS", steps),
             )
             .await;
         }
         impossible(
-            "withdrawn although something is done",
+            "withdrawn although a step is done",
             &closed.replace("STATE,", "'withdrawn',").replace(
                 "STEPS",
                 "'[{\"outcome\": {\"outcome\": \"absent\"}, \"evidence\": {\"a\": 1}}]'",
             ),
         )
         .await;
-        // And there is no column that a closed request's key or identifiers could be in.
+        // `ledger.closed` has no column that could hold a request's key or identifiers.
         let columns: i64 = root
             .query_one(
                 "SELECT count(*) FROM pg_attribute WHERE attrelid = 'ledger.closed'::regclass \

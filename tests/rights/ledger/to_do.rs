@@ -1,4 +1,4 @@
-//! What those who answer requests see: from the primary, and from standbys with their age.
+//! Tests the desk's task and request lists, and reads from a standby with their staleness.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ async fn what_waits_for_a_person_is_listed_by_its_legal_date() {
             desk.gateway.file(&[it], &targets).await.unwrap();
             filing.id
         };
-        // Nobody found, and a copy that is ready: done at both targets.
+        // A request without a match and an export that is ready. Both are done in both targets.
         let nobody = file(&reviewed(true), 50).await;
         for target in ["a", "b"] {
             assert_eq!(desk.finish(target, Some(false)).await, 1);
@@ -58,7 +58,7 @@ async fn what_waits_for_a_person_is_listed_by_its_legal_date() {
             ..reviewed(true)
         };
         let unproven = file(&unproven, 30).await;
-        // Somebody whom both targets can't look for, and somebody who will be erased.
+        // A request that lacks the identifier that both targets need, and an ordinary deletion.
         let nameless = file(&reviewed(true), 5).await;
         for target in ["a", "b"] {
             desk.end_first(target, failed("identifier")).await;
@@ -90,7 +90,7 @@ async fn what_waits_for_a_person_is_listed_by_its_legal_date() {
         assert!(all.what.entries[2].fetch_by.is_some());
         assert_eq!(all.what.troubles, []);
 
-        // Page by page, and of one sort.
+        // Paginate, then filter by task kind.
         let mut after = None;
         let mut paged = Vec::new();
         while let [.., last] = &instances
@@ -106,7 +106,7 @@ async fn what_waits_for_a_person_is_listed_by_its_legal_date() {
         assert_eq!(paged, [correction, unproven, nobody]);
         let one = instances.to_do(&[Work::Approve], None, 10).await.unwrap();
         assert_eq!(ids(&one.what.entries), [unproven]);
-        assert_eq!(one.what.counts, all.what.counts, "whatever is looked at");
+        assert_eq!(one.what.counts, all.what.counts, "the counts ignore the filter");
     })
     .await;
 }
@@ -125,7 +125,7 @@ async fn what_an_administrator_must_mend_is_one_line_however_many_wait() {
             assert_eq!(list.what.entries, []);
             list.what.troubles
         };
-        // For minutes it is tried again, and nobody needs to know.
+        // The first failures are retried for several minutes without being listed.
         for tries in 1..=5 {
             assert_eq!(troubles().await, [], "after {} tries", tries - 1);
             for step in claim(&desk.worker, "a", 10).await {
@@ -139,7 +139,7 @@ async fn what_an_administrator_must_mend_is_one_line_however_many_wait() {
         assert_eq!(refused[0].detail.as_deref(), Some("it says refused"));
         assert!(refused[0].nearest.is_some());
 
-        // The target fails for everybody: that is all there is to say of it.
+        // A target-wide failure replaces the target's other blockers.
         let down = Some(("unreachable", "start it"));
         desk.worker
             .tell("a", HERE, down, Duration::from_secs(60))
@@ -149,7 +149,7 @@ async fn what_an_administrator_must_mend_is_one_line_however_many_wait() {
         assert_eq!(down.len(), 1, "{down:?}");
         assert_eq!((&*down[0].reason, down[0].waiting), ("unreachable", 3));
 
-        // It is gone from the workflow, and the rules of the other leave something out.
+        // Target `a` is removed from the workflow, and the rules of target `b` have an omission.
         desk.worker.adopt(2, &targets[1..]).await.unwrap();
         let history = Finding::new(Weight::LeavesOut, "list it").about("audit.history");
         let rules = targets[1].rules();
@@ -221,7 +221,7 @@ async fn lists_have_what_is_looked_for_page_by_page() {
         assert_eq!(ids(&rest), [filed[4]]);
         assert_eq!(open(&[State::Ready], None, None, 10).await, []);
 
-        // Ended: the last first.
+        // Closed requests are listed newest first.
         for target in ["a", "b"] {
             assert_eq!(desk.finish(target, Some(true)).await, 2);
         }
@@ -270,19 +270,19 @@ async fn a_standby_answers_for_a_primary_that_does_not_and_says_how_old_that_is(
         let follower = instances.clone();
         let following = tokio::spawn(async move { follower.follow().await });
         let id = desk.file(&reviewed(true), &targets).await;
-        until("the standby has it", async || {
+        until("the standby has replayed the request", async || {
             let alone = desk.bed.instances("w", &[&standby.address]);
             let read = alone.request(id).await.unwrap();
             assert_eq!(
                 read.age(),
                 None,
-                "who has never heard of the primary can't know"
+                "the age is unknown without contact to the primary"
             );
             read.what.is_some()
         })
         .await;
 
-        // A primary that stands still: the standby answers in a moment.
+        // While the primary is frozen, the standby serves the read without a long delay.
         assert!(instances.request(id).await.unwrap().is_fresh());
         desk.bed.signal(Signal::SIGSTOP);
         let began = std::time::Instant::now();
@@ -293,23 +293,23 @@ async fn a_standby_answers_for_a_primary_that_does_not_and_says_how_old_that_is(
             "{:?}",
             began.elapsed()
         );
-        // What is read then is as old as the last that was heard of the primary.
-        until("it is old", async || {
+        // The result ages from the last contact with the primary.
+        until("the result is stale", async || {
             let read = instances.request(id).await.unwrap();
             assert!(read.what.is_some());
             !read.is_fresh()
         })
         .await;
 
-        // And when it goes on, it is asked again.
+        // Once the primary resumes, it is queried again.
         desk.bed.signal(Signal::SIGCONT);
-        until("it is fresh", async || {
+        until("the result is fresh", async || {
             instances.request(id).await.unwrap().is_fresh()
         })
         .await;
         standby.kill();
         desk.bed.kill();
-        assert!(instances.request(id).await.is_err(), "nobody is there");
+        assert!(instances.request(id).await.is_err(), "all instances are down");
         following.abort();
     })
     .await;

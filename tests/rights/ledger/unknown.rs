@@ -1,4 +1,5 @@
-//! Unknown is not zero: whatever a ledger says in place of what is due, no pool is lowered by it.
+//! Tests that an unknown backlog is not treated as zero: no failed or invalid backlog query scales
+//! a worker pool down.
 
 use domicile::api::names::rights::Role;
 use domicile::ledger::demand::Asker;
@@ -11,12 +12,12 @@ use super::bed::*;
 use super::desk::Desk;
 use crate::bounded;
 
-/// More than the little work there is needs, so that there is something to lower.
+/// More workers than the small backlog needs, so that the autoscaler has a reason to scale down.
 const WORKERS: u32 = 20;
-/// Between two readings, by the operator's clock.
+/// The interval between samples on the operator's simulated clock.
 const STEP: f64 = 15.0;
 
-/// Who looks after a pool, as the operator does it.
+/// Scales one worker pool as the operator does.
 #[derive(Default)]
 struct Keeper {
     asker: Asker,
@@ -48,7 +49,7 @@ impl Keeper {
         decision
     }
 
-    /// How many good readings it takes until the pool is lowered.
+    /// Returns the number of valid samples after which the pool is scaled down.
     async fn patience(bed: &Bed) -> usize {
         let mut keeper = Self::default();
         for looks in 1..20 {
@@ -58,11 +59,12 @@ impl Keeper {
                 return looks;
             }
         }
-        panic!("it is never lowered: nothing here would show");
+        panic!("the pool is never scaled down, so these tests would prove nothing");
     }
 }
 
-/// In place of `observer.demand()`, which is `observer.truth()` meanwhile.
+/// Replaces `observer.demand()` with a function that runs `body`. The original must have been
+/// renamed to `observer.truth()`.
 async fn replace(root: &Client, body: &str) {
     root.batch_execute(&format!(
         "DROP FUNCTION IF EXISTS observer.demand(); \
@@ -79,12 +81,13 @@ type Expected = fn(Doubt) -> bool;
 const UNREAD: Expected = |doubt| matches!(doubt, Doubt::Unread(_));
 const IMPOSSIBLE: Expected = |doubt| matches!(doubt, Doubt::Impossible(_));
 
-/// What a ledger may say, in PL/pgSQL, where `d` is the truth; and what is thought of it.
+/// Faulty responses as (description, PL/pgSQL body, expected error). In the body, `d` is the
+/// correct response.
 const WRONG: [(&str, &str, Expected); 23] = [
     ("an error", "RAISE EXCEPTION 'no'", UNREAD),
-    ("no answer in time", "PERFORM pg_sleep(60)", UNREAD),
+    ("a timeout", "PERFORM pg_sleep(60)", UNREAD),
     (
-        "an end in the middle",
+        "a terminated backend",
         "PERFORM pg_terminate_backend(pg_backend_pid()); PERFORM pg_sleep(60)",
         UNREAD,
     ),
@@ -92,16 +95,16 @@ const WRONG: [(&str, &str, Expected); 23] = [
     ("JSON's null", "RETURN 'null'", IMPOSSIBLE),
     ("an empty object", "RETURN '{}'", IMPOSSIBLE),
     ("an empty list", "RETURN '[]'", IMPOSSIBLE),
-    ("no list", "RETURN d - 'lanes'", IMPOSSIBLE),
-    ("no number", "RETURN d - 'steps'", IMPOSSIBLE),
-    ("nobody busy, unsaid", "RETURN d - 'busy'", IMPOSSIBLE),
+    ("a missing queue list", "RETURN d - 'lanes'", IMPOSSIBLE),
+    ("a missing step count", "RETURN d - 'steps'", IMPOSSIBLE),
+    ("a missing list of busy workers", "RETURN d - 'busy'", IMPOSSIBLE),
     (
-        "a list that is empty",
+        "an empty queue list",
         "RETURN d || '{\"lanes\": []}'",
         IMPOSSIBLE,
     ),
     (
-        "a list that lacks a part",
+        "an incomplete queue list",
         "RETURN d #- '{lanes,0}'",
         IMPOSSIBLE,
     ),
@@ -111,12 +114,12 @@ const WRONG: [(&str, &str, Expected); 23] = [
         IMPOSSIBLE,
     ),
     (
-        "a target of no region",
+        "a target without regions",
         "RETURN jsonb_set(d, '{lanes,0,regions}', '[]')",
         IMPOSSIBLE,
     ),
     (
-        "more in hand than there is",
+        "more leased steps than steps",
         "RETURN jsonb_set(d, '{lanes,0,leased}', '99')",
         IMPOSSIBLE,
     ),
@@ -136,17 +139,17 @@ const WRONG: [(&str, &str, Expected); 23] = [
         IMPOSSIBLE,
     ),
     (
-        "an enormous number that agrees with itself",
+        "an enormous but consistent number",
         "RETURN jsonb_set(d, '{lanes,0,due,0,1}', '9e18'::numeric::text::jsonb) || '{\"steps\": 9000000000000000001}'",
         IMPOSSIBLE,
     ),
     (
-        "a former primary's",
+        "a response from a former primary",
         "RETURN d || '{\"timeline\": 0}'",
         |doubt| doubt == Doubt::Former,
     ),
     (
-        "another ledger's",
+        "a response from another ledger",
         "RETURN d || '{\"ledger\": \"1-1\", \"lanes\": [], \"steps\": 0}'",
         |doubt| doubt == Doubt::Replaced,
     ),
@@ -162,20 +165,23 @@ const WRONG: [(&str, &str, Expected); 23] = [
     ),
 ];
 
-/// A ledger with little to do, and how patient a keeper is.
+/// Creates a ledger with a small backlog. Also returns the number of valid samples that trigger a
+/// scale-down.
 async fn quiet() -> (Desk, usize) {
     let desk = Desk::new().await;
     let both = [target("a", &[HERE]), target("b", &[HERE])];
     desk.file(&filing("a@example.org"), &both).await;
     let patience = Keeper::patience(&desk.bed).await;
-    assert!(patience > 2, "one reading is not enough");
+    assert!(patience > 2, "a single sample must not trigger a scale-down");
     let truth = "ALTER FUNCTION observer.demand() RENAME TO truth";
     desk.root.batch_execute(truth).await.unwrap();
     replace(&desk.root, "RETURN d").await;
     (desk, patience)
 }
 
-/// A keeper who would lower the pool at the next good reading; then comes what `happens`; then all is well again.
+/// Brings a scaler to within one sample of scaling down and runs `inject`. Asserts that the scaler
+/// reports the expected error and keeps the pool's size, also for the first samples after
+/// `recover`.
 async fn holds(
     desk: &Desk,
     patience: usize,
@@ -193,11 +199,11 @@ async fn holds(
     let decision = keeper.look(&desk.bed).await;
     let doubt = decision.doubt;
     assert!(doubt.is_some_and(expected), "{what}: {doubt:?}");
-    assert_eq!(keeper.workers, Some(WORKERS), "lowered by {what}");
+    assert_eq!(keeper.workers, Some(WORKERS), "scaled down by {what}");
     over().await;
     for _ in 1..patience {
         keeper.look(&desk.bed).await;
-        assert_eq!(keeper.workers, Some(WORKERS), "lowered right after {what}");
+        assert_eq!(keeper.workers, Some(WORKERS), "scaled down right after {what}");
     }
 }
 
@@ -211,7 +217,7 @@ async fn no_wrong_answer_lowers_a_pool() {
             let wrong = async || replace(root, body).await;
             holds(&desk, patience, what, expected, wrong, &right).await;
         }
-        // The last good answer once more.
+        // The ledger keeps returning the same valid response.
         let again = async || {
             root.batch_execute("CREATE TABLE observer.once AS SELECT observer.truth() AS d")
                 .await
@@ -225,7 +231,7 @@ async fn no_wrong_answer_lowers_a_pool() {
             assert_eq!(keeper.look(&desk.bed).await.doubt, Some(Doubt::Stale));
             assert_eq!(keeper.workers, Some(WORKERS));
         }
-        // Text, no right to ask, and nothing there to be asked.
+        // The function returns text, may not be executed, or does not exist.
         for (what, sql, expected) in [
             (
                 "text",
@@ -235,7 +241,7 @@ async fn no_wrong_answer_lowers_a_pool() {
                 IMPOSSIBLE,
             ),
             (
-                "a refusal",
+                "a missing privilege",
                 "REVOKE EXECUTE ON FUNCTION observer.demand() FROM PUBLIC, \"rights-w-observer\"",
                 UNREAD,
             ),
@@ -259,7 +265,7 @@ async fn no_server_that_is_away_lowers_a_pool() {
         holds(
             &desk,
             patience,
-            "a server that is gone",
+            "a killed server",
             UNREAD,
             killed,
             back,
@@ -270,7 +276,7 @@ async fn no_server_that_is_away_lowers_a_pool() {
         holds(
             &desk,
             patience,
-            "a server that is frozen",
+            "a frozen server",
             UNREAD,
             frozen,
             back,

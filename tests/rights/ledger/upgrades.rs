@@ -1,4 +1,5 @@
-//! Ledgers of earlier releases: they become what a new one is, with all that is in them, while programs of those releases go on.
+//! Tests upgrades from the schemas of earlier releases: the result equals a new ledger, the data is
+//! preserved, and the clients of those releases keep working.
 
 use domicile::api::names::rights::{Role, database};
 use domicile::ledger::model::{Outcome, State};
@@ -12,8 +13,8 @@ use super::{HERE, LEASE, finished};
 use crate::bounded;
 use crate::servers::bin;
 
-/// What the programs of each release call in the database: those of 1344a96, 79ec0e4 and 19dc5ed. `compatible_since` promises that
-/// it is there.
+/// The SQL functions that each release calls, by schema version (commits 1344a96, 79ec0e4 and
+/// 19dc5ed). `compatible_since` guarantees that they still exist.
 const CALLED: [(usize, &str); 3] = [
     (
         5,
@@ -40,7 +41,7 @@ const CALLED: [(usize, &str); 3] = [
     ),
 ];
 
-/// These functions with their parameters and results.
+/// Returns the parameter and result types of the named functions.
 async fn signatures(root: &Client, names: &[&str]) -> Vec<String> {
     let sql = "SELECT concat_ws(' ', p.oid::regprocedure, pg_get_function_result(p.oid)) \
          FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
@@ -49,7 +50,7 @@ async fn signatures(root: &Client, names: &[&str]) -> Vec<String> {
     rows.iter().map(|row| row.get(0)).collect()
 }
 
-/// All that a workflow's database is made of, but for the workflow's name.
+/// Returns the schema dump of a workflow's database, without the workflow's name.
 async fn definition(bed: &Bed, workflow: &str) -> String {
     let dump = tokio::process::Command::new(bin().join("pg_dump"))
         .args(["--schema-only", "--username=postgres", "--host"])
@@ -62,7 +63,7 @@ async fn definition(bed: &Bed, workflow: &str) -> String {
     let complaint = String::from_utf8_lossy(&dump.stderr);
     assert!(dump.status.success(), "{complaint}");
     let text = String::from_utf8(dump.stdout).unwrap();
-    // Each dump begins and ends with a random word of its own.
+    // Each dump starts and ends with a `\restrict` or `\unrestrict` line that has a random key.
     let lines = text.lines().filter(|line| !line.contains("restrict "));
     let lines: Vec<&str> = lines.collect();
     lines
@@ -84,7 +85,8 @@ async fn an_upgraded_ledger_is_made_as_a_new_one() {
             let before = signatures(&root, &called).await;
             assert_eq!(before.len(), called.len(), "{before:?}");
             let from = i32::try_from(version).unwrap();
-            // No longer there, of another result, and with a parameter of another name. The last two exist in version 22.
+            // Add an obsolete function, one with another result type, and one with another
+            // parameter name. The last two already exist in version 22.
             if version < 22 { root.batch_execute(&format!(
                 "SET ROLE \"rights-{workflow}-owner\"; \
                  CREATE FUNCTION worker.gone(integer) RETURNS integer LANGUAGE sql AS 'SELECT 1'; \
@@ -102,7 +104,8 @@ async fn an_upgraded_ledger_is_made_as_a_new_one() {
             assert_eq!(upgraded.len(), expected.len());
             assert_eq!(signatures(&root, &called).await, before);
         }
-        // They are made without a look at their bodies, since they name each other.
+        // The migration creates the functions without checking their bodies, because they refer to
+        // each other. Recreate them here with the check enabled.
         new.batch_execute(
             "DO $$ DECLARE f text; BEGIN \
              FOR f IN SELECT pg_get_functiondef(p.oid) FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
@@ -115,7 +118,8 @@ async fn an_upgraded_ledger_is_made_as_a_new_one() {
     .await;
 }
 
-/// The schema of an earlier release, with a request in every state, is brought to this one's; and all of them end.
+/// Upgrades each earlier schema with a request in every state, and checks that all of the requests
+/// can finish.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ledger_of_an_earlier_release_goes_on_where_it_was() {
     for (version, _) in CALLED {
@@ -151,12 +155,13 @@ async fn goes_on_from(version: usize) {
         ))
         .await
         .unwrap();
-        // One each: closed, settling, failed; then one leased, and one that waits for approval.
+        // Make one request each closed, settling and failed. The fourth is leased below, and the
+        // fifth awaits approval.
         let erased = "'{\"erased\": [{\"rows\": 0}]}'";
         for (how, outcome, reason, evidence) in [
             ("done", "'absent'", "NULL", erased),
             ("settle", "NULL", "NULL", erased),
-            // The answer was lost, of which that release kept nothing.
+            // The target's response was lost, which that release did not record.
             ("retry", "NULL", "'timeout'", "NULL"),
         ] {
             root.batch_execute(&format!(
@@ -166,7 +171,7 @@ async fn goes_on_from(version: usize) {
             ))
             .await
             .unwrap();
-            // What is due at once would be claimed again before the others.
+            // Delay the waiting steps, or they would be claimed again before the others.
             root.batch_execute("UPDATE ledger.step SET due_at = now() + interval '1 hour' WHERE state = 'waiting'")
                 .await
                 .unwrap();
@@ -193,17 +198,17 @@ async fn goes_on_from(version: usize) {
         let first: uuid::Uuid = uuid(1).parse().unwrap();
         let proof = gateway.read(first).await.unwrap().unwrap().steps.remove(0).evidence;
         assert_eq!(proof.unwrap().0["erased"], json!([{"rows": 0}]));
-        // An older gateway reads it by the statement that it prepared before.
+        // An older gateway's prepared statement still works after the upgrade.
         let state: String = old.query_one(&read, &[&first]).await.unwrap().get(0);
         assert_eq!(state, "closed");
-        // Whoever looks for their person finds all of them.
+        // A search for the data subject finds all five requests.
         let hash: Vec<u8> = root.query_one("SELECT sha256('a')", &[]).await.unwrap().get(0);
         let console = bed.ledger("w", Role::Desk);
         let look = console.search(&[hash.try_into().unwrap()], "ada").await;
         let found = console.found(look.unwrap().unwrap(), "ada").await;
         assert_eq!(found.unwrap().unwrap().len(), 5);
         worker.adopt(1, &[target("a", &[HERE])]).await.unwrap();
-        // Its answer was lost: somebody may have been erased.
+        // The target's response was lost, so data may have been erased.
         let lost = uuid(3).parse().unwrap();
         assert_eq!(gateway.act(lost, "ben", &Act::Withdraw).await, Ok(Changed::TooLate));
         let last = uuid(5).parse().unwrap();
@@ -215,7 +220,8 @@ async fn goes_on_from(version: usize) {
         let results: Vec<_> = claimed
             .iter()
             .map(|c| {
-                // As the worker has it: of what an earlier release erased, or may have, nobody knows whether it was anything.
+                // As in the worker, the match is unknown if an earlier release erased data or may
+                // have done so.
                 let found = c.erasure.is_none().then_some(false);
                 finished(c, How::Done(Outcome::Absent, said(found)))
             })

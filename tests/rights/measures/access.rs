@@ -1,4 +1,5 @@
-//! Somebody asks for a copy of a megabyte of data in five systems: from the filing until the archive can be fetched.
+//! Measures the latency of an access request for 1 MB of data in five systems, from submission
+//! until the export can be downloaded.
 
 use std::fmt::Write as _;
 use std::io::Cursor;
@@ -16,15 +17,17 @@ const SYSTEMS: [(&str, &str); 5] = [
     ("nats", "events"),
     ("s3", "photos"),
 ];
-/// Of a text, of which the systems have thirteen: four each in the databases, two in Redis and MinIO, one in NATS.
+/// The size of one payload. Each data subject has 13: four in each database, two each in Redis and
+/// MinIO, and one in NATS.
 const BYTES: usize = 80_000;
 
-/// So many people, one after the other: how long each took, and what all but one in a hundred took at most.
+/// Runs `subject_count` access requests in sequence. Returns their latencies and the 99th
+/// percentile.
 pub async fn latency(people: u32) -> [Figure; 2] {
     let mut workplace = Workplace::over(&SYSTEMS).await;
     let mut officer = workplace.gateway.client("officer-token");
     let mut samples = Vec::new();
-    // The first ones make connections.
+    // The first three requests open connections and are not measured.
     for n in 0..people + 3 {
         let one = person(n);
         workplace.plant(&one, &text()).await;
@@ -47,7 +50,7 @@ pub async fn latency(people: u32) -> [Figure; 2] {
     ]
 }
 
-/// Random digits, so that nothing on the way makes much less of it.
+/// Returns random hexadecimal digits, which compress poorly.
 fn text() -> String {
     let mut text = String::with_capacity(BYTES + 16);
     while text.len() < BYTES {

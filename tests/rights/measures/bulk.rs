@@ -1,4 +1,5 @@
-//! How quickly a connector erases many people and proves it, beside what the system itself offers for the same deletes.
+//! Compares a connector's throughput for bulk erasure and verification with the system's native
+//! tool running the same deletes.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -11,7 +12,8 @@ use super::systems::{BATCH, Kind};
 use crate::connectors::suite::{is_absent, person, subjects};
 use crate::servers::folder;
 
-/// How many times as fast the connector is: in turn with the tool, so that whatever else the machine does slows both.
+/// Returns the connector's throughput as a multiple of the baseline's. The two alternate, so that
+/// background load affects both equally.
 pub async fn ratio(kind: &Kind, runs: usize) -> Figure {
     let credentials = folder();
     let system = kind.start(credentials.path()).await;
@@ -20,7 +22,7 @@ pub async fn ratio(kind: &Kind, runs: usize) -> Figure {
     let connector =
         connect_within(&target, none, credentials.path(), "x", Limits::default()).unwrap();
     let mut samples = Vec::new();
-    // The first of each is not counted: connections are made, and plans.
+    // The first run warms up connections and query plans and is not counted.
     for run in 0..=runs {
         system.fill(&people, "text").await;
         assert!(system.left().await >= people.len());
@@ -28,11 +30,11 @@ pub async fn ratio(kind: &Kind, runs: usize) -> Figure {
         assert_eq!(system.left().await, 0, "{}", kind.name);
         system.fill(&people, "text").await;
         let by_hand = system.by_hand(&people).await;
-        assert_eq!(system.left().await, 0, "{} by hand", kind.name);
+        assert_eq!(system.left().await, 0, "{} baseline", kind.name);
         let rate = |took: Duration| f64::from(kind.people) / took.as_secs_f64();
         let (ours, theirs) = (rate(erased), rate(by_hand));
         println!(
-            "{}: {ours:.0} people a second, by hand {theirs:.0}",
+            "{}: {ours:.0} subjects per second, baseline {theirs:.0}",
             kind.name
         );
         if run > 0 {
@@ -42,7 +44,7 @@ pub async fn ratio(kind: &Kind, runs: usize) -> Figure {
     Figure::new(&format!("ratio/{}", kind.name), "times", &samples).unwrap()
 }
 
-/// As a worker does it: batch after batch, each of which is proven.
+/// Erases and verifies one batch at a time, as a worker does. Returns the total time.
 async fn by_connector(connector: &dyn Connector, people: &[Identifiers]) -> Duration {
     let mut took = [Duration::ZERO; 2];
     for batch in people.chunks(BATCH) {
@@ -56,6 +58,6 @@ async fn by_connector(connector: &dyn Connector, people: &[Identifiers]) -> Dura
         assert!(seen.iter().all(is_absent), "{:?}", seen.first());
         took[1] += begun.elapsed();
     }
-    println!("  erased in {:?}, proven in {:?}", took[0], took[1]);
+    println!("  erased in {:?}, verified in {:?}", took[0], took[1]);
     took[0] + took[1]
 }

@@ -1,4 +1,5 @@
-//! How soon the desk shows what there is to do, and whether pages come while the ledger fails over: `make bench-desk`.
+//! Measures how fast the desk serves its task list, and its availability while the ledger fails
+//! over (`make bench-desk`).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -26,16 +27,15 @@ use crate::ledger::{HERE, absent};
 use crate::postgres_server::{Server, connect};
 use crate::servers::{Authority, until};
 
-/// How many are filed at once.
+/// The number of requests per submission.
 const BATCH: u32 = 1_000;
-/// For how long a worker has what it does.
 const LEASE: Duration = Duration::from_secs(30);
-/// Between two pages that somebody opens while the ledger fails over.
+/// The interval between page loads during failovers. Idle workers poll at the same interval.
 const EVERY: Duration = Duration::from_millis(50);
-/// How long they wait for one.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// So many open requests of the last forty days. Of a hundred, 96 are deletions that workers carry out; the others wait for a person.
+/// Submits `open` requests with receipt times spread over the last 40 days. 96% are deletions that
+/// workers can process; the rest wait for staff.
 async fn fill(ledger: &Desk, open: u32) {
     for begin in (0..open).step_by(BATCH as usize) {
         let some = sealed(ledger, begin..open.min(begin + BATCH));
@@ -74,14 +74,15 @@ fn client() -> reqwest::Client {
     client.no_proxy().timeout(PATIENCE).build().unwrap()
 }
 
-/// Milliseconds until the first page is there, and until it is seen in Chromium.
+/// Measures the milliseconds until the server has delivered the start page, and until Chromium's
+/// first contentful paint.
 async fn first(open: u32, runs: usize) -> Vec<Figure> {
     let ledger = Desk::with(&systems()).await;
     fill(&ledger, open).await;
     let hosts = [&*ledger.bed.address];
     let site = Site::open(desk(&ledger, &hosts, visitor(true, true))).await;
     let (http, mut server) = (client(), Vec::new());
-    // The first ones make connections.
+    // The first 20 requests open connections and are not measured.
     for n in 0..runs * 5 + 20 {
         let began = Instant::now();
         let page = http.get(&site.address).send().await.unwrap();
@@ -112,7 +113,8 @@ async fn first(open: u32, runs: usize) -> Vec<Figure> {
     all
 }
 
-/// Filings a second, of those to a ledger that doesn't note by whom the desk's search finds them. In turn, since both get fuller.
+/// Measures submission throughput relative to a ledger that does not write the desk's search
+/// hashes. The two ledgers alternate, because both slow down as they grow.
 async fn filing_ratio(runs: usize) -> Figure {
     let (ours, without) = (Desk::with(&systems()).await, Desk::with(&systems()).await);
     let nothing = "CREATE RULE nothing AS ON INSERT TO ledger.mention DO INSTEAD NOTHING";
@@ -130,7 +132,7 @@ async fn filing_ratio(runs: usize) -> Figure {
             }
         }
         println!(
-            "ten thousand filings took {:?}, without {:?}",
+            "10,000 submissions took {:?}, and {:?} without search hashes",
             took[0], took[1]
         );
         ratios.push(took[1].as_secs_f64() / took[0].as_secs_f64());
@@ -138,16 +140,15 @@ async fn filing_ratio(runs: usize) -> Figure {
     Figure::new("filing/ratio", "times", &ratios).unwrap()
 }
 
-/// Two instances that take turns, as an operator would have it.
+/// A primary and a standby that swap roles at each failover.
 struct Turns<'a> {
     ledger: &'a Desk,
     standby: Server,
-    /// Whether the one that was the standby at first is the primary.
+    /// Whether the original standby is currently the primary.
     turned: bool,
 }
 
 impl Turns<'_> {
-    /// The primary, and the other.
     fn both(&self) -> (&Server, &Server) {
         let first: &Server = &self.ledger.bed;
         if self.turned {
@@ -157,7 +158,7 @@ impl Turns<'_> {
         }
     }
 
-    /// The primary is killed; the other takes over, and the first comes back as its standby.
+    /// Kills the primary, promotes the standby, and re-clones the old primary as the new standby.
     async fn kill(&mut self) {
         let (primary, standby) = self.both();
         primary.kill();
@@ -166,7 +167,7 @@ impl Turns<'_> {
         assert!(promoted.get::<_, bool>(0));
         std::fs::remove_dir_all(primary.data()).unwrap();
         Bed::copy(standby, primary).await;
-        until("it streams", async || {
+        until("the new standby is streaming", async || {
             let streams = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND replay_lag IS NOT NULL";
             client.query_one(streams, &[]).await.unwrap().get::<_, i64>(0) == 1
         })
@@ -175,22 +176,23 @@ impl Turns<'_> {
     }
 }
 
-/// Carries out deletions until there are none, whatever becomes of the primary.
+/// Claims and finishes steps until `stop` is set, ignoring ledger errors.
 async fn work(worker: Ledger, target: String, ended: Arc<AtomicBool>) {
     while !ended.load(Ordering::Relaxed) {
         let claimed = worker.claim(&target, HERE, "bench", 100, LEASE).await;
         let claimed = claimed.unwrap_or_default();
         if claimed.is_empty() {
-            // Nobody answers, or all is done.
+            // The ledger is unavailable or has no work.
             sleep(EVERY).await;
         }
         let done: Vec<_> = claimed.iter().map(absent).collect();
-        // What isn't heard in time is done once more when its lease ends.
+        // If the result is lost, the step is claimed again when its lease expires.
         let _ = worker.finish(&done).await;
     }
 }
 
-/// Of a hundred pages that people open while deletions are carried out and the primary is killed so often: how many come.
+/// Measures the percentage of successful page loads while workers process deletions and the primary
+/// is killed `kills` times.
 async fn loads(open: u32, kills: u32) -> Vec<Figure> {
     let ledger = Desk::with(&systems()).await;
     fill(&ledger, open).await;
@@ -237,7 +239,7 @@ async fn loads(open: u32, kills: u32) -> Vec<Figure> {
     let (times, failures) = reading.await.unwrap();
     working.join_all().await;
     println!(
-        "{} pages came, and {failures:?} didn't; a standby was back after {took:.1?} s",
+        "{} pages loaded, failures: {failures:?}; a standby was streaming again after {took:.1?} s",
         times.len()
     );
     let failed: u32 = failures.values().sum();
@@ -251,7 +253,8 @@ async fn loads(open: u32, kills: u32) -> Vec<Figure> {
     ]
 }
 
-/// Opens pages at a steady pace, whoever is still waited for. How many milliseconds each took, and what went wrong how often.
+/// Requests pages at a fixed rate without waiting for earlier responses. Returns the latency of
+/// each successful load in milliseconds, and a count for each error message.
 async fn read(
     site: String,
     pages: [String; 4],
@@ -275,7 +278,7 @@ async fn read(
             };
             match text {
                 Ok(text) if text.contains("</html>") => Ok(began.elapsed().as_secs_f64() * 1e3),
-                Ok(_) => Err("half a page".to_owned()),
+                Ok(_) => Err("truncated page".to_owned()),
                 Err(e) => Err(e.without_url().to_string()),
             }
         });

@@ -1,10 +1,11 @@
-//! One person in eight systems at once: from the filing of a request until they are gone everywhere.
+//! Measures the latency of erasing one data subject from eight systems, from submission until the
+//! request is closed.
 
 use super::figures::{Figure, hundredth};
 use super::workplace::Workplace;
 use crate::connectors::suite::person;
 
-/// Six kinds, two of them twice.
+/// The kind and target name of each system.
 const SYSTEMS: [(&str, &str); 8] = [
     ("postgresql", "shop"),
     ("postgresql", "billing"),
@@ -16,11 +17,12 @@ const SYSTEMS: [(&str, &str); 8] = [
     ("webhook", "letters"),
 ];
 
-/// So many people, one after the other: how long each took, and what all but one in a hundred took at most.
+/// Runs `subject_count` deletion requests in sequence. Returns their latencies and the 99th
+/// percentile.
 pub async fn latency(people: u32) -> [Figure; 2] {
     let mut workplace = Workplace::over(&SYSTEMS).await;
     let mut samples = Vec::new();
-    // The first ones make connections.
+    // The first five requests open connections and are not measured.
     for n in 0..people + 5 {
         let one = person(n);
         workplace.plant(&one, "text").await;

@@ -1,14 +1,15 @@
-//! What connectors cost, and whether their proofs can be false: `make bench-connectors`. How soon the desk has its pages: `make bench-desk`.
-//! Both are described in docs/dev/benchmark-methods.md.
+//! Benchmarks of the connectors' throughput, latency and false completions
+//! (`make bench-connectors`) and of the desk's page loads (`make bench-desk`).
 //!
-//! Owns what is measured. Servers, and how people are planted in them, are the tests' own. A system is added in `systems`.
+//! Both are described in docs/dev/benchmark-methods.md. They reuse the servers and seed data of the
+//! integration tests. To add a system, see `systems`.
 
 mod access;
 mod bulk;
 mod desk;
 mod everywhere;
 #[path = "../../../e2e/src/figures.rs"]
-#[allow(dead_code, reason = "the benches on the test bed use more of it")]
+#[allow(dead_code, reason = "the e2e benchmarks use the rest of this module")]
 mod figures;
 mod systems;
 mod workplace;
@@ -21,10 +22,11 @@ use self::figures::Figure;
 use self::systems::KINDS;
 use crate::connectors::opensearch_mishaps;
 
-/// Where figures are written to. The variable is set by scripts/bench.
+/// The results file. scripts/bench passes its path in `DOMICILE_FIGURES`.
 static FIGURES: OnceLock<File> = OnceLock::new();
 
-/// Opens it while this process may: tests give root's rights up. Whether it is a bench that runs.
+/// Creates the results file, which must happen before the process drops root privileges. Returns
+/// whether this is a benchmark run.
 pub fn prepare() -> bool {
     let Some(path) = std::env::var_os("DOMICILE_FIGURES") else {
         return false;
@@ -46,7 +48,8 @@ fn setting(name: &str, usual: u32) -> u32 {
     std::env::var(name).map_or(usual, |n| n.parse().expect("a number"))
 }
 
-/// Whether a case is asked for, by its name or by the one of its group: `ratio` has `ratio/redis`.
+/// Returns whether `cases` selects `case` by name or by group: `ratio` includes `ratio/redis`. An
+/// empty list selects every case.
 fn is_wanted(cases: &str, case: &str) -> bool {
     let group = case.split('/').next();
     let mut cases = cases.split([',', ' ']).filter(|c| !c.is_empty()).peekable();
@@ -65,7 +68,7 @@ async fn connectors() {
             continue;
         }
         match kind.missing() {
-            Some(variable) => println!("{} is left out: {variable} names no server", kind.name),
+            Some(variable) => println!("{} is skipped: {variable} is not set", kind.name),
             None => all.push(bulk::ratio(&kind, runs as usize).await),
         }
     }
@@ -77,7 +80,7 @@ async fn connectors() {
     }
     if wanted("false-completes") {
         let runs = u64::from(runs) * 2_000;
-        // It has threads of its own.
+        // The simulation runs its own threads.
         let played = tokio::task::spawn_blocking(move || opensearch_mishaps::played(runs));
         let wrong = u32::try_from(played.await.unwrap().falsely).unwrap();
         all.push(Figure::new("false-completes", "people", &[f64::from(wrong)]).unwrap());

@@ -1,4 +1,4 @@
-//! A real gateway and a real worker over several systems at once.
+//! Runs a real gateway and worker against several target systems, for the end-to-end benchmarks.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,6 @@ use crate::gateway::bed::{Bed, Gateway, WORKFLOW};
 use crate::gateway::client::Client;
 use crate::servers::{PATIENCE, folder};
 
-/// How often it is asked how a request stands.
 const EVERY: Duration = Duration::from_millis(5);
 
 pub struct Workplace {
@@ -29,7 +28,8 @@ pub struct Workplace {
 }
 
 impl Workplace {
-    /// Over a system of each of these kinds, under these names.
+    /// Starts one system for each (kind, target name) pair, then the ledger, the worker and the
+    /// gateway.
     pub async fn over(kinds: &[(&str, &'static str)]) -> Self {
         let credentials = folder();
         let mut systems = Vec::with_capacity(kinds.len());
@@ -73,14 +73,15 @@ impl Workplace {
         }
     }
 
-    /// Puts somebody into all systems, each thing of whom has this text.
+    /// Inserts records for `subject` into every system, each with `text` as its payload.
     pub async fn plant(&self, person: &Identifiers, text: &str) {
         let one = std::slice::from_ref(person);
         let planted = self.systems.iter().map(|system| system.fill(one, text));
         futures::future::join_all(planted).await;
     }
 
-    /// Files a request, and waits until it has come to this state. Where it is, how it stands, and how long that took.
+    /// Submits a request and polls until it reaches `state`. Returns the request's URL path, its
+    /// last response body and the elapsed time.
     pub async fn ask(
         &mut self,
         kind: &str,
@@ -102,7 +103,7 @@ impl Workplace {
         }
     }
 
-    /// Ends the worker. What is left in each system.
+    /// Stops the worker. Returns the number of records that remain in each system.
     pub async fn end(self) -> Vec<usize> {
         let mut left = Vec::with_capacity(self.systems.len());
         for system in &self.systems {

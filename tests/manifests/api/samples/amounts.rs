@@ -1,4 +1,4 @@
-//! Processors, memory and storage: as people write them, and what can't be one.
+//! Tests the validation of CPU, memory and storage quantities.
 
 use domicile::api::PrivacyDataStore;
 use serde_json::{Value, json};
@@ -125,7 +125,7 @@ fn storage_grows_and_shrinks_no_further_than_the_volumes() {
             "{new}: {found:#?}"
         );
     }
-    // What is no size is said to be none, and nothing else.
+    // An invalid quantity produces only the format error.
     assert_eq!(check(&json!("10Gi"), &json!("9GB"), &held).len(), 1);
     let mut none = with(&json!("5Gi"), &held);
     none["status"]

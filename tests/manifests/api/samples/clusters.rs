@@ -1,10 +1,12 @@
-//! The cluster that a store is in, and the names of its instances outside.
+//! Tests the validation of `spec.clusters`: per-cluster placement and the external addresses of
+//! instances.
 
 use serde_json::{Value, json};
 
 use super::{PRIVACY_DATA_STORE, accepted, changed, refusals, refused};
 
-/// The sample's specification with its placement in a cluster.
+/// Returns a store spec whose only entry in `clusters` is `cluster`, with a name and a placement
+/// added.
 fn within(cluster: &Value) -> Value {
     let mut cluster = cluster.clone();
     cluster["name"] = json!("west");

@@ -1,4 +1,4 @@
-//! Databases, roles and extensions that a store declares.
+//! Tests the validation of the databases, roles and extensions that a store declares.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Failover drills: what can't be meant is refused, and one that has run isn't made another.
+//! Tests the validation of `FailoverDrill` objects, including the immutability of one-off drills.
 
 use serde_json::json;
 
@@ -31,7 +31,7 @@ status:
   measured: {gapMillis: 412, acknowledged: 12940, lost: 0, doubled: 0, unanswered: 3, late: 1, medianMicros: 900, primary: consumers-2}
 "#;
 
-/// A minimal one: everything that has a default is left out.
+/// A minimal drill that omits every field with a default.
 pub const SMALL_FAILOVER_DRILL: &str = r#"
 apiVersion: domicile.dev/v1alpha1
 kind: FailoverDrill
@@ -76,7 +76,7 @@ fn one_without_a_schedule_stays_as_it_was_asked_for() {
         found.len() == 1 && found[0].contains("a drill without a schedule runs only once"),
         "{found:#?}"
     );
-    // It can be ended all the same.
+    // The drill can still be suspended.
     let old = changed(SMALL_FAILOVER_DRILL, "/spec/suspend", &json!(false));
     let new = changed(SMALL_FAILOVER_DRILL, "/spec/suspend", &json!(true));
     assert_eq!(refusals(&new, Some(&old)), Vec::<String>::new());

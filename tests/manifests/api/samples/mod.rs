@@ -1,7 +1,7 @@
-//! A sample of each kind, complete and lawful, and what becomes of it when one thing is wrong.
+//! Validates a complete, valid sample of each kind, and variants of it with a single invalid field.
 //!
-//! The CEL rules are evaluated by `kube-cel`; that an API server also accepts their cost is for the tests on a
-//! real one.
+//! `kube-cel` evaluates the CEL rules. Whether the API server accepts their estimated cost is left
+//! to the end-to-end tests.
 
 mod amounts;
 mod clusters;
@@ -216,7 +216,7 @@ status:
   backlog: {open: 1204, nearestDeadline: "2026-12-04T09:00:00Z", projectedLate: 0}
 "#;
 
-/// A minimal one: everything that has a default is left out.
+/// A minimal workflow that omits every field with a default.
 const SMALL_RIGHTS_WORKFLOW: &str = r#"
 apiVersion: domicile.dev/v1alpha1
 kind: RightsWorkflow
@@ -237,7 +237,8 @@ fn parsed(yaml: &str) -> Value {
     serde_yaml::from_str(yaml).expect("the sample is YAML")
 }
 
-/// The schema of each kind, with what every object has besides, as the API server knows it; and its rules.
+/// The schema and the compiled CEL rules of each kind. The schema includes `apiVersion`, `kind` and
+/// `metadata`, which the API server adds.
 static SCHEMAS: LazyLock<BTreeMap<String, (Value, CompiledSchema)>> = LazyLock::new(|| {
     let text = json!({"type": "string"});
     let crds = super::crds().into_iter();
@@ -259,7 +260,8 @@ static SCHEMAS: LazyLock<BTreeMap<String, (Value, CompiledSchema)>> = LazyLock::
     .collect()
 });
 
-/// Everything an API server would say against the object, the schema first, then the rules.
+/// Returns the errors that the API server would report for `object`. The CEL rules run only if the
+/// schema is satisfied. `old` is the stored object in an update.
 fn refusals(object: &Value, old: Option<&Value>) -> Vec<String> {
     let (schema, rules) = &SCHEMAS[object["kind"].as_str().expect("a kind")];
     let mut found = structural::errors(schema, object);
@@ -271,7 +273,8 @@ fn refusals(object: &Value, old: Option<&Value>) -> Vec<String> {
     found
 }
 
-/// Reads, writes and reads again; nothing that was given is lost, and what is written is accepted.
+/// Asserts that a sample loses no field when it is deserialized and serialized, and that the result
+/// is valid.
 fn round_trip<K: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(yaml: &str) {
     let given = parsed(yaml);
     assert_eq!(refusals(&given, None), Vec::<String>::new());
@@ -292,7 +295,8 @@ fn round_trip<K: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(yam
     );
 }
 
-/// The first thing in `given` that `written` doesn't have.
+/// Returns the path and value of the first field of `original` that is missing or different in
+/// `serialized`.
 fn lost(path: &str, given: &Value, written: &Value) -> Option<String> {
     match (given, written) {
         (Value::Object(given), Value::Object(written)) => given.iter().find_map(|(key, inner)| {
@@ -337,7 +341,7 @@ fn defaults_are_the_same_in_the_schema_and_in_the_type() {
     assert_eq!(written["spec"]["workers"]["pools"][0]["min"], 1);
 }
 
-/// One change: the value at a pointer set, or removed if null.
+/// Returns the sample with the value at `pointer` replaced, or removed if `value` is null.
 fn changed(sample: &str, at: &str, value: &Value) -> Value {
     let mut object = parsed(sample);
     let (parent, key) = at.rsplit_once('/').expect("a pointer has a slash");
@@ -349,21 +353,21 @@ fn changed(sample: &str, at: &str, value: &Value) -> Value {
             fields.insert(key.to_owned(), value.clone());
         }
         Value::Array(items) => items[key.parse::<usize>().expect("an index")] = value.clone(),
-        _ => panic!("{at}: nothing can be put there"),
+        _ => panic!("{at}: the parent is neither an object nor an array"),
     }
     object
 }
 
-/// The sample with the change is refused for one reason, which says this.
+/// Asserts that the modified sample is rejected with exactly one error, which contains `expected`.
 fn refused(sample: &str, at: &str, value: &Value, says: &str) {
     let found = refusals(&changed(sample, at, value), None);
     assert!(
         found.len() == 1 && found[0].contains(says),
-        "{at} = {value} should be refused with {says:?} alone: {found:#?}"
+        "{at} = {value} should be rejected with {says:?} alone: {found:#?}"
     );
 }
 
-/// The sample with the change is accepted.
+/// Asserts that the modified sample is valid.
 fn accepted(sample: &str, at: &str, value: &Value) {
     let found = refusals(&changed(sample, at, value), None);
     assert!(found.is_empty(), "{at} = {value}: {found:#?}");
@@ -547,7 +551,7 @@ fn what_can_not_change_is_kept() {
         let (old, new) = (parsed(sample), changed(sample, at, &value));
         let found = refusals(&new, Some(&old));
         if says.is_empty() {
-            // Absent is the default, which is what the sample has.
+            // Omitting the field selects the default, which equals the sample's value.
             assert_eq!(found, Vec::<String>::new());
         } else {
             assert!(

@@ -1,4 +1,4 @@
-//! `spec.restore` of a store that has yet to begin.
+//! Tests updates to `spec.restore` of a store that is not yet initialized.
 
 use serde_json::{Value, json};
 
@@ -29,7 +29,8 @@ fn a_restore_that_runs_is_not_dropped() {
         } else {
             assert_eq!(found, Vec::<String>::new(), "{status}");
         }
-        // It goes on being looked at, and whoever sees the wrong moment chooses another.
+        // Updates that keep `spec.restore` are accepted. That includes correcting the recovery
+        // target, below.
         assert_eq!(refusals(&old, Some(&old)), Vec::<String>::new());
     }
     let old = changed(PRIVACY_DATA_STORE, "/status", &status("Restoring"));

@@ -1,4 +1,5 @@
-//! Schedules of backups and test restores: what is never due is refused, and nothing else.
+//! Tests that backup and restore test schedules are rejected exactly if they are malformed or would
+//! never run.
 
 use domicile::rules::schedule::next_due;
 use serde_json::json;
@@ -7,7 +8,7 @@ use super::{PRIVACY_DATA_STORE, accepted, refused};
 
 const PLACES: [&str; 2] = ["/spec/backup/schedule", "/spec/backup/drill/schedule"];
 
-/// Days that some months lack, with months in all the ways in which they are written.
+/// Combines days that some months lack with every notation for months.
 #[test]
 fn a_day_that_none_of_its_months_has_is_refused() {
     let days = "29 30 31 30-31 1,31 L";
@@ -18,7 +19,7 @@ fn a_day_that_none_of_its_months_has_is_refused() {
             .split(' ')
             .map(move |month| format!("{day} {month} *"))
     });
-    // A weekday beside it is enough.
+    // With a day of the week as well, the schedule runs on that day.
     for rest in both.chain(["31 2 1".to_owned(), "30 2 SUN#L".to_owned()]) {
         let schedule = format!("0 2 {rest}");
         let due = next_due(&schedule, now).unwrap_or_else(|why| panic!("{why}"));

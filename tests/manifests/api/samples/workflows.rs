@@ -1,4 +1,4 @@
-//! What a RightsWorkflow is refused for.
+//! Tests the validation of `RightsWorkflow` objects.
 
 use serde_json::{Value, json};
 

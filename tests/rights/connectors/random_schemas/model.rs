@@ -1,7 +1,9 @@
-//! Generates a schema, its rows and erasure rules from a seed, and knows which data subject each row belongs to.
+//! Generates a schema, its rows and erasure rules from a seed, and tracks which data subject each
+//! row belongs to.
 //!
-//! Ownership follows from how a row was generated, not from any rule, so it is independent of the code under test. All tables
-//! use the same small range of keys: a wrong join always finds somebody's row.
+//! Ownership follows from how a row was generated, not from any rule, so it is independent of the
+//! code under test. All tables use the same small range of keys, so a wrong join always matches
+//! some subject's row.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -11,18 +13,19 @@ use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::{Map, Value, json};
 
-/// The table of data subjects.
+/// The index of the table of data subjects.
 pub const PERSON: usize = 0;
 const ROWS_PER_TENANT: u32 = 4;
 
-/// What a foreign key means.
+/// How a foreign key relates to the ownership of rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Meaning {
-    /// The row belongs to whom the referenced row belongs.
+    /// The row belongs to the same subject as the referenced row.
     Owner,
-    /// The row names a data subject or one of their rows, such as a reviewer or a quoted post, and is not theirs.
+    /// The row refers to a data subject or one of their rows, such as a reviewer or a quoted post,
+    /// but does not belong to that subject.
     Mention,
-    /// The referenced row, such as an address, belongs to all whose rows refer to it.
+    /// The referenced row, such as an address, belongs to all subjects whose rows refer to it.
     Parent,
 }
 
@@ -41,11 +44,11 @@ pub struct Table {
     /// The column with personal data.
     pub data: String,
     pub foreign_keys: Vec<ForeignKey>,
-    /// Whether other tables refer to it by [`Meaning::Parent`].
+    /// Whether other tables refer to this one by [`Relationship::Parent`].
     pub is_parent: bool,
 }
 
-/// A row: its table, tenant and key.
+/// Identifies a row by its table index, tenant and key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Row {
     pub table: usize,
@@ -54,7 +57,7 @@ pub struct Row {
 }
 
 impl Row {
-    /// The value of its `uid` column.
+    /// Returns the value of the row's `uid` column.
     pub fn uid(self) -> String {
         format!("{}/{}/{}", self.table, self.tenant, self.key)
     }
@@ -105,7 +108,8 @@ impl Model {
         model
     }
 
-    /// Creates the tables and rows, and then the foreign keys, which may form cycles.
+    /// Returns the SQL that creates the tables and rows, and then the foreign keys, which may form
+    /// cycles.
     pub fn sql(&self) -> String {
         let tenant = if self.composite { "code, " } else { "" };
         let mut sql = String::new();
@@ -168,10 +172,10 @@ impl Model {
         sql
     }
 
-    /// Whether the keys must be identity columns for a wrong join to be detectable.
+    /// Returns whether the keys must be identity columns for a wrong join to be detectable.
     ///
-    /// A plain `id` in a table that no foreign key touches is indistinguishable from a key that is shared with the data subjects'
-    /// table, as in a table of profiles.
+    /// A plain `id` in a table that no foreign key touches is indistinguishable from a key that is
+    /// shared with the data subjects' table, as in a table of profiles.
     fn needs_identity_keys(&self) -> bool {
         let keys = || self.tables.iter().flat_map(|table| &table.foreign_keys);
         self.tables.iter().enumerate().any(|(index, table)| {
@@ -181,7 +185,7 @@ impl Model {
         })
     }
 
-    /// The foreign keys of a row that are set, with the rows that they refer to.
+    /// Returns the row's non-null foreign keys, with the rows that they refer to.
     pub fn references(&self, row: Row) -> impl Iterator<Item = (&ForeignKey, Row)> {
         let (_, values) = self.rows.iter().find(|(other, _)| *other == row).unwrap();
         let keys = self.tables[row.table].foreign_keys.iter().zip(values);
@@ -197,7 +201,7 @@ impl Model {
         })
     }
 
-    /// The row itself, the row that owns it, and so on up to a data subject's.
+    /// Returns the row itself, the row that owns it, and so on up to a data subject's row.
     pub fn ancestry(&self, row: Row) -> Vec<Row> {
         let owner = |row: &Row| {
             self.references(*row)
@@ -207,7 +211,7 @@ impl Model {
         std::iter::successors(Some(row), owner).collect()
     }
 
-    /// The data subjects that a row belongs to.
+    /// Returns the data subjects that a row belongs to.
     pub fn owners(&self, row: Row) -> BTreeSet<Row> {
         if !self.tables[row.table].is_parent {
             return self.ancestry(row).pop().into_iter().collect();
@@ -217,7 +221,8 @@ impl Model {
         referrers.flat_map(|other| self.owners(other)).collect()
     }
 
-    /// A rule that matches `column` by `field` (`where`, `follow` or `referencedBy`), and the tenant if keys are composite.
+    /// Builds a rule that matches `column` by `field` (`where`, `follow` or `referencedBy`), and
+    /// the tenant if keys are composite.
     fn rule(
         &self,
         table: usize,
@@ -239,7 +244,7 @@ impl Model {
         json!({"table": self.tables[table].name, field: columns, "clearColumns": Vec::from_iter(clear)})
     }
 
-    /// Mostly right rules, with omissions and the mistakes that administrators make.
+    /// Generates mostly correct rules, with omissions and the mistakes that administrators make.
     fn random_rules(&self, rng: &mut StdRng) -> Vec<Value> {
         let mut rules = Vec::new();
         let mut listed: BTreeSet<usize> = BTreeSet::new();

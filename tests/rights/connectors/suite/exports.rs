@@ -1,4 +1,4 @@
-//! What every export must do: [`Connector::export`].
+//! Conformance tests for [`Connector::export`].
 
 use std::time::Instant;
 
@@ -11,16 +11,16 @@ use serde_json::Value;
 use super::{CANARY, LIMITS, World, identifiers, person, plant_all, silent};
 use crate::servers::until;
 
-/// What an export hands on.
+/// A record or a file that an export produced.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Piece {
-    /// A record of a collection.
+    /// A collection name and one of its records.
     Record(String, Value),
-    /// A file by its name, with what it holds.
+    /// A file name and the file's contents.
     File(String, Vec<u8>),
 }
 
-/// Takes so many calls, and refuses those that come then.
+/// An export writer that collects items and fails every call after the first `max_calls`.
 struct Taker {
     pieces: Vec<Piece>,
     calls: usize,
@@ -63,13 +63,14 @@ impl ExportWriter for Taker {
     fn bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), Failure>> {
         let taken = self.take().map(|all| match all.last_mut() {
             Some(Piece::File(_, all)) => all.extend(bytes),
-            other => panic!("bytes of no file, after {other:?}"),
+            other => panic!("bytes without a file, after {other:?}"),
         });
         async { taken }.boxed()
     }
 }
 
-/// What a connector hands on of a person to somebody who takes so many calls.
+/// Exports a subject to a writer that accepts `max_calls` calls. Asserts that the connector stops
+/// at the writer's first error and that no identifier leaks.
 pub async fn export(
     c: &dyn Connector,
     person: &Identifiers,
@@ -85,23 +86,24 @@ pub async fn export(
     };
     let answer = c.export(subject, &mut taker).await;
     silent(&format!("{answer:?}"), std::slice::from_ref(person));
-    assert!(taker.calls <= most.saturating_add(1), "it went on");
+    assert!(taker.calls <= most.saturating_add(1), "the export continued after a writer error");
     (answer, taker.pieces)
 }
 
-/// The same where everything is taken, and it must succeed.
+/// Exports a subject without a limit on calls and panics if the export fails.
 pub async fn exported(c: &dyn Connector, person: &Identifiers) -> (Evidence, Vec<Piece>) {
     let (answer, pieces) = export(c, person, usize::MAX).await;
     (answer.expect("the export succeeds"), pieces)
 }
 
-/// Everything that was planted of a person, once; and nothing of anybody else, whatever their identifiers are.
+/// An export contains all of the subject's data exactly once and no data of other subjects,
+/// whatever their identifiers are.
 pub async fn an_export_has_everything_and_nobody_elses<W: World>() {
     let world = W::new().await;
     if !W::EXPORTS {
         let (answer, pieces) = export(&*world.connector(), &person(1), usize::MAX).await;
         let none = answer.is_err() && pieces.is_empty();
-        assert!(none, "its connector exports by now: say so in EXPORTS");
+        assert!(none, "the connector supports exports: set SUPPORTS_EXPORT");
         return;
     }
     let people: Vec<Identifiers> = (0..4).map(person).chain(W::hostile()).collect();
@@ -113,15 +115,15 @@ pub async fn an_export_has_everything_and_nobody_elses<W: World>() {
         assert_eq!(evidence.0[Evidence::FOUND], true, "{n}");
         for (at, piece) in pieces.iter().enumerate() {
             let shown = own.iter().any(|line| W::shows(piece, line));
-            assert!(shown, "{n} gets what isn't theirs: {piece:?}");
+            assert!(shown, "{n} has another subject's item: {piece:?}");
             assert!(!pieces[..at].contains(piece), "{n} gets {piece:?} twice");
         }
         for line in own.iter().filter(|line| !W::is_hollow(line)) {
             let shown = pieces.iter().any(|piece| W::shows(piece, line));
-            assert!(shown, "{n} doesn't get {line}");
+            assert!(shown, "{n} is missing {line}");
         }
     }
-    assert_eq!(world.everything().await, everything, "it changed something");
+    assert_eq!(world.everything().await, everything, "the export modified the target");
     let (evidence, pieces) = exported(&*c, &person(99)).await;
     assert_eq!(evidence.0[Evidence::FOUND], false);
     assert_eq!(pieces, []);
@@ -131,7 +133,8 @@ pub async fn an_export_has_everything_and_nobody_elses<W: World>() {
     assert_eq!(pieces, []);
 }
 
-/// It ends in a bounded time, with the reason, and works again when that is gone.
+/// An export that cannot proceed fails in bounded time with the right reason, and succeeds once the
+/// cause is fixed.
 pub async fn an_export_that_cant_go_on_ends<W: World>() {
     if !W::EXPORTS {
         return;
@@ -157,7 +160,7 @@ pub async fn an_export_that_cant_go_on_ends<W: World>() {
     );
     assert!(took < (LIMITS.connect + LIMITS.answer) * 2, "{took:?}");
     world.thaw();
-    until("it works again", async || {
+    until("the connector recovers", async || {
         export(&*c, &one, usize::MAX).await.0.is_ok()
     })
     .await;

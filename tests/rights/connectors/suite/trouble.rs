@@ -1,4 +1,5 @@
-//! What a connector says while its system can't do what it should: never that somebody was erased who wasn't.
+//! Conformance tests for target faults. While its target is degraded, a connector must never report
+//! a subject as erased whose data is still there.
 
 use std::time::{Duration, Instant};
 
@@ -8,16 +9,15 @@ use domicile::ledger::model::{Evidence, Identifiers};
 use super::{World, erase, erased, is_absent, person, probe};
 use crate::servers::until;
 
-/// A state of a system that goes by.
+/// A transient fault of a target system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// It takes no writes.
+    /// The system rejects writes.
     ReadOnly,
-    /// There is no room on its disk.
     DiskFull,
-    /// It has as much as it was allowed to have.
+    /// The system has reached a configured quota, such as its memory limit.
     LimitReached,
-    /// It has too much to do, and says so.
+    /// The system is overloaded and responds with an error.
     Busy,
 }
 
@@ -28,7 +28,7 @@ const ALL: [Trouble; 4] = [
     Trouble::Busy,
 ];
 
-/// People who have nothing to do with those of the last time.
+/// Returns ten subjects that are distinct from those of every other round.
 fn people(round: u32) -> Vec<Identifiers> {
     (round * 100..round * 100 + 10).map(person).collect()
 }
@@ -39,7 +39,7 @@ async fn plant<W: World>(world: &W, people: &[Identifiers]) {
     }
 }
 
-/// Whoever was called erased is gone.
+/// Asserts that no data remains of any subject whose erasure was reported as successful.
 async fn held<W: World>(
     world: &W,
     people: &[Identifiers],
@@ -48,14 +48,15 @@ async fn held<W: World>(
 ) {
     for (one, answer) in people.iter().zip(said.iter().flatten()) {
         let gone = answer.is_err() || world.left(one).await == 0;
-        assert!(gone, "{when}: was called erased, and is there: {answer:?}");
+        assert!(gone, "{when}: reported as erased, but still present: {answer:?}");
     }
 }
 
-/// They can be erased now, and nobody calls any of them there afterwards.
+/// Retries until all subjects are erased, then asserts that neither the fixture nor a probe finds
+/// any of them.
 async fn goes_on<W: World>(world: &W, c: &dyn Connector, people: &[Identifiers], when: &str) {
     let mut evidence = Vec::new();
-    until(&format!("it goes on after {when}"), async || {
+    until(&format!("the erasure succeeds after {when}"), async || {
         let answers = erase(c, people).await.into_iter().flatten();
         evidence = answers.flatten().collect();
         evidence.len() == people.len()
@@ -65,7 +66,7 @@ async fn goes_on<W: World>(world: &W, c: &dyn Connector, people: &[Identifiers],
         assert_eq!(world.left(one).await, 0, "after {when}");
     }
     for seen in probe(c, people, &evidence).await.unwrap() {
-        // A copy may have to follow first.
+        // The erasure may not have reached a replica yet.
         let gone = is_absent(&seen) || matches!(seen, Ok(Presence::Unsettled { .. }));
         assert!(gone, "after {when}: {seen:?}");
     }
@@ -91,7 +92,8 @@ pub async fn trouble_erases_nobody<W: World>() {
         }
         world.relieve(trouble).await;
         for (n, (seen, answers)) in said.iter().enumerate() {
-            // Who was erased by then is absent for whoever looks later.
+            // Only the first probe runs before any erasure. The second may correctly report a
+            // subject as absent.
             let false_absence = n == 0 && seen.iter().flatten().any(is_absent);
             assert!(!false_absence, "{when}: {seen:?}");
             held(&world, &people, answers, &when).await;
@@ -104,10 +106,11 @@ pub async fn trouble_erases_nobody<W: World>() {
     }
 }
 
-/// The server dies at any moment of a batch. What was said before holds when it is back, and the rest is done then.
+/// Kills the server at several points of a batch. Erasures that were reported as successful survive
+/// the restart, and a retry erases the remaining subjects.
 pub async fn a_server_killed_in_mid_batch<W: World>() {
     let Some(world) = W::lasting().await else {
-        println!("{} doesn't outlive a kill", std::any::type_name::<W>());
+        println!("{} loses its data when killed", std::any::type_name::<W>());
         return;
     };
     let c = world.connector();
@@ -130,7 +133,7 @@ pub async fn a_server_killed_in_mid_batch<W: World>() {
     }
 }
 
-/// What was under way is done by the new ones, without a restart.
+/// A connector that is in use switches to rotated credentials without a restart.
 pub async fn rotated_credentials_are_taken_up<W: World>() {
     let world = W::new().await;
     let c = world.connector();
@@ -146,13 +149,14 @@ pub async fn rotated_credentials_are_taken_up<W: World>() {
             .all(is_absent)
     );
     if !world.rotate().await {
-        println!("{} rotates nothing", std::any::type_name::<W>());
+        println!("{} does not support credential rotation", std::any::type_name::<W>());
         return;
     }
     goes_on(&world, &*c, &second, "the credentials were rotated").await;
 }
 
-/// Somebody else changes what is being erased: neither is it called erased and there, nor does it stay for ever.
+/// Another client modifies the data during the erasure. The connector must not report a false
+/// success, and must eventually erase the data.
 pub async fn what_is_changed_meanwhile_goes<W: World>() {
     let world = W::new().await;
     let c = world.connector();
@@ -160,7 +164,7 @@ pub async fn what_is_changed_meanwhile_goes<W: World>() {
         let people = people(round);
         plant(&world, &people).await;
         if !world.touch(&people[0]).await {
-            println!("{} changes nothing", std::any::type_name::<W>());
+            println!("{} has only immutable data", std::any::type_name::<W>());
             return;
         }
         let touching = async {
@@ -175,7 +179,7 @@ pub async fn what_is_changed_meanwhile_goes<W: World>() {
                 tokio::time::sleep(Duration::from_millis(u64::from(round))).await;
                 erase(&*c, &people).await
             } => answers,
-            () = touching => unreachable!("it has no end"),
+            () = touching => unreachable!("the loop never ends"),
         };
         held(&world, &people, &answers, "changes").await;
         goes_on(&world, &*c, &people, "changes").await;

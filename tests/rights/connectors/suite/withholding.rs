@@ -6,7 +6,7 @@ use domicile::ledger::workflow_file::Target;
 
 use super::{Piece, World, export, exported, person};
 
-/// The text of a planted secret. A long secret repeats it.
+/// The text of a seeded secret. A long secret repeats it.
 pub const SECRET: &str = "s3cr3t-pw_";
 
 /// Returns a JSON document whose field `pin` holds the secret.
@@ -30,7 +30,8 @@ fn has_secret(piece: &Piece) -> bool {
     }
 }
 
-/// A planted secret is in no export, whether it is a value in a record or long enough to become a file.
+/// A seeded secret is in no export, whether it is a value in a record or long enough to become a
+/// file.
 pub async fn withheld_values_are_not_exported<W: World>() {
     if !W::EXPORTS {
         return;
@@ -44,7 +45,7 @@ pub async fn withheld_values_are_not_exported<W: World>() {
         let (_, unfiltered) = exported(&*connect(&[]), &subject).await;
         assert!(
             unfiltered.iter().any(has_secret),
-            "the secret was not planted"
+            "the secret was not seeded"
         );
 
         let (evidence, pieces) = exported(&*connect(entries), &subject).await;

@@ -1,6 +1,8 @@
-//! Chromium, by WebDriver: JSON over HTTP.
+//! A minimal WebDriver client that controls headless Chromium.
 //!
-//! Owns the programs, which end with the test. Never: waits for a guessed time; tells other machines of itself.
+//! The chromedriver and Chromium processes are killed when the test ends. The client never sleeps
+//! for a guessed duration, and Chromium's background networking is disabled so that it contacts no
+//! other machine.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -19,17 +21,18 @@ pub const TAB: char = '\u{e004}';
 pub const ENTER: char = '\u{e007}';
 pub const ESCAPE: char = '\u{e00c}';
 
-/// One window.
+/// A WebDriver session with one window.
 pub struct Browser {
     http: reqwest::Client,
     session: String,
-    /// Where it keeps all that it keeps.
+    /// Chromium's home directory, which holds its profile and everything else that it stores.
     pub home: TempDir,
     driver: Group,
     _said: Lines<BufReader<ChildStdout>>,
 }
 
-/// chromedriver, with the Chromium that it has started, which would outlive it.
+/// The process group of chromedriver. The whole group is killed on drop, because Chromium would
+/// outlive chromedriver.
 struct Group(Child);
 
 impl Drop for Group {
@@ -60,12 +63,12 @@ impl Browser {
         let mut said = BufReader::new(driver.stdout.take().unwrap()).lines();
         let port = loop {
             let line = said.next_line().await.unwrap();
-            let line = line.expect("chromedriver says where it listens");
+            let line = line.expect("chromedriver prints its port");
             if let Some((_, port)) = line.split_once("successfully on port ") {
                 break port.trim_end_matches('.').to_owned();
             }
         };
-        // Nothing goes by TLS here, and reqwest wants to know how all the same.
+        // WebDriver uses plain HTTP, but reqwest requires a TLS configuration anyway.
         let tls = client_config(Some(Authority::new().pem.as_bytes()), None).unwrap();
         let http = reqwest::Client::builder()
             .tls_backend_preconfigured(tls)
@@ -127,7 +130,7 @@ impl Browser {
             .to_owned()
     }
 
-    /// Opens an address, and waits until the page is there.
+    /// Opens a URL and waits until the page has loaded.
     pub async fn go(&self, address: &str) {
         self.post("/url", json!({"url": address})).await;
     }
@@ -140,19 +143,19 @@ impl Browser {
         self.get("/title").await
     }
 
-    /// What a function's body returns, or what it promises.
+    /// Runs `script` as a function body and returns its result. A promise is awaited.
     pub async fn run(&self, script: &str) -> Value {
         self.post("/execute/sync", json!({"script": script, "args": []}))
             .await
     }
 
-    /// The text that somebody sees.
+    /// Returns the visible text of the page.
     pub async fn text(&self) -> String {
         let text = self.run("return document.body.innerText").await;
         text.as_str().unwrap().to_owned()
     }
 
-    /// Strikes these keys, one after another.
+    /// Presses and releases each key in order.
     pub async fn strike(&self, keys: &[char]) {
         let actions = keys
             .iter()
@@ -162,7 +165,7 @@ impl Browser {
         self.post("/actions", keyboard).await;
     }
 
-    /// Chooses a file, as by the dialog that the field opens.
+    /// Selects a file in the file input that matches `selector`.
     pub async fn choose(&self, field: &str, file: &Path) {
         let wanted = json!({"using": "css selector", "value": field});
         let found = self.post("/element", wanted).await;
@@ -186,13 +189,12 @@ impl Browser {
         .await
     }
 
-    /// By Chromium's own protocol, what WebDriver has no word for.
+    /// Runs a command of the DevTools `Emulation` domain, which WebDriver does not cover.
     async fn set(&self, command: &str, parameters: Value) {
         self.devtools(&format!("Emulation.{command}"), parameters)
             .await;
     }
 
-    /// From now on the screen is so many pixels wide.
     pub async fn width(&self, pixels: u32) {
         let screen =
             json!({"width": pixels, "height": 900, "deviceScaleFactor": 1, "mobile": false});
@@ -207,13 +209,13 @@ impl Browser {
         self.set("setEmulatedMedia", scheme).await;
     }
 
-    /// From now on pages have no scripts of their own.
+    /// Disables the scripts of pages. `execute_script` still works.
     pub async fn without_scripts(&self) {
         self.set("setScriptExecutionDisabled", json!({"value": true}))
             .await;
     }
 
-    /// The whole page as a picture, if DOMICILE_PICTURES names a folder for such.
+    /// Saves a screenshot of the whole page if `DOMICILE_PICTURES` names a directory.
     pub async fn picture(&self, name: &str) {
         let Some(folder) = std::env::var_os("DOMICILE_PICTURES") else {
             return;
@@ -230,7 +232,8 @@ impl Browser {
         base64::Engine::decode(&base64::prelude::BASE64_STANDARD, data).unwrap()
     }
 
-    /// Closes the window, so that all is written that Chromium keeps. Its folder.
+    /// Ends the session, so that Chromium flushes its profile to disk, and returns the home
+    /// directory.
     pub async fn close(mut self) -> TempDir {
         let asked = self.http.delete(&self.session).send().await;
         asked.unwrap().error_for_status().unwrap();

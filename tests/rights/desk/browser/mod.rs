@@ -1,7 +1,9 @@
-//! The desk in Chromium: what only a reader's eyes, fingers and machine can tell.
+//! Tests the desk in Chromium: layout, accessibility, keyboard navigation, and what the browser
+//! stores on disk.
 //!
-//! `DOMICILE_AXE` names axe-core's file, as `make test` does; without it, nothing is looked for that a screen reader would stumble over.
-//! `DOMICILE_PICTURES` names a folder that anybody may write to: there is each page then, as it looks on both screens.
+//! `DOMICILE_AXE` names the axe-core script, and `make test` sets it. Without it, the accessibility
+//! checks are skipped. `DOMICILE_PICTURES` names a world-writable directory that receives a
+//! screenshot of each page at both widths.
 
 pub mod driver;
 pub mod scene;
@@ -24,10 +26,11 @@ use crate::log::logged;
 use crate::servers::until;
 use domicile::desk::visitor::Visitor;
 
-/// axe-core.
+/// The source of axe-core, if `DOMICILE_AXE` is set.
 static AXE: OnceLock<String> = OnceLock::new();
 
-/// Reads it while this process may: tests give root's rights up.
+/// Loads axe-core. Must run before the test process drops root privileges, after which the file may
+/// be unreadable.
 pub fn prepare() {
     if let Some(path) = std::env::var_os("DOMICILE_AXE") {
         let text = std::fs::read_to_string(&path);
@@ -36,7 +39,7 @@ pub fn prepare() {
     }
 }
 
-/// A desk with a usual day's work, and somebody before it.
+/// A browser and a desk whose ledger holds the sample requests.
 struct Office {
     ledger: Ledger,
     day: Day,
@@ -62,7 +65,8 @@ impl Office {
         }
     }
 
-    /// Everything on the page is on the screen, and nobody is kept out. `name` is what its picture is called.
+    /// Asserts that nothing overflows the viewport horizontally and that axe-core finds no
+    /// violations. `name` labels the screenshot.
     async fn has_no_barriers(&self, name: &str) {
         self.browser.picture(name).await;
         let nothing = Value::Array(Vec::new());
@@ -84,7 +88,7 @@ impl Office {
         address.strip_prefix(&self.site.address).unwrap().to_owned()
     }
 
-    /// Where the reader is on a page, by the address that a link leads to.
+    /// Returns the `href` of the focused element.
     async fn focus(&self) -> Value {
         self.browser
             .run("return document.activeElement.getAttribute('href')")
@@ -118,13 +122,13 @@ impl Office {
 
 const OPEN_ALL: &str = "for (const it of document.querySelectorAll('details')) it.open = true";
 
-/// What reaches beyond the screen.
+/// Returns the elements that extend beyond the right edge of the viewport.
 const TOO_WIDE: &str = "
     const width = document.documentElement.clientWidth
     const wide = [...document.body.querySelectorAll('*')].filter(it => it.getBoundingClientRect().right > width + 1)
     return wide.map(it => it.outerHTML.slice(0, 200))";
 
-/// Files of Chromium's in which this stands.
+/// Returns the paths of the files in Chromium's home directory that contain `text`, one per line.
 fn keeps(home: &TempDir, text: &str) -> String {
     let mut search = std::process::Command::new("grep");
     let found = search
@@ -134,7 +138,8 @@ fn keeps(home: &TempDir, text: &str) -> String {
     String::from_utf8(found.unwrap().stdout).unwrap()
 }
 
-/// What people can't see, read, hear or hit.
+/// Returns the accessibility violations that axe-core finds, including click targets that are too
+/// small.
 const BARRIERS: &str = "
     return axe.run(document, { resultTypes: ['violations'], rules: { 'target-size': { enabled: true } } })
         .then(said => said.violations.flatMap(it => it.nodes.map(node => `${it.id}: ${node.html} ${node.failureSummary}`)))";
@@ -144,7 +149,7 @@ async fn every_page_fits_the_screen_and_has_no_barriers() {
     bounded(async {
         let office = Office::open().await;
         if AXE.get().is_none() {
-            eprintln!("DOMICILE_AXE names no axe-core: barriers aren't looked for");
+            eprintln!("DOMICILE_AXE is not set: skipping accessibility checks");
         }
         let browser = &office.browser;
         for (name, path) in office.pages() {
@@ -178,7 +183,7 @@ async fn a_keyboard_is_enough() {
             "{first} {second}"
         );
         browser.strike(&['k']).await;
-        assert_eq!(office.focus().await, first, "k leads back");
+        assert_eq!(office.focus().await, first, "k moves the focus back");
         browser.strike(&['j', ENTER]).await;
         office.until_at(second.as_str().unwrap()).await;
         browser.strike(&['u']).await;
@@ -193,7 +198,7 @@ async fn a_keyboard_is_enough() {
         office.until_at(request).await;
         office.go("/").await;
 
-        // All keys, and a way to be rid of them.
+        // The question mark opens the list of shortcuts, which has a checkbox to disable them.
         let is_open = async || {
             browser
                 .run("return document.getElementById('keys').open")
@@ -204,10 +209,10 @@ async fn a_keyboard_is_enough() {
         browser.strike(&[' ', ESCAPE]).await;
         assert_eq!(is_open().await, false);
         browser.strike(&['?']).await;
-        assert_eq!(is_open().await, false, "they were turned off");
+        assert_eq!(is_open().await, false, "shortcuts are disabled");
         office.go("/open").await;
         browser.strike(&['?']).await;
-        assert_eq!(is_open().await, false, "on other pages, too");
+        assert_eq!(is_open().await, false, "shortcuts stay disabled on other pages");
     })
     .await;
 }
@@ -219,7 +224,7 @@ async fn pages_need_no_script() {
         let browser = &office.browser;
         browser.without_scripts().await;
         office.go("/open").await;
-        // To the content, and on to what is asked for.
+        // Follow the skip link to the content, choose the opt-out filter, and submit it.
         browser
             .strike(&[TAB, ENTER, TAB, TAB, 'o', TAB, TAB, ENTER])
             .await;
@@ -255,7 +260,7 @@ async fn the_script_formats_times_like_the_server() {
     .await;
 }
 
-/// Such as that somebody is signed out meanwhile.
+/// The response lacks the form if, for example, the user's session has expired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_filled_in_outlives_an_answer_without_the_form() {
     bounded(async {
@@ -267,7 +272,7 @@ async fn what_was_filled_in_outlives_an_answer_without_the_form() {
             form.elements.message.value = 'by letter'
             form.requestSubmit()";
         office.browser.run(send).await;
-        until("it is said above the form", async || {
+        until("the error is shown above the form", async || {
             let said = "return document.querySelector('#said + #file') !== null";
             office.browser.run(said).await == true
         })
@@ -301,7 +306,7 @@ async fn nothing_of_who_asked_stays_in_the_browser() {
         let home = office.browser.close().await;
         assert!(
             keeps(&home, &id).contains("History"),
-            "it is searched for where it would be: {}",
+            "the search must cover the browser's history: {}",
             keeps(&home, &id)
         );
         assert_eq!(keeps(&home, CANARY), "");
@@ -336,7 +341,7 @@ async fn a_page_that_is_open_in_a_failover_says_its_age_and_comes_back() {
             "return document.getElementById('r-{}') != null",
             day.correction
         );
-        assert_eq!(browser.run(&row).await, true, "what was there can be read");
+        assert_eq!(browser.run(&row).await, true, "the stale list stays readable");
 
         ledger.bed.kill();
         let promoted = crate::postgres_server::connect(&standby.as_superuser("postgres"))

@@ -1,4 +1,5 @@
-//! A desk on a usual day, at an address of its own: each sort of work, what is late, a system that fails, and what has ended.
+//! Serves a desk over HTTP and fills its ledger with typical requests: every kind of task, overdue
+//! requests, a failing target, and closed requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,7 @@ use crate::ledger::HERE;
 use crate::ledger::bed::{filing, target};
 use crate::ledger::desk::Desk as Ledger;
 
-/// A desk that browsers can reach.
+/// A desk that listens on a local port until it is dropped.
 pub struct Site {
     pub address: String,
     tasks: [JoinHandle<()>; 2],
@@ -60,9 +61,9 @@ pub fn systems() -> [Target; 3] {
     ["accounts", "orders", "newsletter"].map(|name| target(name, &[HERE]))
 }
 
-/// Some of the requests that are there.
+/// The IDs of the sample requests that tests refer to.
 pub struct Day {
-    /// The nearest that waits for an approval.
+    /// The request with the earliest deadline among those that await approval.
     pub unproven: Uuid,
     pub stuck: Uuid,
     pub copy: Uuid,
@@ -70,10 +71,10 @@ pub struct Day {
     pub correction: Uuid,
 }
 
-/// What somebody has to say who wants a correction.
+/// The data subject's message in a correction request.
 pub const WROTE: &str = "I have moved. My address is:\n4 Main Street";
 
-/// Somebody who asked so many days ago.
+/// Submits a request that was received `days` ago.
 async fn file(ledger: &Ledger, kind: Kind, days: i64, needs_approval: bool) -> Uuid {
     let received_at = Timestamp::now().checked_sub((24 * days).hours()).unwrap();
     let filing = Filing {
@@ -99,7 +100,7 @@ async fn file(ledger: &Ledger, kind: Kind, days: i64, needs_approval: bool) -> U
 impl Day {
     pub async fn new(ledger: &Ledger) -> Self {
         let targets = systems();
-        // Ended: erased, and refused.
+        // Closed requests: two completed deletions and a denied correction.
         let ended = file(ledger, Kind::Deletion, 9, false).await;
         file(ledger, Kind::Deletion, 40, false).await;
         for system in &targets {
@@ -118,7 +119,7 @@ impl Day {
             .await
             .unwrap();
 
-        // Nobody found, and a copy that is ready.
+        // A deletion without a match, and an export that is ready.
         file(ledger, Kind::Deletion, 12, false).await;
         for system in &targets {
             ledger.finish(&system.name, Some(false)).await;
@@ -131,7 +132,8 @@ impl Day {
             ledger.export(system, &[&data], true).await;
         }
 
-        // One system can't look for somebody, and has told much; the others are done with them.
+        // One target lacks a required identifier and reports a long error. Another target has
+        // completed its step.
         let stuck = file(ledger, Kind::Deletion, 28, false).await;
         let retry = How::Retry {
             after: Duration::from_secs(4_000),

@@ -1,4 +1,5 @@
-//! Re-authentication in Chromium, which enforces the desk's Content Security Policy on redirects.
+//! Tests re-authentication in Chromium, which enforces the desk's Content Security Policy on
+//! redirects.
 
 #[allow(dead_code, reason = "the desk's unit tests use the rest")]
 #[path = "../../../../src/desk/sign_in/tests/servers.rs"]

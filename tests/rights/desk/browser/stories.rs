@@ -1,6 +1,8 @@
-//! A morning at the desk: what waits for somebody is ended by the keyboard alone, and nothing of the people stays behind.
+//! Walks through a privacy team's daily tasks by keyboard alone, and checks that no personal data
+//! remains in the browser or the logs.
 //!
-//! Owns the stories, which are told on a wide screen, and on a narrow one without scripts. Never: touches a page but by its keys.
+//! The journeys run on a wide screen, and on a narrow screen without scripts. They operate a page's
+//! controls only through key presses.
 
 use domicile::ledger::model::State;
 use jiff::Timestamp;
@@ -17,12 +19,12 @@ use crate::ledger::desk::Desk as Ledger;
 use crate::log::logged;
 use crate::servers::{folder, until};
 
-/// As a page calls a request.
+/// Returns the short reference under which pages list a request.
 fn short(id: Uuid) -> String {
     id.simple().to_string()[20..].to_owned()
 }
 
-/// Goes on by Tab to what begins with these words.
+/// Presses Tab until the label or text of the focused element starts with `label`.
 async fn reach(browser: &Browser, words: &str) {
     let here = "const it = document.activeElement
         return it && it !== document.body ? (it.labels?.[0] ?? it).innerText.trim() : ''";
@@ -37,7 +39,7 @@ async fn reach(browser: &Browser, words: &str) {
             return;
         }
     }
-    panic!("no way to {words}: {}", browser.text().await);
+    panic!("failed to tab to {words}: {}", browser.text().await);
 }
 
 pub(super) async fn press(browser: &Browser, words: &str) {
@@ -49,10 +51,10 @@ async fn until_says(browser: &Browser, words: &str) {
     until(words, async || browser.text().await.contains(words)).await;
 }
 
-/// One of the sorts of work, and one request of it.
+/// Filters the task list by `task_type` and opens the request `id`.
 async fn open(browser: &Browser, sort: &str, id: Uuid) {
     press(browser, sort).await;
-    until("this sort is alone", async || {
+    until("the task list is filtered", async || {
         browser.address().await.contains("what=")
     })
     .await;
@@ -60,7 +62,7 @@ async fn open(browser: &Browser, sort: &str, id: Uuid) {
     until_says(browser, &id.to_string()).await;
 }
 
-/// Stories, one after another, on a screen that is so wide.
+/// Runs the journeys in sequence at one viewport width.
 struct Morning {
     office: Office,
     width: u32,
@@ -81,7 +83,8 @@ impl Morning {
         }
     }
 
-    /// Nobody is kept out of the page, and whoever asked is in no address and no title.
+    /// Asserts that the page's title and URL contain no identifier and, if scripts are enabled,
+    /// that the page is accessible.
     async fn look(&self, name: &str) {
         let browser = &self.office.browser;
         let name = format!("story-{name}-{}", self.width);
@@ -99,7 +102,7 @@ impl Morning {
         self.office.ledger.state(id).await
     }
 
-    /// It is seen who asks, and approved; then the next one is there.
+    /// Views the data subject and approves the request. The desk then opens the next one.
     async fn approve(&self) {
         let (browser, id) = (&self.office.browser, self.office.day.unproven);
         self.office.go("/").await;
@@ -117,7 +120,8 @@ impl Morning {
         assert!(browser.text().await.contains("Awaiting verification"));
     }
 
-    /// Why a request hasn't ended, and whom to tell what; then it is tried again.
+    /// Reads why a request is blocked and the message for the administrator, then retries the
+    /// request.
     async fn stuck(&self) {
         let (browser, id) = (&self.office.browser, self.office.day.stuck);
         self.office.go("/").await;
@@ -126,7 +130,7 @@ impl Morning {
         self.look("tell").await;
         open(browser, "Resubmit", id).await;
         until_says(browser, "required to search orders").await;
-        // Of each system that is in the way.
+        // Expand the details of each blocking target.
         for detail in ["connection refused", "customerId"] {
             press(browser, "Details").await;
             until_says(browser, detail).await;
@@ -137,13 +141,13 @@ impl Morning {
         until_says(browser, "you retried the request").await;
     }
 
-    /// It is fetched and looked through, and they have it.
+    /// Downloads an export and marks it as delivered.
     async fn copy(&self) {
         let (browser, id) = (&self.office.browser, self.office.day.copy);
         self.office.go("/").await;
         open(browser, "Deliver export", id).await;
         press(browser, "Download export").await;
-        until("the copy is fetched", async || {
+        until("the export is downloaded", async || {
             let sql = "SELECT count(*) FROM ledger.record WHERE request = $1 AND entry::jsonb ->> 'act' = 'fetch'";
             let row = self.office.ledger.root.query_one(sql, &[&id]).await;
             row.unwrap().get::<_, i64>(0) == 1
@@ -155,7 +159,7 @@ impl Morning {
         assert_eq!(self.state(id).await, State::Closed);
     }
 
-    /// What the person wrote is read, and done, and they are told.
+    /// Reads the subject's message, completes the correction, and records the final response.
     async fn correction(&self) {
         let (browser, id) = (&self.office.browser, self.office.day.correction);
         self.office.go("/").await;
@@ -174,7 +178,7 @@ impl Morning {
         until_says(browser, "sent the final response").await;
     }
 
-    /// Somebody calls, and asks what became of their request.
+    /// Finds a request by email address, as when a data subject calls about its status.
     async fn find(&self) {
         let (browser, id) = (&self.office.browser, self.office.day.unproven);
         self.office.go(&format!("/requests/{id}")).await;
@@ -192,7 +196,7 @@ impl Morning {
         self.look("find").await;
     }
 
-    /// Somebody calls, and asks to be deleted.
+    /// Submits a deletion request, as when a data subject calls to make one.
     async fn file(&self) {
         let browser = &self.office.browser;
         self.office.go("/").await;
@@ -201,7 +205,7 @@ impl Morning {
         reach(browser, "Deletion").await;
         browser.strike(&[' ']).await;
         if self.scripts {
-            // What is missing is said, and what was filled in is still there.
+            // Submitting without an identifier shows an error and keeps the form's input.
             reach(browser, "Message from the data subject").await;
             browser.strike(&Vec::from_iter(CANARY.chars())).await;
             press(browser, "Submit request").await;
@@ -216,7 +220,7 @@ impl Morning {
         self.look("filed").await;
     }
 
-    /// A list of people came by mail, with a word of its own for what they want.
+    /// Imports a CSV file that uses an unrecognized term for the request type.
     async fn table(&self) {
         let browser = &self.office.browser;
         let folder = folder();
@@ -238,7 +242,7 @@ impl Morning {
         self.look("table-filed").await;
     }
 
-    /// A colleague has seen as many people as the desk shows to one user, and has more to do.
+    /// Resets the data access limit of a colleague who has reached it.
     async fn permit(&self) {
         let many = "INSERT INTO ledger.record (request, entry) \
              SELECT gen_random_uuid(), '{\"act\": \"look\", \"by\": \"user/desk:ben@example.com\"}' FROM generate_series(1, 500)";

@@ -1,4 +1,5 @@
-//! Kafka: a record of a person's in a compacted topic. By hand: tombstones, where it is known which partition has whom.
+//! Kafka, with one record per data subject in a compacted topic. The baseline writes tombstones
+//! directly to the known partitions.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -24,7 +25,8 @@ pub async fn start(credentials: &Path, name: &'static str) -> Box<dyn System> {
 }
 
 impl Kafka {
-    /// Puts a record of each of these people into their partition; none: a tombstone.
+    /// Writes one record per subject to the subject's partition. A `value` of `None` writes
+    /// tombstones.
     async fn put(&self, people: &[Identifiers], value: Option<&[u8]>) {
         let client = self.0.server.client();
         for partition in 0..PARTITIONS {

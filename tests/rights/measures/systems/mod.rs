@@ -1,6 +1,7 @@
-//! The systems that are measured: the tests' own servers, how people come into them, and how they go by the system's own means.
+//! The target systems under benchmark: how each is started, seeded with data subjects, and cleared
+//! with its native tool as a baseline.
 //!
-//! Another system is a file here with its `start`, and a line in [`KINDS`].
+//! To add a system, write a module with a `start` function and add an entry to [`KINDS`].
 
 mod kafka;
 mod mongodb;
@@ -23,38 +24,41 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 
 use crate::servers::folder;
 
-/// The most that a worker erases at once. By hand people go in as large parts, where a part is a transaction.
+/// A worker's maximum batch size. Baselines that use transactions use the same size per
+/// transaction.
 pub const BATCH: usize = 256;
-/// How much is asked at a time where each person is a question of their own.
+/// The number of concurrent requests for systems that need one request per data subject.
 const AT_ONCE: usize = 32;
 
-/// A system that holds people.
+/// A running system that holds personal data.
 pub trait System {
-    /// The target that leads to it.
+    /// Returns the workflow target for this system.
     fn target(&self) -> Target;
-    /// Puts people there, each thing of whom has this text.
+    /// Inserts records for `subjects`, each with `text` as its payload.
     fn fill<'a>(&'a self, people: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()>;
-    /// Deletes what `fill` has put there, by the system's own tool or as plainly as a client can. How long that took.
+    /// Deletes the seeded records with the system's native tool, or with the simplest possible
+    /// client. Returns the elapsed time.
     fn by_hand<'a>(&'a self, people: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration>;
-    /// How many things are there, of anybody.
+    /// Returns the number of records of all data subjects.
     fn left(&self) -> LocalBoxFuture<'_, usize>;
 }
 
-/// Starts a system for a target of this name. How a worker reaches it is written into the folder.
+/// Starts a system for the named target and writes the worker's credentials for it into the
+/// directory.
 type Start = for<'a> fn(&'a Path, &'static str) -> LocalBoxFuture<'a, Box<dyn System>>;
 
-/// A kind of system.
+/// A kind of system that can be benchmarked.
 pub struct Kind {
-    /// What its row is called.
+    /// The name in the results table.
     pub name: &'static str,
-    /// How many people are erased, so that a run takes about a second.
+    /// The number of data subjects to erase, chosen so that a run takes about a second.
     pub people: u32,
-    /// The variable that names its server's folder, if `make setup` doesn't install it.
+    /// The environment variable that holds the server's directory, if `make setup` does not install
+    /// the server.
     fetched: Option<&'static str>,
     start: Start,
 }
 
-/// All that there are.
 pub const KINDS: [Kind; 10] = [
     Kind {
         name: "postgresql",
@@ -119,25 +123,26 @@ pub const KINDS: [Kind; 10] = [
 ];
 
 impl Kind {
-    /// What is missing, if its server isn't there.
+    /// Returns the name of the environment variable that this system needs, if it is unset.
     pub fn missing(&self) -> Option<&'static str> {
         self.fetched
             .filter(|variable| std::env::var_os(variable).is_none())
     }
 
-    /// One of its own, for a target of the kind's name.
+    /// Starts a new system whose target is named after the kind.
     pub async fn start(&self, credentials: &Path) -> Box<dyn System> {
         (self.start)(credentials, self.name).await
     }
 }
 
-/// A system of this kind, for a target of another name.
+/// Starts a system of the given kind for the target `name`.
 pub async fn start(kind: &str, credentials: &Path, name: &'static str) -> Box<dyn System> {
     let kind = KINDS.iter().find(|k| k.name == kind).unwrap();
     (kind.start)(credentials, name).await
 }
 
-/// Copies what the tests have written for a target of their own.
+/// Copies the credentials that a test fixture wrote for `target` to the directory of the target
+/// `name`.
 fn hand_over(from: &Path, target: &str, credentials: &Path, name: &str) {
     let to = credentials.join(name);
     std::fs::create_dir_all(&to).unwrap();
@@ -151,13 +156,13 @@ fn of(person: &Identifiers, name: &str) -> String {
     person.values(name)[0].clone()
 }
 
-/// The same identifier of all of them, between commas.
+/// Returns the identifier `name` of all `subjects` as a comma-separated list.
 fn list(people: &[Identifiers], name: &str) -> String {
     let all: Vec<String> = people.iter().map(|p| of(p, name)).collect();
     all.join(",")
 }
 
-/// Does something for each, some at a time.
+/// Runs `action` on each item, [`CONCURRENCY`] at a time. The results are unordered.
 async fn for_each<T, F: Future>(
     all: impl Iterator<Item = T>,
     what: impl Fn(T) -> F,
@@ -166,7 +171,7 @@ async fn for_each<T, F: Future>(
     doing.collect().await
 }
 
-/// Runs a program that must succeed, with this text as its input. How long it ran.
+/// Runs `command` with `input` on stdin, asserts that it succeeds, and returns the elapsed time.
 async fn timed(mut command: Command, input: &str) -> Duration {
     let folder = folder();
     let file = folder.path().join("input");

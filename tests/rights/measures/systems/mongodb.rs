@@ -1,4 +1,5 @@
-//! MongoDB: four documents of a person's in two collections. By hand: the official driver, with a `$in` for each collection.
+//! MongoDB, with four documents per data subject in two collections. The baseline uses the official
+//! driver with one `$in` per collection.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -15,7 +16,7 @@ use super::{BATCH, System, hand_over, of};
 use crate::connectors::mongodb::{self as worlds, MongoDb};
 use crate::connectors::suite::World as _;
 
-/// Which collection has people by which field, and their identifier.
+/// Each entry is (collection, field that identifies the data subject, identifier name).
 const PLACES: [(&str, &str, &str); 2] = [
     ("orders", "customerId", "customerId"),
     ("mails", "to", "email"),

@@ -1,4 +1,5 @@
-//! MariaDB, with the tables of `postgresql`. By hand: `mariadb`, with a `DELETE … IN` for each table.
+//! MariaDB, with the same tables as the `postgresql` benchmark. The baseline runs `mariadb` with
+//! one `DELETE … IN` per table.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! NATS: a subject of each person's. By hand: the official client purges one after the other, many at a time.
+//! NATS, with one NATS subject per data subject. The baseline sends one purge request for each,
+//! concurrently, with the official client.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! OpenSearch: three documents of a person's in two indices. By hand: `_delete_by_query`, with all of them as terms.
+//! OpenSearch, with three documents per data subject in two indices. The baseline runs
+//! `_delete_by_query` with a `terms` query per batch.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -44,7 +45,8 @@ impl System for Search {
                 });
                 self.0.server.put(&documents.collect::<Vec<_>>()).await;
             }
-            // Both begin with what a search finds.
+            // Counting refreshes the indices, so the connector and the baseline both start with
+            // searchable documents.
             self.left().await;
         }
         .boxed_local()

@@ -1,5 +1,5 @@
-//! PostgreSQL: three tables with the indexes that docs/targets/postgresql.md asks for.
-//! By hand: `psql`, with a `DELETE … = ANY` for each table.
+//! PostgreSQL, with three tables and the indexes that docs/targets/postgresql.md recommends. The
+//! baseline runs `psql` with one `DELETE … = ANY` per table.
 
 use std::path::Path;
 use std::process::Command;
@@ -27,7 +27,7 @@ struct Postgresql(Postgres, &'static str);
 
 pub async fn start(credentials: &Path, name: &'static str) -> Box<dyn System> {
     let world = postgres::world(TABLES).await;
-    // By a password and without TLS, as psql comes over a socket.
+    // The connector uses a password without TLS, to be comparable with `psql` on a Unix socket.
     let role = "CREATE ROLE plain LOGIN PASSWORD 'secret'; GRANT SELECT, DELETE ON customers, orders, mails TO plain";
     world.server.sql(role).await;
     let url = format!(
@@ -63,7 +63,7 @@ impl System for Postgresql {
             ] {
                 admin.execute(sql, &[&ids, &mails, &text]).await.unwrap();
             }
-            // What the last run has left behind isn't this one's to clear up.
+            // Vacuum now, so that this run does not pay for the previous run's dead tuples.
             admin.batch_execute("VACUUM ANALYZE").await.unwrap();
         }
         .boxed_local()

@@ -1,4 +1,5 @@
-//! Redis: two keys of a person's, both known. By hand: `redis-cli --pipe`, with an UNLINK for each person.
+//! Redis, with two keys of known name per data subject. The baseline runs `redis-cli --pipe` with
+//! one UNLINK per subject.
 
 use std::path::Path;
 use std::process::Command;

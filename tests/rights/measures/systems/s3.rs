@@ -1,6 +1,7 @@
-//! MinIO, with a bucket without versions. By hand: DeleteObjects.
+//! MinIO, with an unversioned bucket. The baseline calls DeleteObjects.
 //!
-//! Either a person has two objects whose names are known, or a folder of ten, which somebody has to list first.
+//! Each data subject has either two objects of known name, or ten objects under a prefix that must
+//! be listed first.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

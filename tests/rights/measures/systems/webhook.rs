@@ -1,4 +1,5 @@
-//! The webhook's example. By hand: its own function, called for one person after the other where the database is.
+//! The example webhook service. The baseline calls its `erase` function directly on the database,
+//! for one data subject at a time.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,7 +13,8 @@ use serde_json::json;
 use super::{System, hand_over, of, timed};
 use crate::connectors::webhook::{self, Example};
 
-/// The service up to where it begins to listen.
+/// Loads the service's source up to its HTTP handler and calls `erase` for each email address on
+/// stdin.
 const BY_HAND: &str = r"
 import json, os, sqlite3, sys
 exec(open('service.py').read().split('\nclass Service')[0])
