@@ -1,8 +1,7 @@
-//! What runs in the cluster before anybody uses it: the nodes' regions and zones, the DNS, the
-//! StorageClass.
+//! Installs the cluster add-ons: region and zone labels on the nodes, CoreDNS, and the
+//! StorageClasses.
 //!
-//! Everything is applied, so that doing it again changes nothing. Never starts a process, except
-//! for the provisioner of volumes.
+//! Every step is idempotent. The volume provisioner is the only daemon that this module starts.
 
 use crate::cgroups;
 use crate::daemon::{self, Daemon};
@@ -20,7 +19,7 @@ use kube::{Api, Client};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// The name of the daemon that makes volumes.
+/// Daemon name of the volume provisioner.
 pub const PROVISIONER: &str = "provisioner";
 
 const FIELD_MANAGER: &str = "testbed";
@@ -36,11 +35,12 @@ cluster.local:1053 in-addr.arpa:1053 ip6.arpa:1053 {
     cache 5
 }
 ";
-/// What nobody answers for.
+/// Corefile block that answers NXDOMAIN for all other names.
 const NOTHING_ELSE: &str =
     ".:1053 {\n    errors\n    template ANY ANY {\n        rcode NXDOMAIN\n    }\n}\n";
 
-/// How the cluster's DNS is configured. One of several asks the test bed for names outside.
+/// Returns the CoreDNS configuration. With one cluster per region, external names are forwarded to
+/// the test bed's DNS server.
 fn corefile(cluster: Cluster) -> String {
     let others = match cluster.region {
         None => NOTHING_ELSE.to_owned(),
@@ -49,10 +49,7 @@ fn corefile(cluster: Cluster) -> String {
     format!("{COREFILE}{others}")
 }
 
-/// Puts regions and zones on the nodes that have registered. Fails as long as one hasn't.
-///
-/// # Errors
-/// If a node isn't there yet, or the API server refuses.
+/// Sets the region and zone labels on the cluster's nodes. Fails if a node has not registered yet.
 pub async fn label_nodes(client: &Client, cluster: Cluster) -> Result<()> {
     let api: Api<KubeNode> = Api::all(client.clone());
     let known = api
@@ -84,10 +81,7 @@ pub async fn label_nodes(client: &Client, cluster: Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Which nodes say that they are ready.
-///
-/// # Errors
-/// If the API server doesn't answer.
+/// Returns the names of the nodes whose Ready condition is true.
 pub async fn ready_nodes(client: &Client) -> Result<Vec<String>> {
     let api: Api<KubeNode> = Api::all(client.clone());
     let nodes = api
@@ -106,7 +100,7 @@ pub async fn ready_nodes(client: &Client) -> Result<Vec<String>> {
         .collect())
 }
 
-/// The objects of the DNS and of the storage.
+/// Returns the manifests of CoreDNS and the StorageClasses.
 fn manifests(cluster: Cluster) -> Vec<Value> {
     let labels = json!({"k8s-app": "kube-dns"});
     let meta = |name: &str| json!({"name": name, "namespace": "kube-system", "labels": labels});
@@ -125,8 +119,8 @@ fn manifests(cluster: Cluster) -> Vec<Value> {
             "subjects": [{"kind": "ServiceAccount", "name": "coredns", "namespace": "kube-system"}],
         }),
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": meta("coredns"), "data": {"Corefile": corefile(cluster)}}),
-        // One per node, asked by its own node first, as with a node-local cache: a cut elsewhere
-        // must not cost anybody five seconds per name.
+        // Each node runs CoreDNS and prefers its own pod, like a node-local cache. Otherwise a
+        // partition of another node could add a five-second timeout to every lookup.
         json!({
             "apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": meta("coredns"),
             "spec": {
@@ -173,7 +167,7 @@ fn manifests(cluster: Cluster) -> Vec<Value> {
     ]
 }
 
-/// One that takes what doesn't name any, or one whose volumes grow.
+/// Returns a StorageClass manifest. The class without volume expansion is the cluster's default.
 fn storage_class(name: &str, grows: bool) -> Value {
     let default = (!grows).to_string();
     json!({
@@ -184,10 +178,7 @@ fn storage_class(name: &str, grows: bool) -> Value {
     })
 }
 
-/// Applies them.
-///
-/// # Errors
-/// If the API server refuses one.
+/// Applies the CoreDNS and StorageClass manifests with server-side apply.
 pub async fn apply(layout: &Layout) -> Result<()> {
     let text = json!({"apiVersion": "v1", "kind": "List", "items": manifests(layout.cluster())})
         .to_string();
@@ -210,10 +201,7 @@ pub async fn apply(layout: &Layout) -> Result<()> {
     Ok(())
 }
 
-/// Starts the daemon that makes volumes.
-///
-/// # Errors
-/// If it can't be started.
+/// Starts the volume provisioner unless it is already running.
 pub async fn start_provisioner(layout: &Layout) -> Result<()> {
     let state = layout.root().display().to_string();
     let provisioner = Daemon {
@@ -230,10 +218,8 @@ pub async fn start_provisioner(layout: &Layout) -> Result<()> {
     daemon::ensure(layout, &provisioner).await
 }
 
-/// Waits until the DNS runs on every node and answers.
-///
-/// # Errors
-/// If it doesn't within a minute and a half.
+/// Waits up to 90 seconds until CoreDNS is ready on every node and resolves the `kubernetes`
+/// Service.
 pub async fn dns_ready(client: &Client, cluster: Cluster) -> Result<()> {
     let api: Api<DaemonSet> = Api::namespaced(client.clone(), "kube-system");
     until(

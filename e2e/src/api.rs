@@ -1,8 +1,9 @@
-//! An API server with fake nodes, for tests that need the API and no pod that really runs.
+//! Runs a Kubernetes API server with fake nodes, for tests that do not need running pods.
 //!
-//! etcd, API server, controller manager, scheduler and kwok on free ports of the loopback address;
-//! needs no root, and several run side by side. The nodes have the names, labels and provider IDs
-//! of the test bed's. Never survives the process that started it, unless that was the command line.
+//! etcd, the API server, the controller manager, the scheduler and kwok listen on free loopback
+//! ports. They do not need root, and several sets can run side by side. The fake nodes have the
+//! same names, labels and provider IDs as the test bed's nodes. The daemons stop when the process
+//! that started them exits, unless they were started by `testbed api up`.
 
 use crate::control::{self, Place};
 use crate::daemon::{self, Daemon};
@@ -27,12 +28,12 @@ use std::time::Duration;
 
 static COUNT: AtomicU32 = AtomicU32::new(0);
 
-/// A running API server. It ends, and its folder goes, when this value is dropped or its process
-/// dies.
+/// A running API server. Its daemons are killed and its state directory is removed when this value
+/// is dropped or the process dies.
 pub struct ApiServer {
     layout: Layout,
     client: Client,
-    /// Kills the servers when our end of its standard input closes, however that comes.
+    /// Helper process that kills the daemons when its stdin closes, even if this process crashes.
     guard: Option<std::process::Child>,
 }
 
@@ -44,7 +45,7 @@ impl std::fmt::Debug for ApiServer {
     }
 }
 
-/// The daemons, in the order in which they are ended.
+/// The daemons, in shutdown order.
 const PARTS: [&str; 5] = [
     "kwok",
     "kube-scheduler",
@@ -54,10 +55,8 @@ const PARTS: [&str; 5] = [
 ];
 
 impl ApiServer {
-    /// Starts one in a folder of its own.
-    ///
-    /// # Errors
-    /// If a part doesn't start: with the end of its log.
+    /// Starts an API server in a new state directory. If a component fails to start, the error
+    /// includes the tail of its log.
     pub async fn start() -> Result<Self> {
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let dir = cache()?
@@ -79,38 +78,32 @@ impl ApiServer {
         })
     }
 
-    /// The administrator's kubeconfig.
+    /// Returns the path of the administrator's kubeconfig.
     #[must_use]
     pub fn kubeconfig(&self) -> PathBuf {
         self.layout.kubeconfig()
     }
 
-    /// The administrator's client.
+    /// Returns a client with administrator credentials.
     #[must_use]
     pub fn client(&self) -> Client {
         self.client.clone()
     }
 
-    /// Where its files and logs are.
+    /// Returns the layout of the state directory.
     #[must_use]
     pub fn layout(&self) -> &Layout {
         &self.layout
     }
 
-    /// Starts one that stays when this process ends. Its kubeconfig is the answer.
-    ///
-    /// # Errors
-    /// As [`Self::start`].
+    /// Starts an API server that outlives this process, and returns the path of its kubeconfig.
     pub async fn up(dir: Option<&Path>) -> Result<PathBuf> {
         let layout = layout(dir)?;
         launch(&layout).await?;
         Ok(layout.kubeconfig())
     }
 
-    /// Ends what [`Self::up`] has started and removes its folder.
-    ///
-    /// # Errors
-    /// If something lives on.
+    /// Stops the API server started by [`Self::up`] and removes its state directory.
     pub async fn down(dir: Option<&Path>) -> Result<()> {
         stop(&layout(dir)?).await
     }
@@ -140,8 +133,9 @@ fn guard(layout: &Layout) -> Result<std::process::Child> {
         .filter_map(|p| daemon::record(layout, p))
         .map(|r| format!("{}:{}", r.pid, r.start))
         .collect();
-    // As `Record::alive`, a number alone is never enough: it must have been given at that very time. What the process is called
-    // doesn't tell, since one that is ending has lost its command line, and still holds its ports and files.
+    // PIDs can be reused, so the script also compares start times, as `DaemonRecord::is_alive`
+    // does. Comparing command lines would not work: an exiting process loses its command line while
+    // it still holds its ports and files.
     let script = "lives() { s=$(cat \"/proc/${1%:*}/stat\" 2>/dev/null) || return 1; set -- \"${1#*:}\" ${s##*) }; \
                   case $2 in [ZX]) return 1;; esac; [ \"${21}\" = \"$1\" ]; }; read -r _; \
                   for p in $2; do lives \"$p\" && kill -KILL \"${p%:*}\"; done; \
@@ -170,19 +164,22 @@ async fn stop(layout: &Layout) -> Result<()> {
     }
 }
 
-/// Below the ports that the kernel gives to connections (32768 and up): one of those may be a client's by the time that
-/// the server for which it was chosen starts.
+/// Stays below the ephemeral port range (32768 and up), where a client connection could take the
+/// chosen port before the server binds it.
 const PORTS: std::ops::Range<u16> = 20_000..30_000;
 
-/// The addresses of fake pods: this machine's own, so that whoever asks a pod reaches nobody, or who plays it. Each API server has others, by
-/// its port.
+/// Returns the CIDR for fake pods, derived from the API server's port so that each server has its
+/// own. The addresses are on loopback, so a request to a pod reaches either nothing or a test that
+/// simulates the pod.
 fn pod_net(port: u16) -> String {
     let [high, low] = port.to_be_bytes();
     format!("127.{high}.{low}.0/24")
 }
 
-/// Ports that nobody listens on, nor is about to in this process. They aren't tried: a process that is just being started would hold them for
-/// a moment longer, and the server for which they are would find them taken.
+/// Picks ports that are not in use and that this process has not allocated before.
+///
+/// The ports are not probed by binding them: a concurrently forked child would briefly inherit the
+/// socket, and the server's own bind would then fail.
 fn free_ports() -> Result<[u16; 6]> {
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     let taken = taken_ports()?;
@@ -198,7 +195,7 @@ fn free_ports() -> Result<[u16; 6]> {
     Ok(ports)
 }
 
-/// The ports of all sockets, as the kernel lists them.
+/// Returns the local ports of all TCP sockets listed in `/proc/net`.
 fn taken_ports() -> Result<BTreeSet<u16>> {
     let mut taken = BTreeSet::new();
     for list in ["/proc/net/tcp", "/proc/net/tcp6"] {
@@ -310,7 +307,7 @@ async fn launch(layout: &Layout) -> Result<Client> {
                 "not all nodes are ready (ready: {})",
                 ready.join(", ")
             );
-            // Without it no pod is let into the namespace.
+            // Pods are not admitted to the namespace until this ServiceAccount exists.
             accounts
                 .get("default")
                 .await

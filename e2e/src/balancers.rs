@@ -1,7 +1,7 @@
-//! Load balancers, as a cloud makes them: each Service that asks for one gets an address by which the machine reaches it, and the test
-//! bed's pods.
+//! Emulates a cloud load balancer controller: assigns each `LoadBalancer` Service an address that
+//! is reachable from the host and from pods.
 //!
-//! Owns the addresses. The way there is `net`'s, and from there on kube-proxy's.
+//! The `net` module sets up the routes to these addresses, and kube-proxy forwards the traffic.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::topology::Cluster;
 
-/// The address of a Service's load balancer.
+/// Returns the ingress address of a Service's load balancer, if one is assigned.
 #[must_use]
 pub fn address_of(service: &Service) -> Option<Ipv4Addr> {
     let status = service.status.as_ref()?.load_balancer.as_ref()?;
@@ -28,10 +28,7 @@ fn asks(service: &Service) -> bool {
     kind == Some("LoadBalancer") && service.metadata.deletion_timestamp.is_none()
 }
 
-/// Gives each Service its address, as long as somebody waits for that.
-///
-/// # Errors
-/// If the API server refuses.
+/// Watches Services and assigns addresses until the future is dropped or a request fails.
 pub async fn serve(client: Client, cluster: Cluster) -> Result<()> {
     let services: Api<Service> = Api::all(client.clone());
     let seen = watcher(services.clone(), watcher::Config::default());

@@ -1,8 +1,8 @@
-//! The cgroups of the test bed, in whatever hierarchies the machine has (v1, v2 or both).
+//! Manages the test bed's cgroups in all mounted hierarchies (v1, v2 or hybrid).
 //!
-//! Every process of the test bed lives below [`CGROUP`]: that is how `down` finds what pid files
-//! don't tell, and how a pod is frozen. Never touches a cgroup outside it, except to let version 2
-//! hand its controllers down.
+//! Every test bed process runs below [`CGROUP`]. This lets `down` find processes that have no PID
+//! file, and makes it possible to freeze a pod. The only change made outside that cgroup is to
+//! enable v2 controllers for child cgroups.
 
 use crate::topology::{CGROUP, Node};
 use anyhow::{Context, Result};
@@ -13,14 +13,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// One mounted hierarchy.
+/// A mounted cgroup hierarchy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Hierarchy {
     mount: PathBuf,
     unified: bool,
 }
 
-/// The hierarchies named in a text of the form of `/proc/mounts`.
+/// Parses the cgroup hierarchies from the contents of `/proc/mounts`.
 fn parse_mounts(mounts: &str) -> Vec<Hierarchy> {
     let mut found: Vec<Hierarchy> = Vec::new();
     for line in mounts.lines() {
@@ -48,10 +48,7 @@ fn hierarchies() -> Result<Vec<Hierarchy>> {
     ))
 }
 
-/// Makes the cgroup `domicile-testbed/NAME` in every hierarchy, so that processes can join it. It may be one in another.
-///
-/// # Errors
-/// If the kernel refuses.
+/// Creates the cgroup `domicile-testbed/NAME` in every hierarchy. `name` may be a nested path.
 pub fn create(name: &str) -> Result<()> {
     for h in hierarchies()? {
         let mut folder = h.mount.clone();
@@ -66,7 +63,7 @@ pub fn create(name: &str) -> Result<()> {
             if part == CGROUP {
                 weigh(&folder)?;
             }
-            // A cpuset is born empty and takes nobody in until it has been given something.
+            // A new v1 cpuset is empty and accepts no processes until it has CPUs and memory nodes.
             for file in ["cpuset.cpus", "cpuset.mems"] {
                 let (from, to) = (parent.join(file), folder.join(file));
                 if !h.unified
@@ -84,9 +81,11 @@ pub fn create(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// How much more than one thread outside the test bed weighs when it competes for a processor: as much as its parts, six
-/// nodes, the control plane, and the network. With the kernel's own, one, a whole cluster got a fraction of what the clients got that
-/// measure it: it stood still for tenths of a second in every failover.
+/// CPU weight of the test bed relative to a single thread outside it: one unit each for the six
+/// nodes, the control plane and the network.
+///
+/// With the default weight, the whole cluster gets a fraction of the CPU time of the benchmark
+/// clients, and stalls for tenths of a second in every failover.
 const PARTS: u32 = 8;
 
 fn weigh(folder: &Path) -> Result<()> {
@@ -100,13 +99,14 @@ fn weigh(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The cgroup of everything that isn't a container: of the control plane, and in each node's of its own part.
+/// Name of the cgroup for processes outside containers: one for the control plane, and one per
+/// node.
 pub const SYSTEM: &str = "system";
-/// The cgroup of what holds packets back between regions.
+/// Name of the cgroup for the relay that adds latency between regions.
 pub const NETWORK: &str = "network";
 
-/// Lets the children of a version 2 cgroup use its controllers. One that can't be handed down
-/// isn't needed: the kubelet says so when it is.
+/// Enables all controllers of a v2 cgroup for its children. Failures are ignored, because the
+/// kubelet reports any missing controller that it needs.
 fn hand_down(folder: &Path) {
     let controllers = fs::read_to_string(folder.join("cgroup.controllers")).unwrap_or_default();
     for c in controllers.split_whitespace() {
@@ -114,17 +114,15 @@ fn hand_down(folder: &Path) {
     }
 }
 
-/// The cgroup of what a node runs beside its containers. It competes with those, as on a machine of its own: what one node has
-/// to do when it loses a pod must not take the processor from the others.
+/// Returns the cgroup for a node's system daemons. They share CPU with that node's containers, as
+/// on a separate machine, so that a node that handles a lost pod does not starve the other nodes.
 #[must_use]
 pub fn system_of(node: &Node) -> String {
     format!("{}/{SYSTEM}", node.name)
 }
 
-/// The files into which a process writes its number to join a cgroup of the test bed.
-///
-/// # Errors
-/// If the mounts can't be read.
+/// Returns the `cgroup.procs` files, one per hierarchy, to which a process writes its PID to join
+/// `group`.
 pub fn procs(group: &str) -> Result<Vec<PathBuf>> {
     Ok(hierarchies()?
         .into_iter()
@@ -132,7 +130,7 @@ pub fn procs(group: &str) -> Result<Vec<PathBuf>> {
         .collect())
 }
 
-/// All cgroups of ours, children before their parents.
+/// Returns the cgroup directory `root` and all its descendants, children first.
 fn folders(top: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     if let Ok(entries) = fs::read_dir(top) {
@@ -146,10 +144,7 @@ fn folders(top: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Every cgroup of the test bed that exists, children before their parents.
-///
-/// # Errors
-/// If the mounts can't be read.
+/// Returns the directories of all existing test bed cgroups, children first.
 pub fn remaining() -> Result<Vec<PathBuf>> {
     Ok(hierarchies()?
         .iter()
@@ -157,10 +152,7 @@ pub fn remaining() -> Result<Vec<PathBuf>> {
         .collect())
 }
 
-/// Every process in a cgroup of the test bed.
-///
-/// # Errors
-/// If the mounts can't be read.
+/// Returns the PIDs of all processes in the test bed's cgroups.
 pub fn processes() -> Result<BTreeSet<i32>> {
     Ok(remaining()?.iter().flat_map(|f| members(f)).collect())
 }
@@ -173,10 +165,7 @@ fn members(folder: &Path) -> Vec<i32> {
         .collect()
 }
 
-/// Kills every process of the test bed and removes its cgroups.
-///
-/// # Errors
-/// If something is still there after ten seconds.
+/// Kills every test bed process and removes the cgroups. Fails if any remain after ten seconds.
 pub fn destroy() -> Result<()> {
     let start = Instant::now();
     let me = i32::try_from(std::process::id()).unwrap_or_default();
@@ -204,8 +193,8 @@ pub fn destroy() -> Result<()> {
     }
 }
 
-/// The cgroups of the pod with this uid, one per hierarchy that has a freezer; if none has one,
-/// one of any hierarchy.
+/// Returns a pod's cgroup directories, one per hierarchy that has a freezer. If none has a freezer,
+/// returns a single directory from any hierarchy.
 fn pod_folders(uid: &str) -> Result<Vec<PathBuf>> {
     let name = format!("pod{uid}");
     let all: Vec<_> = remaining()?
@@ -224,12 +213,13 @@ fn pod_folders(uid: &str) -> Result<Vec<PathBuf>> {
     })
 }
 
+/// Returns the cgroup's freezer control file, and whether the cgroup is v2.
 fn freezer_file(folder: &Path) -> Option<(PathBuf, bool)> {
     let (v1, v2) = (folder.join("freezer.state"), folder.join("cgroup.freeze"));
     if v1.exists() {
         Some((v1, false))
     } else if v2.exists() && folder.join("memory.max").exists() {
-        // In a hybrid set-up the version 2 hierarchy has no containers in it.
+        // In a hybrid setup, the v2 hierarchy holds no containers.
         Some((v2, true))
     } else {
         None
@@ -252,10 +242,8 @@ fn set_frozen(folder: &Path, frozen: bool) -> Result<()> {
     }
 }
 
-/// Stops (or lets go on) every process of a pod. Comes back once all of them have stopped.
-///
-/// # Errors
-/// If the pod has no cgroup here, or a process doesn't stop within ten seconds.
+/// Freezes or thaws all processes of a pod, and waits up to ten seconds for the change. Falls back
+/// to SIGSTOP and SIGCONT if there is no freezer.
 pub async fn freeze_pod(uid: &str, frozen: bool) -> Result<()> {
     let folders_of_pod = pod_folders(uid)?;
     anyhow::ensure!(
@@ -292,10 +280,7 @@ pub async fn freeze_pod(uid: &str, frozen: bool) -> Result<()> {
     Ok(())
 }
 
-/// The processes of a pod, its holder of the network included; none if it doesn't run here.
-///
-/// # Errors
-/// If the mounts can't be read.
+/// Returns the PIDs of a pod, including its pause container. Empty if the pod is not running.
 pub fn pod_processes(uid: &str) -> Result<BTreeSet<i32>> {
     let top = pod_folders(uid)?;
     Ok(top
@@ -314,10 +299,7 @@ fn is_settled(folder: &Path, frozen: bool) -> bool {
     (state.trim() == "FROZEN") == frozen
 }
 
-/// The uids of the pods that are frozen.
-///
-/// # Errors
-/// If the mounts can't be read.
+/// Returns the UIDs of the frozen pods.
 pub fn frozen_pods() -> Result<BTreeSet<String>> {
     let mut uids = BTreeSet::new();
     for folder in remaining()? {
@@ -341,7 +323,7 @@ pub fn frozen_pods() -> Result<BTreeSet<String>> {
     Ok(uids)
 }
 
-/// Whether a process was stopped by a signal.
+/// Returns whether a process has been stopped by a signal.
 pub(crate) fn is_stopped(pid: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit(") ")

@@ -1,7 +1,7 @@
-//! The life of the test bed as a whole: `up`, `down`, and what is left after it.
+//! Starts (`up`) and removes (`down`) the whole test bed.
 //!
-//! Owns the order of things. Every step can be done again; what an interrupted `up` or a restart
-//! of the machine has left is cleared away before anything is started.
+//! Every step is idempotent. Leftovers from an interrupted `up` or from before a reboot are removed
+//! before anything is started.
 
 use crate::addons;
 use crate::cgroups;
@@ -28,17 +28,18 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// What `up` found on the machine.
+/// The state of the host before `up`, which `down` restores.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Before {
+    /// Kernel boot ID at the time of the snapshot.
     boot: String,
-    /// Settings of the kernel that kubelets change.
+    /// Original values of the sysctls that kubelets change.
     sysctls: BTreeMap<String, String>,
-    /// Folders outside ours that weren't there.
+    /// Shared directories outside the state directory that did not exist yet.
     absent: Vec<PathBuf>,
 }
 
-/// What a kubelet sets.
+/// The sysctls that a kubelet changes.
 const SYSCTLS: [&str; 6] = [
     "vm/overcommit_memory",
     "vm/panic_on_oom",
@@ -113,8 +114,9 @@ async fn exclusive() -> Result<Flock<fs::File>> {
     .await
 }
 
-/// Copies this program to where the daemons run it from, so that building it anew doesn't touch
-/// them; they are started anew when it has changed.
+/// Copies the `testbed` binary into the state directory, so that a rebuild does not affect the
+/// daemons that run it. If the binary has changed, those daemons are stopped so that `up` restarts
+/// them.
 async fn install_program(layout: &Layout) -> Result<()> {
     let program = find_program()?;
     let meta =
@@ -135,7 +137,8 @@ async fn install_program(layout: &Layout) -> Result<()> {
     write_atomically(&stamp_file, stamp.as_bytes())
 }
 
-/// The `testbed` program: this very process, or, in a test, the one that was built beside it.
+/// Returns the path of the `testbed` binary: the current executable or, in a test, the binary built
+/// next to it.
 fn find_program() -> Result<PathBuf> {
     let me = std::env::current_exe()
         .context("failed to determine the path of the current executable")?;
@@ -156,21 +159,17 @@ fn find_program() -> Result<PathBuf> {
     })
 }
 
-/// Fetches or builds what isn't in the cache.
-///
-/// # Errors
-/// If something can't be made: with the name of its log file.
+/// Downloads or builds the binaries and images that are not cached yet. Errors name the build's log
+/// file.
 pub async fn prepare() -> Result<images::Archives> {
     let programs = tools::ensure(&[KUBERNETES, ETCD, COREDNS, HELM]);
-    // Making images mostly waits for packages and for the disk.
+    // Building images mostly waits for packages and disk I/O, so it runs concurrently.
     tokio::try_join!(programs, images::ensure_packaged())?;
     step("binaries and images prepared", images::ensure_all()).await
 }
 
-/// Starts the test bed, or what is missing of it.
-///
-/// # Errors
-/// If a step fails: with the end of the log that tells why.
+/// Starts the test bed, or those of its components that are not running. If a component fails, the
+/// error includes the tail of its log.
 pub async fn up(layout: &Layout, shape: Shape) -> Result<()> {
     let start = Instant::now();
     preflight()?;
@@ -268,14 +267,15 @@ pub async fn up(layout: &Layout, shape: Shape) -> Result<()> {
     )
     .await?;
     step("images loaded on the nodes", async {
-        // A node that is older than an image hasn't got it from the seed.
+        // A node created before an image existed did not get that image from the seed.
         for archive in archives.all() {
             load(layout, archive).await?;
         }
         Ok(())
     })
     .await?;
-    // Faults outlive an `up`, but not the namespace that they were in.
+    // Faults persist across `up`, but their network namespace may have been recreated, so apply
+    // them again.
     let faults = Faults::read(layout)?;
     faults.apply(layout).await?;
     if faults.nodes.is_empty() && faults.regions.is_empty() {
@@ -304,7 +304,7 @@ pub async fn up(layout: &Layout, shape: Shape) -> Result<()> {
     Ok(())
 }
 
-/// How the regions are divided into clusters.
+/// Returns how the running test bed divides its regions into clusters.
 #[must_use]
 pub fn shape_of(layout: &Layout) -> Shape {
     let text = fs::read(layout.shape()).ok();
@@ -312,24 +312,21 @@ pub fn shape_of(layout: &Layout) -> Shape {
         .unwrap_or_default()
 }
 
-/// What each cluster has by itself.
+/// Returns the state directory layout of each Kubernetes cluster.
 #[must_use]
 pub fn clusters(layout: &Layout) -> Vec<Layout> {
     let all = shape_of(layout).clusters().into_iter();
     all.map(|cluster| layout.of(cluster)).collect()
 }
 
-/// What the cluster of a node has by itself.
-///
-/// # Errors
-/// If no cluster has it.
+/// Returns the layout of the cluster that contains `node`.
 pub fn of_node(layout: &Layout, node: &Node) -> Result<Layout> {
     let mut all = clusters(layout).into_iter();
     let its = all.find(|layout| layout.cluster().nodes().any(|n| n.name == node.name));
     its.with_context(|| format!("node {} does not belong to any cluster", node.name))
 }
 
-/// Does the same for every cluster at the same time.
+/// Runs `action` for all clusters concurrently.
 async fn each(clusters: &[Layout], work: impl AsyncFn(&Layout) -> Result<()>) -> Result<()> {
     let all = clusters.iter().map(async |layout| {
         let done = work(layout).await;
@@ -338,10 +335,8 @@ async fn each(clusters: &[Layout], work: impl AsyncFn(&Layout) -> Result<()>) ->
     futures::future::try_join_all(all).await.map(drop)
 }
 
-/// Imports an archive on every node. How many of them needed it is the answer.
-///
-/// # Errors
-/// If a containerd refuses.
+/// Imports an image archive on every node. Returns the number of nodes that did not have the image
+/// yet.
 pub async fn load(layout: &Layout, archive: &Path) -> Result<usize> {
     let mut count = 0;
     for layout in clusters(layout) {
@@ -350,7 +345,7 @@ pub async fn load(layout: &Layout, archive: &Path) -> Result<usize> {
     Ok(count)
 }
 
-/// Waits until every node is ready and the DNS answers.
+/// Waits until every node is Ready and cluster DNS resolves names.
 async fn whole(clusters: &[Layout]) -> Result<()> {
     let (wait, every) = (Duration::from_secs(90), Duration::from_millis(200));
     let ready = async |layout: &Layout| {
@@ -378,7 +373,7 @@ async fn whole(clusters: &[Layout]) -> Result<()> {
     step("cluster DNS ready", each(clusters, answers)).await
 }
 
-/// Puts kubectl and helm where people find them: `bin` in the state folder.
+/// Creates symlinks to kubectl and helm in the state directory's `bin`.
 fn link_tools(layout: &Layout) -> Result<()> {
     let bin = layout.root().join("bin");
     fs::create_dir_all(&bin).with_context(|| format!("failed to create {}", bin.display()))?;
@@ -396,10 +391,7 @@ fn link_tools(layout: &Layout) -> Result<()> {
     Ok(())
 }
 
-/// Stops and removes everything.
-///
-/// # Errors
-/// If something is left.
+/// Stops and removes the test bed. Fails if any resource is left behind.
 pub async fn down(layout: &Layout) -> Result<()> {
     ensure!(
         nix::unistd::Uid::effective().is_root(),
@@ -420,8 +412,9 @@ pub async fn down(layout: &Layout) -> Result<()> {
 }
 
 async fn clear(layout: &Layout) -> Result<()> {
-    // Nothing here is worth a farewell: it's all thrown away. By record first, then whatever else
-    // is in our cgroups: shims, containers, and daemons whose record was never written.
+    // All state is discarded, so no graceful shutdown is needed. Stop the daemons that have a PID
+    // file first, then kill the rest of the cgroups: shims, containers, and daemons whose PID file
+    // was never written.
     step("processes and cgroups", async {
         let mut layouts = clusters(layout);
         layouts.push(layout.clone());
@@ -456,7 +449,7 @@ async fn clear(layout: &Layout) -> Result<()> {
             }
         }
         for folder in &before.absent {
-            let _ = fs::remove_dir(folder); // if it's empty
+            let _ = fs::remove_dir(folder); // succeeds only if it is empty
         }
     }
     let root = layout.root().to_owned();
@@ -469,7 +462,7 @@ async fn clear(layout: &Layout) -> Result<()> {
     }
 }
 
-/// Whether `up` came to its end on this boot.
+/// Returns whether `up` has completed since the last boot and an API server is running.
 #[must_use]
 pub fn is_up(layout: &Layout) -> bool {
     layout.complete().exists()

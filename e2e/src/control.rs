@@ -1,8 +1,8 @@
-//! The control plane: etcd, API server, controller manager, scheduler and a kube-proxy of its own,
-//! in one network namespace.
+//! Starts the control plane in one network namespace: etcd, the API server, the controller manager,
+//! the scheduler and a kube-proxy.
 //!
-//! The kube-proxy is there so that the API server reaches webhooks through their Services. Owns
-//! how these five are started. Never creates an object: that is `addons`'.
+//! The kube-proxy lets the API server reach webhooks through their Services. Kubernetes objects are
+//! created by the `addons` module.
 
 use crate::cgroups;
 use crate::daemon::{self, Daemon};
@@ -18,7 +18,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The names of the daemons, in the order in which they are started.
+/// The daemons, in startup order.
 pub const PARTS: [&str; 5] = [
     "etcd",
     "kube-apiserver",
@@ -27,7 +27,7 @@ pub const PARTS: [&str; 5] = [
     "kube-proxy",
 ];
 
-/// The keys of the test bed.
+/// Returns the PKI of the layout's cluster.
 #[must_use]
 pub fn pki(layout: &Layout) -> Pki {
     let cluster = layout.cluster();
@@ -35,27 +35,28 @@ pub fn pki(layout: &Layout) -> Pki {
     Pki::new(layout.pki(), &server, cluster)
 }
 
-/// The ports and places of a control plane: the real one's, or those of one without nodes.
+/// The addresses, ports, network namespace and cgroup of a control plane, either the test bed's or
+/// a standalone one with fake nodes.
 #[derive(Clone, Debug)]
 pub struct Place {
-    /// Where the API server listens.
+    /// The address that the API server listens on.
     pub bind: String,
-    /// What it tells others of itself.
+    /// The address that the API server advertises to the cluster.
     pub advertise: String,
-    /// The port of the API server.
+    /// The API server's port.
     pub port: u16,
-    /// The ports of etcd.
+    /// etcd's client and peer ports.
     pub etcd_ports: [u16; 2],
-    /// The ports of controller manager and scheduler.
+    /// The ports of the controller manager and the scheduler.
     pub other_ports: [u16; 2],
-    /// The network namespace.
+    /// The network namespace. If unset, the host's is used.
     pub netns: Option<String>,
-    /// Which of the test bed's cgroups everything runs in, if any.
+    /// The test bed cgroup that all components run in, if any.
     pub cgroup: Option<String>,
 }
 
 impl Place {
-    /// The place of a cluster's control plane.
+    /// Returns the configuration for a test bed cluster.
     #[must_use]
     pub fn of(cluster: Cluster) -> Self {
         Self {
@@ -69,7 +70,8 @@ impl Place {
         }
     }
 
-    /// A daemon of this control plane.
+    /// Returns the definition of a daemon that runs in this control plane's network namespace and
+    /// cgroup.
     #[must_use]
     pub fn daemon(&self, name: &str, program: &Path, arguments: &str) -> Daemon {
         let mut command = vec![program.display().to_string()];
@@ -82,11 +84,12 @@ impl Place {
         }
     }
 
-    /// A daemon that is started again when it ends by itself, as the kubelet does on a real control plane: a scheduler gives
-    /// up when what it remembers doesn't fit what the API server says after an outage.
+    /// Like [`Self::daemon`], but the daemon restarts whenever it exits, as it would under a
+    /// kubelet. The scheduler, for example, exits if its cache is inconsistent with the API server
+    /// after an outage.
     #[must_use]
     pub fn kept(&self, name: &str, program: &Path, arguments: &str) -> Daemon {
-        // It ends with the shell, also if that is killed.
+        // `--pdeathsig` kills the child when the shell exits, even if the shell gets SIGKILL.
         let again = r#"while :; do setpriv --pdeathsig KILL "$@"; sleep 1; done"#;
         let mut daemon = self.daemon(name, program, arguments);
         let shell = ["sh", "-c", again, name].map(str::to_owned);
@@ -95,10 +98,6 @@ impl Place {
     }
 }
 
-/// Starts etcd and the API server.
-///
-/// # Errors
-/// If one can't be started.
 pub async fn start_storage(layout: &Layout, pki: &Pki, place: &Place) -> Result<()> {
     let [client, peer] = place.etcd_ports;
     let (c, p) = (
@@ -160,13 +159,13 @@ pub async fn start_storage(layout: &Layout, pki: &Pki, place: &Place) -> Result<
     daemon::ensure(layout, &apiserver).await
 }
 
-/// Where the API server writes down who wrote what: one JSON object a line.
+/// Returns the path of the API server's audit log, which has one JSON object per line.
 #[must_use]
 pub fn audit_log(layout: &Layout) -> PathBuf {
     layout.logs().join("audit.log")
 }
 
-/// Every write, without its content; no reads.
+/// Returns an audit policy that logs the metadata of every write, and no reads.
 fn audit_policy_text() -> String {
     serde_json::json!({
         "apiVersion": "audit.k8s.io/v1", "kind": "Policy",
@@ -179,10 +178,7 @@ fn audit_policy_text() -> String {
     .to_string()
 }
 
-/// Starts controller manager and scheduler.
-///
-/// # Errors
-/// If one can't be started.
+/// Starts the controller manager and the scheduler.
 pub async fn start_controllers(layout: &Layout, pki: &Pki, place: &Place) -> Result<()> {
     let config = |name: &str| {
         let k = pki.kubeconfig(name).display().to_string();
@@ -223,10 +219,10 @@ pub async fn start_controllers(layout: &Layout, pki: &Pki, place: &Place) -> Res
     .await
 }
 
-/// The arguments of a kube-proxy.
+/// Returns the command-line arguments of a kube-proxy.
 #[must_use]
 pub fn proxy_arguments(pki: &Pki, node: &str) -> String {
-    // Zero: the machine's own limits on connections are left alone.
+    // The zero values leave the host's conntrack settings unchanged.
     format!(
         "--kubeconfig {} --hostname-override {node} --proxy-mode nftables --cluster-cidr {POD_NET} \
          --nodeport-addresses primary --conntrack-max-per-core 0 --conntrack-min 0 \
@@ -236,12 +232,10 @@ pub fn proxy_arguments(pki: &Pki, node: &str) -> String {
 }
 
 /// Starts the control plane's kube-proxy.
-///
-/// # Errors
-/// If it can't be started.
 pub async fn start_proxy(layout: &Layout, pki: &Pki, place: &Place) -> Result<()> {
-    // kube-proxy waits half a minute for a node of its name, and the control plane is none. It
-    // goes by the first node's; that only matters for Services with a local traffic policy.
+    // kube-proxy waits 30 seconds for a Node with its host name, and the control plane is not a
+    // Node. It therefore uses the first node's name, which matters only for Services with a local
+    // traffic policy.
     let mut nodes = layout.cluster().nodes();
     let first = nodes.next().context("the cluster has no nodes")?;
     let arguments = proxy_arguments(pki, first.name);
@@ -252,34 +246,26 @@ pub async fn start_proxy(layout: &Layout, pki: &Pki, place: &Place) -> Result<()
     .await
 }
 
-/// A client of a kubeconfig.
-///
-/// # Errors
-/// If the file can't be understood.
+/// Creates a client from a kubeconfig file.
 pub async fn client(kubeconfig: &Path) -> Result<Client> {
     Client::try_from(config(kubeconfig).await?).context("failed to create a Kubernetes client")
 }
 
-/// How a client of a kubeconfig asks.
-///
-/// # Errors
-/// If the file can't be understood.
+/// Loads a client configuration from a kubeconfig file.
 pub async fn config(kubeconfig: &Path) -> Result<kube::Config> {
     let file = Kubeconfig::read_from(kubeconfig)
         .with_context(|| format!("failed to read {}", kubeconfig.display()))?;
     let mut config =
         kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
-    // Whoever is cut off should learn it soon.
+    // Fail fast during a network partition.
     config.connect_timeout = Some(Duration::from_secs(5));
-    // The environment's proxies are for the outside world.
+    // Proxies from the environment are meant for external hosts.
     config.proxy_url = None;
     Ok(config)
 }
 
-/// Waits until the API server answers that it's ready.
-///
-/// # Errors
-/// If it isn't within a minute, or has ended: with the end of its log.
+/// Waits up to a minute until the API server's `/readyz` succeeds, and fails early if the API
+/// server or etcd exits. The error includes the tail of the API server's log.
 pub async fn ready(layout: &Layout, client: &Client) -> Result<()> {
     let look = || async {
         for part in ["etcd", "kube-apiserver"] {

@@ -1,8 +1,8 @@
-//! The corpus of what must be refused and what must not: requests as data, run against a real API server.
+//! Runs the admission test corpus against a real API server.
 //!
-//! Owns how a request is sent, and how its answer is judged. Every request is a dry run: the API
-//! server decides as ever, and nothing is kept, so that no case depends on another.
-//! Never decides what is right: that is in the files.
+//! The corpus files define the requests and whether each must be rejected or admitted. Every
+//! request is a dry run: the API server runs admission as usual but persists nothing, so the cases
+//! are independent of each other.
 
 mod cases;
 
@@ -14,19 +14,18 @@ use serde_json::{Value, json};
 use crate::objects;
 pub use cases::{Asks, Trial, read};
 
-/// What came of a trial.
+/// How the API server's response compares with the expectation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// As it should.
     Right,
-    /// It should have been refused and wasn't, or not for the reason given.
+    /// The expected rejection or warning did not occur, or had a different message.
     Missed(String),
-    /// It should have been let through.
+    /// A request that should be admitted was rejected.
     FalseAlarm(String),
 }
 
 impl Trial {
-    /// A request of an administrator.
+    /// Creates a request that is sent as the administrator and expected to be admitted.
     #[must_use]
     pub fn new(name: &str, method: &'static str, path: String, body: Value) -> Self {
         Self {
@@ -42,19 +41,13 @@ impl Trial {
     }
 }
 
-/// Sends a trial as a dry run, and judges the answer.
-///
-/// # Errors
-/// If there is no answer.
+/// Sends a request as a dry run and compares the response with the expectation.
 pub async fn run(client: &Client, trial: &Trial) -> Result<Outcome> {
     let (code, message, warnings) = send(client, trial, true).await?;
     Ok(judge(trial, code, &message, &warnings))
 }
 
-/// Sends a trial: status code, message, warnings.
-///
-/// # Errors
-/// If there is no answer.
+/// Sends a request and returns the status code, the message and the warnings.
 pub async fn send(client: &Client, trial: &Trial, dry: bool) -> Result<(u16, String, String)> {
     let mut query = vec!["fieldManager=corpus"];
     if dry {
@@ -81,7 +74,7 @@ pub async fn send(client: &Client, trial: &Trial, dry: bool) -> Result<(u16, Str
     }
     let body = if trial.body.is_null() {
         if trial.method == "DELETE" && dry {
-            // A deletion takes its options from its body.
+            // A DELETE request takes its options from the body.
             let options = json!({ "apiVersion": "v1", "kind": "DeleteOptions", "dryRun": ["All"] });
             serde_json::to_vec(&options)?
         } else {
@@ -118,7 +111,7 @@ fn judge(trial: &Trial, code: u16, message: &str, warnings: &str) -> Outcome {
         Some(_) => Outcome::Right,
         None if !accepted => Outcome::FalseAlarm(format!("refused ({code}): {message}")),
         None => match &trial.warned {
-            // A warning is quoted.
+            // The Warning header wraps the text in quotes, so match a substring.
             Some(words) if !warnings.contains(words.as_str()) => {
                 Outcome::Missed(format!("not warned of: {warnings}"))
             }
@@ -139,7 +132,7 @@ mod tests {
         read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus/residency")).unwrap()
     }
 
-    /// The goal of the project, and a guard against a file that isn't read any more.
+    /// Enforces the project's coverage target, and catches a file that is no longer loaded.
     #[test]
     fn there_are_enough_of_both() {
         let trials = all();
@@ -147,7 +140,7 @@ mod tests {
         let lawful = trials.len() - refused;
         assert!(
             refused >= 140 && lawful >= 100,
-            "{refused} refused, {lawful} lawful"
+            "{refused} rejected, {lawful} admitted"
         );
     }
 
@@ -162,7 +155,7 @@ mod tests {
         assert_eq!((names.len(), requests.len()), (trials.len(), trials.len()));
     }
 
-    /// "forbidden" alone would be satisfied by any refusal.
+    /// A message as short as "forbidden" would match any rejection.
     #[test]
     fn every_refusal_gives_its_reason() {
         for trial in all() {

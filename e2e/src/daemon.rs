@@ -1,7 +1,7 @@
-//! Processes that outlive the command that started them.
+//! Starts and stops daemons that outlive the command that started them.
 //!
-//! Each has a record (process number, start time, boot, command) and a log file. Nothing is ever
-//! signalled by its number alone: the record must name the very process, on this very boot.
+//! Each daemon has a log file and a PID file that records its PID, start time, boot ID and command.
+//! PIDs can be reused, so a process is signaled only if its start time and boot ID match too.
 
 use crate::cgroups;
 use crate::layout::{Layout, write_atomically};
@@ -15,36 +15,35 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-/// What to start.
+/// The definition of a daemon.
 #[derive(Clone, Debug)]
 pub struct Daemon {
-    /// Its name: of its record and of its log file.
+    /// Base name of the PID file and the log file.
     pub name: String,
-    /// The network namespace it runs in; `None`: the machine's own.
+    /// The network namespace to run in. If unset, the host's is used.
     pub netns: Option<String>,
-    /// Program and arguments.
+    /// The binary and its arguments.
     pub command: Vec<String>,
-    /// Which of the test bed's cgroups it joins, if any (which needs root).
+    /// The test bed cgroup to join, if any. Joining requires root.
     pub cgroup: Option<String>,
 }
 
-/// What is known of a started daemon.
+/// The contents of a daemon's PID file.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq, Eq)]
 pub struct Record {
-    /// The process.
     pub pid: i32,
-    /// When it was started, in ticks since the boot.
+    /// Start time of the process, in clock ticks since boot.
     pub start: u64,
-    /// The boot.
+    /// The kernel's boot ID.
     pub boot: String,
-    /// What was started.
     pub command: Vec<String>,
 }
 
-/// The start time in a text of the form of `/proc/PID/stat`: `None` if the process is dead and
-/// only waits for its parent.
+/// Parses the start time from the contents of `/proc/PID/stat`. Returns `None` for a zombie or dead
+/// process.
 fn start_time(stat: &str) -> Option<u64> {
-    // The name in parentheses may hold anything, so count from the last one.
+    // The command name in parentheses can contain any character, so count fields from the last
+    // parenthesis.
     let mut fields = stat.rsplit_once(") ")?.1.split(' ');
     if matches!(fields.next()?, "Z" | "X") {
         return None;
@@ -52,16 +51,13 @@ fn start_time(stat: &str) -> Option<u64> {
     fields.nth(18)?.parse().ok()
 }
 
-/// When a living process was started.
+/// Returns the start time of a running process, in clock ticks since boot.
 #[must_use]
 pub fn started(pid: i32) -> Option<u64> {
     start_time(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
 }
 
-/// The name of this boot of the machine.
-///
-/// # Errors
-/// If the kernel doesn't tell.
+/// Returns the kernel's ID for the current boot.
 pub fn boot_id() -> Result<String> {
     let path = "/proc/sys/kernel/random/boot_id";
     Ok(fs::read_to_string(path)
@@ -71,16 +67,14 @@ pub fn boot_id() -> Result<String> {
 }
 
 impl Record {
-    /// Whether that process still lives.
+    /// Returns whether the recorded process is still running.
     #[must_use]
     pub fn alive(&self) -> bool {
         boot_id().is_ok_and(|b| b == self.boot) && started(self.pid) == Some(self.start)
     }
 
-    /// Ends the process: first by asking, then by force. Does nothing if it's gone already.
-    ///
-    /// # Errors
-    /// If it lives on after that.
+    /// Sends SIGTERM, and SIGKILL after `grace_period`. Does nothing if the process has already
+    /// exited, and fails if it survives both signals.
     pub async fn stop(&self, patience: Duration) -> Result<()> {
         for (signal, patience) in [
             (Signal::SIGTERM, patience),
@@ -110,25 +104,23 @@ fn record_path(layout: &Layout, name: &str) -> PathBuf {
     layout.pids().join(format!("{name}.json"))
 }
 
-/// The log file of a daemon.
 #[must_use]
 pub fn log_path(layout: &Layout, name: &str) -> PathBuf {
     layout.logs().join(format!("{name}.log"))
 }
 
-/// The record of a daemon, dead or alive.
+/// Reads a daemon's PID file. The process may have exited since.
 #[must_use]
 pub fn record(layout: &Layout, name: &str) -> Option<Record> {
     serde_json::from_slice(&fs::read(record_path(layout, name)).ok()?).ok()
 }
 
-/// Whether a daemon of this name lives.
 #[must_use]
 pub fn alive(layout: &Layout, name: &str) -> bool {
     record(layout, name).is_some_and(|r| r.alive())
 }
 
-/// The names of all daemons that have a record.
+/// Returns the sorted names of all daemons that have a PID file.
 #[must_use]
 pub fn names(layout: &Layout) -> Vec<String> {
     let Ok(entries) = fs::read_dir(layout.pids()) else {
@@ -147,15 +139,12 @@ pub fn names(layout: &Layout) -> Vec<String> {
     names
 }
 
-/// Starts a daemon, unless it already runs with this very command. One that runs with another is
-/// ended first.
-///
-/// # Errors
-/// If it can't be started.
+/// Starts a daemon unless it is already running with the same command. A daemon with the same name
+/// but another command is stopped first.
 pub async fn ensure(layout: &Layout, daemon: &Daemon) -> Result<()> {
     let mut command = Vec::new();
     if let Some(ns) = &daemon.netns {
-        // Not `ip netns exec`: that mounts a /sys of its own, which hides the cgroups.
+        // `ip netns exec` would mount its own /sys, which hides the cgroups.
         command.extend(["nsenter".to_owned(), format!("--net=/run/netns/{ns}")]);
     }
     command.extend(daemon.command.iter().cloned());
@@ -177,8 +166,8 @@ pub async fn ensure(layout: &Layout, daemon: &Daemon) -> Result<()> {
         .try_clone()
         .context("failed to duplicate the log file handle")?;
 
-    // The shell joins the cgroups before it becomes the daemon, so that no child of the daemon can
-    // ever be outside them.
+    // The shell joins the cgroups before it execs the daemon, so that no child of the daemon can
+    // start outside them.
     let mut join = String::new();
     if let Some(group) = &daemon.cgroup {
         cgroups::create(group)?;
@@ -186,7 +175,8 @@ pub async fn ensure(layout: &Layout, daemon: &Daemon) -> Result<()> {
             join.push_str(&format!("echo $$ >'{}' || exit 125; ", file.display()));
         }
     }
-    // What whoever runs this has open, a lock for instance, would stay so for as long as the daemon lives.
+    // Close inherited file descriptors. Otherwise the daemon would hold the caller's locks for its
+    // whole lifetime.
     let close =
         "for fd in /proc/$$/fd/*; do fd=${fd##*/}; if ((fd > 2)); then exec {fd}>&-; fi; done; ";
     let child = tokio::process::Command::new("setsid")
@@ -226,10 +216,7 @@ pub async fn ensure(layout: &Layout, daemon: &Daemon) -> Result<()> {
     )
 }
 
-/// Ends a daemon and forgets it.
-///
-/// # Errors
-/// If it lives on.
+/// Stops a daemon and removes its PID file.
 pub async fn stop(layout: &Layout, name: &str, patience: Duration) -> Result<()> {
     if let Some(r) = record(layout, name) {
         r.stop(patience).await?;
@@ -242,10 +229,7 @@ pub async fn stop(layout: &Layout, name: &str, patience: Duration) -> Result<()>
     }
 }
 
-/// Fails if the daemon is dead: with what it said last.
-///
-/// # Errors
-/// If the daemon is dead.
+/// Fails with a non-retryable error that includes the tail of the log if the daemon is not running.
 pub fn check(layout: &Layout, name: &str) -> Result<()> {
     if alive(layout, name) {
         return Ok(());
@@ -253,13 +237,13 @@ pub fn check(layout: &Layout, name: &str) -> Result<()> {
     Err(Hopeless(format!("{name} has exited; {}", tail(layout, name))).into())
 }
 
-/// Where to read on, and the last lines of it.
+/// Returns the path and the last lines of a daemon's log, for error messages.
 #[must_use]
 pub fn tail(layout: &Layout, name: &str) -> String {
     last_lines(&log_path(layout, name), 12)
 }
 
-/// The last lines of a file, under its name.
+/// Formats the last `count` lines of a file under a heading with its path.
 #[must_use]
 pub fn last_lines(path: &Path, count: usize) -> String {
     let text = fs::read(path)
@@ -324,7 +308,7 @@ mod tests {
     async fn a_daemon_keeps_nothing_open_of_who_started_it() {
         let folder = tempfile::tempdir().unwrap();
         let layout = Layout::at(folder.path());
-        // As a shell hands a lock on to what it starts.
+        // Clear FD_CLOEXEC, as for a lock that a shell passes to its children.
         let lock = fs::File::create(folder.path().join("lock")).unwrap();
         fcntl(&lock, FcntlArg::F_SETFD(FdFlag::empty())).unwrap();
         let daemon = Daemon {
@@ -337,7 +321,7 @@ mod tests {
         let pid = record(&layout, "sleeper").unwrap().pid;
         let (patience, every) = (Duration::from_secs(10), Duration::from_millis(10));
         until(
-            "it sleeps, and has three files",
+            "waiting for sleep to run with three open files",
             patience,
             every,
             || async {
@@ -362,6 +346,6 @@ mod tests {
             command: vec![],
         };
         assert!(!stranger.alive());
-        stranger.stop(Duration::from_millis(1)).await.unwrap(); // and we live to tell
+        stranger.stop(Duration::from_millis(1)).await.unwrap(); // a signal would kill this test
     }
 }

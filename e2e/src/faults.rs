@@ -1,7 +1,8 @@
-//! The faults in force: cuts of nodes and regions, and latencies between regions.
+//! Injects network faults: partitions of nodes and regions, and latency between regions.
 //!
-//! Owns one table of the packet filter, in the router's namespace, and the file that says what is
-//! in it. A cut drops silently: nobody is told "unreachable". Never touches a link or an address.
+//! The faults are stored in a state file and implemented by one nftables table in the router's
+//! network namespace. A partition drops packets silently, without ICMP errors. Links and addresses
+//! are never changed.
 
 use crate::cgroups;
 use crate::daemon::{self, Daemon};
@@ -18,35 +19,35 @@ use std::fmt::Write;
 use std::fs;
 use std::time::Duration;
 
-/// The link through which packets are held back.
+/// The network interface through which delayed packets are routed.
 pub const DELAY_LINK: &str = "dmc-delay";
-/// The name of the daemon that holds packets back.
+/// Daemon name of the relay that delays packets.
 pub const RELAY: &str = "relay";
 const TABLE: &str = "domicile_testbed";
 const DELAY_MARK: &str = "0x2e57";
 const DELAY_ROUTES: &str = "101";
 
-/// Which packets a cut node loses.
+/// The directions in which a partitioned node's packets are dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cut {
-    /// Those towards it.
+    /// Drops packets to the node.
     pub inward: bool,
-    /// Those from it.
+    /// Drops packets from the node.
     pub outward: bool,
 }
 
 impl Cut {
-    /// Nothing comes and nothing goes.
+    /// Drops packets in both directions.
     pub const BOTH: Cut = Cut {
         inward: true,
         outward: true,
     };
-    /// The node hears nothing, but is heard.
+    /// Drops only inbound packets.
     pub const IN: Cut = Cut {
         inward: true,
         outward: false,
     };
-    /// The node hears everything, but isn't heard.
+    /// Drops only outbound packets.
     pub const OUT: Cut = Cut {
         inward: false,
         outward: true,
@@ -64,14 +65,14 @@ impl std::fmt::Display for Cut {
     }
 }
 
-/// Everything that is broken on purpose.
+/// The set of injected network faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Faults {
-    /// Cut nodes, by name.
+    /// Partitioned nodes, by name.
     pub nodes: BTreeMap<String, Cut>,
-    /// Cut regions, by name.
+    /// Partitioned regions, by name.
     pub regions: BTreeSet<String>,
-    /// Milliseconds one way, by the two regions' names in alphabetical order.
+    /// One-way latency in milliseconds, keyed by the two region names in alphabetical order.
     pub latencies: BTreeMap<String, u64>,
 }
 
@@ -85,10 +86,7 @@ fn set(networks: &[String]) -> String {
 }
 
 impl Faults {
-    /// What is in force now.
-    ///
-    /// # Errors
-    /// If the file can't be understood.
+    /// Reads the active faults from the state file.
     pub fn read(layout: &Layout) -> Result<Self> {
         match fs::read(layout.faults()) {
             Ok(text) => serde_json::from_slice(&text).context("failed to read the active faults"),
@@ -97,16 +95,13 @@ impl Faults {
         }
     }
 
-    /// How long packets from one region to another are held back.
+    /// Returns the one-way latency between two regions.
     #[must_use]
     pub fn latency(&self, from: Region, to: Region) -> Duration {
         Duration::from_millis(self.latencies.get(&pair(from, to)).copied().unwrap_or(0))
     }
 
-    /// Sets a latency; zero removes it.
-    ///
-    /// # Errors
-    /// If the two are one.
+    /// Sets the latency between two different regions. Zero removes it.
     pub fn set_latency(&mut self, a: Region, b: Region, milliseconds: u64) -> Result<()> {
         if a == b {
             bail!("latency requires two different regions, but both are {a}");
@@ -119,7 +114,8 @@ impl Faults {
         Ok(())
     }
 
-    /// The packet filter's table for these faults; replaces the one before it in one go.
+    /// Returns an nftables script that atomically replaces the table with the rules for these
+    /// faults.
     #[must_use]
     pub fn rules(&self) -> String {
         let mut cuts = String::new();
@@ -172,12 +168,9 @@ impl Faults {
         )
     }
 
-    /// Puts these faults in force, in place of those before.
-    ///
-    /// # Errors
-    /// If the packet filter refuses, or the relay doesn't start.
+    /// Replaces the active faults with these, and starts or stops the relay as needed.
     pub async fn apply(&self, layout: &Layout) -> Result<()> {
-        // One network for all clusters.
+        // All clusters share one network.
         let layout = &layout.of(Cluster::WHOLE);
         write_atomically(
             &layout.faults(),
@@ -213,7 +206,7 @@ async fn start_relay(layout: &Layout) -> Result<()> {
             "--state".into(),
             layout.root().display().to_string(),
         ],
-        // A network isn't slower because the machines that it connects are busy.
+        // The relay has its own cgroup, so that busy nodes do not slow down the network.
         cgroup: Some(cgroups::NETWORK.into()),
     };
     daemon::ensure(layout, &relay).await?;
@@ -245,7 +238,7 @@ async fn start_relay(layout: &Layout) -> Result<()> {
     .await?;
     net::rule(&format!("fwmark {DELAY_MARK}"), DELAY_ROUTES).await?;
     match (before, daemon::record(layout, RELAY)) {
-        // One that ran already reads the latencies anew when it's told to.
+        // A relay that was already running reloads the latencies on SIGHUP.
         (Some(old), Some(now)) if old == now => {
             kill(Pid::from_raw(now.pid), Signal::SIGHUP)
                 .context("failed to send SIGHUP to the latency relay")?;

@@ -1,37 +1,30 @@
-//! Figures of benches: a table for people, and `target/figures/NAME.json` for programs.
+//! Summarizes benchmark samples, prints them as a table and writes them to
+//! `target/figures/NAME.json`.
 //!
-//! Owns the form: an array of `{name, unit, runs, min, p50, p95, max}`. Never drops a run: a failed run fails
-//! the bench.
+//! The file holds an array of `{name, unit, runs, min, p50, p95, max}`. No run is ever discarded: a
+//! failed run fails the benchmark.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
-/// One row.
+/// Summary statistics of one measured quantity.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Figure {
-    /// What was measured.
     pub name: String,
-    /// In which unit.
     pub unit: String,
-    /// How often.
+    /// Number of samples.
     pub runs: usize,
-    /// The smallest.
     pub min: f64,
-    /// Half of the runs were at most this.
     pub p50: f64,
-    /// 95 of 100 runs were at most this (with fewer than 20 runs: the largest).
+    /// Equals `max` if there are fewer than 20 samples.
     pub p95: f64,
-    /// The largest.
     pub max: f64,
 }
 
 impl Figure {
-    /// The figure of these samples.
-    ///
-    /// # Errors
-    /// If there are none.
+    /// Summarizes `samples`. Fails if there are none.
     pub fn new(name: &str, unit: &str, samples: &[f64]) -> Result<Self> {
         let at = |hundredths| hundredth(samples, hundredths).with_context(|| name.to_owned());
         Ok(Self {
@@ -46,10 +39,8 @@ impl Figure {
     }
 }
 
-/// What so many of a hundred samples were at most; with 0 the smallest, with too few samples the largest.
-///
-/// # Errors
-/// If there are none.
+/// Returns the nearest-rank percentile: the minimum for 0, and the maximum if there are too few
+/// samples for `percent`. Fails if there are no samples.
 pub fn hundredth(samples: &[f64], hundredths: usize) -> Result<f64> {
     ensure!(!samples.is_empty(), "nothing was measured");
     let mut sorted = samples.to_vec();
@@ -58,10 +49,8 @@ pub fn hundredth(samples: &[f64], hundredths: usize) -> Result<f64> {
     Ok(sorted[place.clamp(1, sorted.len()) - 1])
 }
 
-/// Writes rows into a file beside those that others have written there, and shows all.
-///
-/// # Errors
-/// If the file can't be read or written.
+/// Adds `rows` to the result file at `path`, replacing rows with the same name, and prints the
+/// whole file as a table.
 pub fn merge(path: &Path, rows: &[Figure]) -> Result<()> {
     let mut all: Vec<Figure> = match std::fs::read(path) {
         Ok(text) => serde_json::from_slice(&text)
@@ -79,14 +68,13 @@ pub fn merge(path: &Path, rows: &[Figure]) -> Result<()> {
         .with_context(|| format!("failed to write {}", path.display()))
 }
 
-/// The rows as a table.
 #[must_use]
 pub fn table(figures: &[Figure]) -> String {
     let mut out = format!(
         "{:<32} {:>6} {:>5} {:>9} {:>9} {:>9} {:>9}\n",
         "", "unit", "runs", "min", "p50", "p95", "max"
     );
-    // Seconds are mostly parts of one, and rates mostly thousands.
+    // Durations are mostly below one second, while rates are mostly in the thousands.
     let number = |n: f64| match n.abs() {
         n if n >= 100.0 => format!("{n:.1}"),
         n => format!("{n:.4}"),
@@ -101,10 +89,7 @@ pub fn table(figures: &[Figure]) -> String {
     out
 }
 
-/// The rows that were published under a name.
-///
-/// # Errors
-/// If there are none.
+/// Reads the results that were published under `name`.
 pub fn read(name: &str) -> Result<Vec<Figure>> {
     let path = path(name);
     let text =
@@ -116,10 +101,8 @@ fn path(name: &str) -> PathBuf {
     Path::new("target/figures").join(format!("{name}.json"))
 }
 
-/// Prints the table and writes `target/figures/NAME.json` below the present folder.
-///
-/// # Errors
-/// If the file can't be written.
+/// Prints the results and writes them to `target/figures/NAME.json`, relative to the working
+/// directory.
 pub fn publish(name: &str, figures: &[Figure]) -> Result<PathBuf> {
     print!("{}", table(figures));
     let path = path(name);

@@ -1,8 +1,8 @@
-//! A user with kubectl: makes stores on the test bed, waits for what their conditions say, and runs SQL as
-//! an application would.
+//! Test harness that acts as a kubectl user: creates stores on the test bed, waits for their
+//! conditions, and runs SQL as an application would.
 //!
-//! Sees the product only from outside: no type of its own crate is used here. Never sleeps where a watch can
-//! tell.
+//! The harness treats Domicile as a black box and uses none of its Rust types. It waits with
+//! watches, not with sleeps.
 
 use std::time::Duration;
 
@@ -18,31 +18,26 @@ use serde_json::{Value, json};
 use crate::control::audit_log;
 use crate::testbed::TestBed;
 
-/// The policy under which the tests' stores live: primaries in us-west, standbys in us-west and us-east.
+/// The residency policy of the test stores. It permits primaries in us-west, and standbys in
+/// us-west and us-east.
 pub const POLICY: &str = "e2e-records";
-/// How long anything may take that has no bound of its own.
+/// Timeout for operations that have no more specific one.
 pub const PATIENCE: Duration = Duration::from_secs(180);
 
-/// A user of the test bed.
+/// A connection to a test bed on which Domicile and the test residency policy are installed.
 #[derive(Clone, Debug)]
 pub struct Harness {
-    /// The test bed.
     pub bed: TestBed,
 }
 
 impl Harness {
-    /// Attaches to the running test bed and makes sure that the tests' policy is there.
-    ///
-    /// # Errors
-    /// If no test bed runs, or the product isn't installed on it.
+    /// Attaches to the running test bed and applies the test residency policy. Fails if Domicile is
+    /// not installed.
     pub async fn attach() -> Result<Self> {
         Self::of(TestBed::attach().await?).await
     }
 
-    /// The same of one of several clusters, the one in this region.
-    ///
-    /// # Errors
-    /// As [`Self::attach`].
+    /// Like [`Self::attach`], for the cluster of `region` in a multi-cluster test bed.
     pub async fn attach_in(region: &str) -> Result<Self> {
         Self::of(TestBed::attach_in(region).await?).await
     }
@@ -72,22 +67,20 @@ impl Harness {
         Ok(harness)
     }
 
-    /// The administrator's client.
+    /// Returns a client with cluster administrator permissions.
     #[must_use]
     pub fn client(&self) -> Client {
         self.bed.client()
     }
 
-    /// A fresh namespace under the `restricted` Pod Security Standard; a leftover of this name goes first.
-    ///
-    /// # Errors
-    /// If the leftover doesn't go, or the API server refuses.
+    /// Creates an empty namespace that enforces the `restricted` Pod Security Standard. An existing
+    /// namespace of that name is deleted first.
     pub async fn namespace(&self, name: &str) -> Result<Scope> {
         self.scope(name).remove().await?;
         self.keep_namespace(name).await
     }
 
-    /// A namespace as it is.
+    /// Returns a handle to a namespace without creating or changing it.
     #[must_use]
     pub fn scope(&self, name: &str) -> Scope {
         Scope {
@@ -96,10 +89,8 @@ impl Harness {
         }
     }
 
-    /// A namespace under the `restricted` Pod Security Standard, with what is in it already.
-    ///
-    /// # Errors
-    /// If the API server refuses.
+    /// Creates or updates a namespace that enforces the `restricted` Pod Security Standard, keeping
+    /// its contents.
     pub async fn keep_namespace(&self, name: &str) -> Result<Scope> {
         let namespace = json!({
             "apiVersion": "v1", "kind": "Namespace",
@@ -109,10 +100,7 @@ impl Harness {
         Ok(self.scope(name))
     }
 
-    /// Waits until every namespace that is being deleted is gone.
-    ///
-    /// # Errors
-    /// If one doesn't go.
+    /// Waits until all terminating namespaces have been deleted.
     pub async fn until_namespaces_end(&self) -> Result<()> {
         let namespaces: Api<Namespace> = Api::all(self.client());
         let all = namespaces.list(&ListParams::default()).await?;
@@ -126,25 +114,21 @@ impl Harness {
     }
 }
 
-/// A write that the API server has written down.
+/// A write request recorded in the API server's audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// By whom.
     pub user: String,
-    /// create, update, patch, delete …
+    /// The API verb, such as `create`, `update`, `patch` or `delete`.
     pub verb: String,
-    /// Of which kind, in the plural.
+    /// The plural resource name.
     pub resource: String,
-    /// Of which object.
+    /// The object's name.
     pub object: String,
 }
 
 impl Harness {
-    /// The writes that the product (the operator's and the instances' accounts) has made since `begin`, read
-    /// from the API server's audit log: also those that changed nothing.
-    ///
-    /// # Errors
-    /// If the log can't be read.
+    /// Returns the writes that the operator's and the instances' ServiceAccounts have made since
+    /// `since`, according to the API server's audit log. Includes writes that changed nothing.
     pub fn writes(&self, begin: jiff::Timestamp) -> Result<Vec<Write>> {
         let path = audit_log(self.bed.layout());
         let log = std::fs::read_to_string(&path)
@@ -180,11 +164,10 @@ impl Harness {
     }
 }
 
-/// What happens in one namespace.
+/// A handle for test operations in one namespace.
 #[derive(Clone, Debug)]
 pub struct Scope {
     harness: Harness,
-    /// Its name.
     pub namespace: String,
 }
 
@@ -196,7 +179,7 @@ fn stores() -> ApiResource {
     ))
 }
 
-/// A condition of an object, as (status, reason, message).
+/// Returns the `(status, reason, message)` of the object's condition of the given type.
 #[must_use]
 pub fn condition(object: &DynamicObject, kind: &str) -> Option<(String, String, String)> {
     let conditions = object.data["status"]["conditions"].as_array()?;
@@ -206,7 +189,7 @@ pub fn condition(object: &DynamicObject, kind: &str) -> Option<(String, String, 
 }
 
 impl Scope {
-    /// Objects of a kind in this namespace.
+    /// Returns the API for objects of kind `K` in this namespace.
     #[must_use]
     pub fn api<K>(&self) -> Api<K>
     where
@@ -216,19 +199,19 @@ impl Scope {
         Api::namespaced(self.harness.client(), &self.namespace)
     }
 
-    /// The user whose namespace it is.
     #[must_use]
     pub fn harness(&self) -> &Harness {
         &self.harness
     }
 
-    /// The stores of this namespace.
+    /// Returns the API for this namespace's stores.
     #[must_use]
     pub fn stores(&self) -> Api<DynamicObject> {
         Api::namespaced_with(self.harness.client(), &self.namespace, &stores())
     }
 
-    /// A store's manifest: small, quick, its volumes deleted with it. `change` has the last word.
+    /// Returns the manifest of a small store whose volumes are deleted with it. `customize` is
+    /// applied last.
     #[must_use]
     pub fn manifest(
         &self,
@@ -247,7 +230,8 @@ impl Scope {
                 "residencyPolicyRef": { "name": POLICY }, "placement": placement,
                 "postgres": { "parameters": { "shared_buffers": "32MB" } },
                 "storage": { "size": "1Gi" }, "deletionPolicy": "Delete",
-                // As much of a busy node as what asks it: a failover waits for processors, too.
+                // Request as much CPU as the clients do. On a busy node, a failover also waits for
+                // CPU time.
                 "resources": { "requests": { "cpu": "250m", "memory": "64Mi" } },
             },
         });
@@ -255,10 +239,7 @@ impl Scope {
         store
     }
 
-    /// Applies a manifest.
-    ///
-    /// # Errors
-    /// If the API server refuses.
+    /// Applies a manifest with server-side apply.
     pub async fn apply(&self, manifest: &Value) -> Result<()> {
         self.harness
             .bed
@@ -267,10 +248,8 @@ impl Scope {
             .map(drop)
     }
 
-    /// Waits until a store is as `wanted` sees it; the error says what it is instead.
-    ///
-    /// # Errors
-    /// If that doesn't come about in time.
+    /// Waits until a store satisfies `predicate`. On timeout, the error includes the store's last
+    /// status.
     pub async fn wait(
         &self,
         name: &str,
@@ -299,10 +278,8 @@ impl Scope {
         }
     }
 
-    /// Waits until a condition of a store has this status and, unless empty, this reason.
-    ///
-    /// # Errors
-    /// If it doesn't come to that in time.
+    /// Waits until a store's condition has the given status and reason for the current generation.
+    /// An empty `reason` matches any reason.
     pub async fn wait_condition(
         &self,
         store: &str,
@@ -320,36 +297,25 @@ impl Scope {
         .await
     }
 
-    /// Waits until a store is Ready, as `kubectl wait` does.
-    ///
-    /// # Errors
-    /// If it isn't in time.
+    /// Waits until a store's `Ready` condition is true.
     pub async fn wait_ready(&self, store: &str) -> Result<DynamicObject> {
         self.wait_condition(store, "Ready", "True", "").await
     }
 
-    /// Runs a command in a pod of this namespace; what it prints is the answer.
-    ///
-    /// # Errors
-    /// If the command fails.
+    /// Runs a command in a pod and returns its standard output.
     pub async fn exec(&self, pod: &str, command: &[&str]) -> Result<String> {
         self.harness.bed.exec(&self.namespace, pod, command).await
     }
 
-    /// The store's primary, as its status names it.
-    ///
-    /// # Errors
-    /// If it names none.
+    /// Returns the name of the primary from the store's status.
     pub async fn primary(&self, store: &str) -> Result<String> {
         let found = self.stores().get(store).await?;
         let primary = found.data["status"]["primary"].as_str();
         Ok(primary.context("no primary")?.to_owned())
     }
 
-    /// SQL as the superuser on one instance, over its Unix socket.
-    ///
-    /// # Errors
-    /// If psql fails.
+    /// Runs SQL as the superuser on one instance, over its Unix socket, and returns the trimmed
+    /// output.
     pub async fn sql(&self, instance: &str, database: &str, sql: &str) -> Result<String> {
         let psql = [
             "psql",
@@ -373,19 +339,14 @@ impl Scope {
             .to_owned())
     }
 
-    /// A pod in `region` with a store's application Secret mounted where its URI expects it.
-    ///
-    /// # Errors
-    /// If it doesn't start in time.
+    /// Starts a client pod in `region`, with the store's application Secret mounted where the
+    /// connection URI expects it.
     pub async fn client(&self, name: &str, region: &str, store: &str) -> Result<()> {
         let secret = format!("{store}-app");
         self.client_with(name, region, store, &secret).await
     }
 
-    /// The same with another Secret of the store.
-    ///
-    /// # Errors
-    /// If it doesn't start in time.
+    /// Like [`Self::start_client`], with a different connection Secret of the store.
     pub async fn client_with(
         &self,
         name: &str,
@@ -418,10 +379,8 @@ impl Scope {
         Ok(())
     }
 
-    /// SQL through the application Secret's URI, from a client pod.
-    ///
-    /// # Errors
-    /// If psql fails.
+    /// Runs SQL from a client pod, using the connection URI in its Secret, and returns the trimmed
+    /// output.
     pub async fn client_sql(&self, client: &str, sql: &str) -> Result<String> {
         let psql = [
             "sh",
@@ -439,10 +398,7 @@ impl Scope {
             .to_owned())
     }
 
-    /// Deletes a pod (grace as given) and waits until another of the same name has taken its place.
-    ///
-    /// # Errors
-    /// If none does in time.
+    /// Deletes a pod and waits until a replacement with the same name is ready.
     pub async fn replace_pod(&self, name: &str, grace: Option<u32>) -> Result<Pod> {
         let pods = self.api::<Pod>();
         let old = pods.get(name).await?.uid();
@@ -467,10 +423,8 @@ impl Scope {
         })?
     }
 
-    /// Names of this namespace's objects of a kind that belong to a store.
-    ///
-    /// # Errors
-    /// If they can't be listed.
+    /// Returns the sorted names of the objects of kind `K` that are labeled as belonging to
+    /// `store`.
     pub async fn owned<K>(&self, store: &str) -> Result<Vec<String>>
     where
         K: kube::Resource<Scope = kube::core::NamespaceResourceScope>
@@ -491,10 +445,7 @@ impl Scope {
         Ok(all)
     }
 
-    /// Changes a store by a merge patch.
-    ///
-    /// # Errors
-    /// If the API server refuses.
+    /// Applies a merge patch to a store.
     pub async fn patch(&self, store: &str, patch: Value) -> Result<()> {
         self.stores()
             .patch(store, &PatchParams::default(), &Patch::Merge(patch))
@@ -502,10 +453,7 @@ impl Scope {
         Ok(())
     }
 
-    /// Deletes a store and waits until it is gone.
-    ///
-    /// # Errors
-    /// If it doesn't go.
+    /// Deletes a store with foreground propagation and waits until it is gone.
     pub async fn delete_store(&self, name: &str) -> Result<()> {
         let params = DeleteParams {
             propagation_policy: Some(PropagationPolicy::Foreground),
@@ -518,11 +466,8 @@ impl Scope {
             .with_context(|| format!("store {name} was not deleted within {PATIENCE:?}"))?
     }
 
-    /// Begins to delete the namespace and all in it, for which nobody has to wait:
-    /// [`Harness::until_namespaces_end`] sees to it that all go.
-    ///
-    /// # Errors
-    /// If the API server refuses.
+    /// Starts deleting the namespace without waiting. [`Harness::wait_for_terminating_namespaces`]
+    /// later checks that the deletion completes.
     pub async fn leave(&self) -> Result<()> {
         let namespaces: Api<Namespace> = Api::all(self.harness.client());
         namespaces
@@ -531,10 +476,7 @@ impl Scope {
         Ok(())
     }
 
-    /// Deletes the namespace and all in it, and waits until it is gone. Nothing there: nothing done.
-    ///
-    /// # Errors
-    /// If it doesn't go.
+    /// Deletes the namespace, if it exists, and waits until it is gone.
     pub async fn remove(&self) -> Result<()> {
         let namespaces: Api<Namespace> = Api::all(self.harness.client());
         if namespaces.get_opt(&self.namespace).await?.is_none() {
@@ -551,10 +493,7 @@ async fn namespace_gone(namespaces: Api<Namespace>, name: &str) -> Result<()> {
         .with_context(|| format!("namespace {name} was not deleted within {PATIENCE:?}"))?
 }
 
-/// Watches one object until it is as wanted.
-///
-/// # Errors
-/// If the watch fails for good.
+/// Watches an object until it satisfies `predicate`. Has no timeout, and retries watch errors.
 pub async fn wait_for<K>(api: Api<K>, name: &str, mut wanted: impl FnMut(&K) -> bool) -> Result<K>
 where
     K: kube::Resource + Clone + std::fmt::Debug + serde::de::DeserializeOwned + Send + 'static,
@@ -566,16 +505,13 @@ where
             Ok(Some(Some(object))) if wanted(&object) => return Ok(object),
             Ok(Some(_)) => {}
             Ok(None) => bail!("the watch of {name} ended"),
-            // The API server may be away for a moment: that is what some tests are about.
+            // Some tests make the API server temporarily unavailable.
             Err(_) => {}
         }
     }
 }
 
-/// Watches one object until it is gone.
-///
-/// # Errors
-/// If the watch fails for good.
+/// Watches an object until it no longer exists. Has no timeout, and retries watch errors.
 pub async fn gone<K>(api: Api<K>, name: &str) -> Result<()>
 where
     K: kube::Resource + Clone + std::fmt::Debug + serde::de::DeserializeOwned + Send + 'static,
@@ -591,27 +527,19 @@ where
     }
 }
 
-/// One instance of a store's status.
+/// An entry of a store's `status.instances`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize)]
 pub struct Instance {
-    /// Its name.
     pub name: String,
-    /// Its region.
     pub region: String,
-    /// Its zone.
     pub zone: String,
-    /// Its node.
     pub node: String,
-    /// Its role.
     pub role: String,
-    /// Whether it serves.
     pub ready: bool,
 }
 
-/// The instances of a store's status, by name.
-///
-/// # Errors
-/// If there are none, or an entry lacks something.
+/// Returns a store's `status.instances`, sorted by name. Fails if the list is empty or an entry is
+/// incomplete.
 pub fn instances(store: &DynamicObject) -> Result<Vec<Instance>> {
     let mut all: Vec<Instance> = serde_json::from_value(store.data["status"]["instances"].clone())
         .context("the status lists no instances")?;

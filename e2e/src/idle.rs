@@ -1,6 +1,7 @@
-//! What an instance's manager costs when nothing happens.
+//! Benchmarks the CPU and memory usage of idle instance managers.
 //!
-//! Measures the program as it is shipped, in the pods of a store that nobody uses. What PostgreSQL itself needs isn't counted.
+//! Measures the release binary in the pods of a store that has no clients. PostgreSQL's own usage
+//! is not counted.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,7 +12,8 @@ use crate::figures::{Figure, publish};
 use crate::harness::Harness;
 use crate::processes::{Process, ours};
 
-/// What a new store still has to do after it became Ready: checkpoints, reports, attestations.
+/// Time for a new store to finish its initial checkpoints, reports and attestations after it
+/// becomes ready.
 const SETTLE: Duration = Duration::from_secs(30);
 
 fn watched() -> Result<BTreeMap<i32, Process>> {
@@ -20,10 +22,8 @@ fn watched() -> Result<BTreeMap<i32, Process>> {
     Ok(all.into_iter().map(|p| (p.pid, p)).collect())
 }
 
-/// Watches the managers of one store of three instances, so many times for so long.
-///
-/// # Errors
-/// If the store can't be made, or a manager ended meanwhile.
+/// Samples the instance managers and watchdogs of a three-instance store `runs` times, for
+/// `run_duration` each. Fails if one of these processes starts or exits during a run.
 pub async fn bench(runs: usize, each: Duration) -> Result<()> {
     let harness = Harness::attach().await?;
     ensure!(

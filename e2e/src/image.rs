@@ -1,8 +1,8 @@
-//! Container images without a container engine.
+//! Writes container image archives without a container engine.
 //!
-//! Owns the format: an archive that is an OCI image layout and a docker-archive at once, so that
-//! `ctr images import`, `docker load` and `podman load` all read it. The same input always gives
-//! the same bytes. Never starts a program, never knows what the images are for.
+//! Each archive is both an OCI image layout and a docker-archive, so `ctr images import`,
+//! `docker load` and `podman load` all accept it. The output is reproducible: the same input always
+//! gives the same bytes.
 
 use crate::layout::temporary_name;
 use crate::tools::hex;
@@ -13,46 +13,45 @@ use std::fs;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
-/// How containers of the image start.
+/// The runtime configuration of an image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Config {
-    /// The program and its first arguments.
     pub entrypoint: Vec<String>,
-    /// Arguments that a pod replaces.
+    /// Default arguments (`Cmd`), which a pod can override.
     pub command: Vec<String>,
-    /// `NAME=value`.
+    /// Environment variables, as `NAME=value`.
     pub env: Vec<String>,
-    /// Who runs it: a name or a number; empty: root.
+    /// User name or UID. If empty, the container runs as root.
     pub user: String,
-    /// Where it starts; empty: at the root.
+    /// If empty, the container starts in `/`.
     pub working_dir: String,
-    /// The signal that asks it to end; empty: SIGTERM.
+    /// If empty, the stop signal is SIGTERM.
     pub stop_signal: String,
 }
 
-/// What an archive holds.
+/// The name and digest of the image in an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
-    /// The full name: `docker.io/library/postgres:17`.
+    /// The fully qualified name, such as `docker.io/library/postgres:17`.
     pub name: String,
-    /// The digest of its manifest, as a registry would have it.
+    /// The manifest digest, as a registry would report it.
     pub digest: String,
 }
 
-/// One entry of a layer that is made by hand.
+/// An entry of an image layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entry {
-    /// A folder, with its permissions.
+    /// A directory: path and mode.
     Folder(String, u32),
-    /// A file, with its permissions and content.
+    /// A file: path, mode and content.
     File(String, u32, Vec<u8>),
-    /// A file copied from the machine, with its permissions.
+    /// A file copied from the host: path, mode and source path.
     Copy(String, u32, PathBuf),
-    /// A symbolic link and what it points to.
+    /// A symbolic link: path and target.
     Link(String, String),
 }
 
-/// The name with registry and tag, as containerd keeps it.
+/// Adds the default registry and tag to an image name, as containerd does.
 #[must_use]
 pub fn full_name(name: &str) -> String {
     let tagged = if name
@@ -71,10 +70,7 @@ pub fn full_name(name: &str) -> String {
     }
 }
 
-/// Writes a layer: owned by root, without times.
-///
-/// # Errors
-/// If a file can't be read, or the layer can't be written.
+/// Writes a layer as a tar file. All entries are owned by root and have a zero modification time.
 pub fn write_layer(out: &Path, entries: &[Entry]) -> Result<()> {
     let file =
         fs::File::create(out).with_context(|| format!("failed to create {}", out.display()))?;
@@ -114,8 +110,8 @@ pub fn write_layer(out: &Path, entries: &[Entry]) -> Result<()> {
         .with_context(|| format!("failed to write {}", out.display()))
 }
 
-/// The layer of an image that holds one static program: besides it, certificates (if the machine
-/// has them), a user and a place for temporary files.
+/// Returns the layer entries for an image with one static binary: the binary, a non-root user,
+/// `/tmp`, and the host's CA certificates if it has any.
 #[must_use]
 pub fn program_layer(program: &Path, path: &str) -> Vec<Entry> {
     let mut entries = vec![
@@ -212,10 +208,7 @@ fn config_json(config: &Config, layer: &str) -> Value {
     })
 }
 
-/// Writes an image of one layer (an uncompressed tar) as an archive; whole or not at all.
-///
-/// # Errors
-/// If the layer can't be read, or the archive can't be written.
+/// Atomically writes the archive of a single-layer image. `layer` is an uncompressed tar file.
 pub fn write(out: &Path, name: &str, layer: &Path, config: &Config) -> Result<Summary> {
     let name = full_name(name);
     let (layer_digest, layer_size) = digest_of(layer)?;
@@ -280,10 +273,7 @@ pub fn write(out: &Path, name: &str, layer: &Path, config: &Config) -> Result<Su
     })
 }
 
-/// Writes the image of one static program.
-///
-/// # Errors
-/// If the program can't be read, or the archive can't be written.
+/// Writes the archive of an image that contains one static binary at `path`.
 pub fn write_program(
     out: &Path,
     name: &str,
@@ -302,10 +292,8 @@ pub fn write_program(
     result
 }
 
-/// The image in an archive; `None` if it's one of another maker that says too little.
-///
-/// # Errors
-/// If it isn't a readable archive.
+/// Returns the name and digest of the image in an archive, or `None` if the archive has no OCI
+/// index that names exactly one image.
 pub fn inspect(archive: &Path) -> Result<Option<Summary>> {
     let file =
         fs::File::open(archive).with_context(|| format!("failed to open {}", archive.display()))?;
@@ -381,7 +369,7 @@ mod tests {
             }
         }
         assert_eq!(blobs, 3);
-        // nothing half-finished beside it
+        // No temporary files remain.
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3);
     }
 

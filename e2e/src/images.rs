@@ -1,6 +1,6 @@
-//! The images of the test bed, made once and kept in the cache, and their way onto the nodes.
+//! Builds and caches the test bed's container images, and imports them on the nodes.
 //!
-//! Owns what is in each image. Never pulls anything from a container registry: there is none.
+//! All images are built locally, because the test bed has no container registry.
 
 use crate::image::{self, Config, Entry, Summary};
 use crate::layout::{Layout, cache, temporary_name};
@@ -14,24 +14,24 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use tokio::process::Command;
 
-/// The image of the process that holds a pod's namespaces.
+/// The pod sandbox image.
 pub const PAUSE: &str = "pause:1";
-/// A shell and small programs, for probes.
+/// A shell and basic utilities, for probe pods.
 pub const BUSYBOX: &str = "busybox:1";
-/// The cluster's DNS.
+/// The cluster's DNS server.
 pub const DNS: &str = "coredns:1";
-/// What says how much pods use.
+/// The Kubernetes metrics server.
 pub const METRICS: &str = "metrics-server:1";
-/// Redis, a target of rights requests.
+/// Redis, used as a target of privacy requests.
 pub const REDIS: &str = "redis:8";
-/// NATS, another one.
+/// NATS, used as a target of privacy requests.
 pub const NATS: &str = "nats:2";
-/// OpenSearch, a large one.
+/// OpenSearch, used as a target of privacy requests. This image is large.
 pub const SEARCH: &str = "opensearchproject/opensearch:3.5.0";
 
 const PAUSE_SOURCE: &str = include_str!("../tools/pause/pause.c");
 
-/// How the file system of an image of Debian packages is made.
+/// The `mmdebstrap` arguments shared by all Debian-based images.
 const DEBIAN_RECIPE: &[&str] = &[
     "--mode=root",
     "--format=tar",
@@ -45,9 +45,11 @@ const DEBIAN_RECIPE: &[&str] = &[
     "--dpkgopt=path-exclude=/usr/share/man/*",
 ];
 
-/// What images with PostgreSQL have of their own. As in the image that everybody uses: user and group 999, programs in PATH,
-/// libnss-wrapper for other users, no cluster. Without what only JIT compilation needs (160 MB): PostgreSQL runs
-/// without it when it isn't there.
+/// Additional `mmdebstrap` arguments for PostgreSQL images.
+///
+/// The images mirror the official `postgres` image: UID and GID 999, binaries in `PATH`,
+/// libnss-wrapper for other users, and no initialized cluster. The JIT libraries (160 MB) are
+/// omitted, since PostgreSQL runs without them.
 const POSTGRES_RECIPE: &[&str] = &[
     "--dpkgopt=path-exclude=/usr/lib/llvm*",
     "--dpkgopt=path-exclude=/usr/lib/*/libLLVM*",
@@ -64,6 +66,8 @@ const POSTGRES_RECIPE: &[&str] = &[
     "--customize-hook=install -d -m 1777 -o 999 -g 999 \"$1/var/lib/postgresql/data\"",
 ];
 
+/// Returns the cache path of an archive, keyed by a hash of its build inputs and the CPU
+/// architecture.
 fn hashed(name: &str, parts: &[&[u8]]) -> Result<PathBuf> {
     let mut hash = Sha256::new();
     for part in parts {
@@ -76,27 +80,24 @@ fn hashed(name: &str, parts: &[&[u8]]) -> Result<PathBuf> {
         .join(format!("{name}-{}.tar", &hex(&hash.finalize())[..12])))
 }
 
-/// The archives that every node gets.
+/// The image archives that every node receives.
 #[derive(Clone, Debug)]
 pub struct Archives(Vec<PathBuf>);
 
 impl Archives {
-    /// All of them.
     pub fn all(&self) -> impl Iterator<Item = &Path> {
         self.0.iter().map(PathBuf::as_path)
     }
 }
 
-/// Makes the images of Debian's packages that aren't in the cache.
-///
-/// # Errors
-/// If one can't be made.
+/// Builds the Debian-based images that are not cached yet.
 pub async fn ensure_packaged() -> Result<Vec<PathBuf>> {
     let _lock = build_lock().await?;
     packaged().await
 }
 
-/// PostgreSQL, PgBouncer, Redis and NATS are one file system under four names: less work, and each node has it once.
+/// Builds PostgreSQL, PgBouncer, Redis and NATS as one layer under four names, so that the layer is
+/// built once and stored once per node.
 async fn packaged() -> Result<Vec<PathBuf>> {
     let server = |program: &str| Config {
         command: vec![program.into()],
@@ -114,10 +115,8 @@ async fn packaged() -> Result<Vec<PathBuf>> {
     debian(&images, &postgres_recipe(packages, "trixie")).await
 }
 
-/// The oldest PostgreSQL that the product supports, on an older C library: `postgres:15`. Made when it is first asked for.
-///
-/// # Errors
-/// If it can't be made.
+/// Returns the archive of `postgres:15`, the oldest supported version, which also has an older C
+/// library. Builds it on first use.
 pub async fn older_postgres() -> Result<PathBuf> {
     let _lock = build_lock().await?;
     let packages = "--include=postgresql-15,libnss-wrapper";
@@ -128,10 +127,8 @@ pub async fn older_postgres() -> Result<PathBuf> {
         .context("the build produced no image")
 }
 
-/// Makes the images that aren't in the cache. The cluster's programs are there.
-///
-/// # Errors
-/// If one can't be made.
+/// Builds the default images that are not cached yet. The cluster binaries must already be in the
+/// cache.
 pub async fn ensure_all() -> Result<Archives> {
     let _lock = build_lock().await?;
     let mut all = vec![pause().await?, busybox().await?, program(&COREDNS, DNS)?];
@@ -139,10 +136,7 @@ pub async fn ensure_all() -> Result<Archives> {
     Ok(Archives(all))
 }
 
-/// Makes the metrics server's image, if it isn't in the cache. Its program is there.
-///
-/// # Errors
-/// If it can't be made.
+/// Builds the metrics server image unless it is cached. Its binary must already be in the cache.
 pub async fn metrics() -> Result<PathBuf> {
     let _lock = build_lock().await?;
     program(&METRICS_SERVER, METRICS)
@@ -199,7 +193,7 @@ async fn busybox() -> Result<PathBuf> {
     Ok(out)
 }
 
-/// An image of one program of a set of the same name.
+/// Builds an image whose entrypoint is the binary that has the tool's name.
 fn program(tool: &Tool, image: &str) -> Result<PathBuf> {
     let name = tool.name();
     let out = hashed(name, &[tool.key().as_bytes()])?;
@@ -214,11 +208,8 @@ fn program(tool: &Tool, image: &str) -> Result<PathBuf> {
     Ok(out)
 }
 
-/// OpenSearch on Debian's Java, where its makers' image has it. `folder` is an environment of conda-forge with the package
-/// opensearch.
-///
-/// # Errors
-/// If it can't be made.
+/// Builds an OpenSearch image on Debian's Java runtime, with OpenSearch at the same path as in the
+/// official image. `conda_env` is a conda-forge environment that contains the `opensearch` package.
 pub async fn search(folder: &Path) -> Result<PathBuf> {
     let from = folder.join("libexec/opensearch");
     ensure!(from.exists(), "{} does not exist", from.display());
@@ -236,7 +227,7 @@ pub async fn search(folder: &Path) -> Result<PathBuf> {
          mkdir -p \"$to/data\" \"$to/plugins\" && chown -R 1000:1000 \"$to\"",
         from.display()
     );
-    // Java's package puts links among the manuals, which are left out.
+    // The Java package creates links in the man page directory, which the image excludes.
     let manuals = "--essential-hook=mkdir -p \"$1/usr/share/man/man1\"";
     let recipe = ["--include=default-jre-headless", manuals, &copy, "trixie"];
     let made = debian(&[(SEARCH, config)], &recipe).await?;
@@ -245,7 +236,7 @@ pub async fn search(folder: &Path) -> Result<PathBuf> {
         .context("the build produced no image")
 }
 
-/// How an image of PostgreSQL is started.
+/// Returns the runtime configuration of a PostgreSQL image.
 fn postgres(major: u32) -> Config {
     Config {
         command: vec!["postgres".into()],
@@ -266,7 +257,8 @@ fn postgres_recipe<'a>(packages: &'a str, release: &'a str) -> Vec<&'a str> {
     [POSTGRES_RECIPE, &[packages, release]].concat()
 }
 
-/// Images of the same Debian packages.
+/// Builds one Debian root file system and writes an archive of it for each of `images`, unless all
+/// are cached.
 async fn debian(images: &[(&str, Config)], own: &[&str]) -> Result<Vec<PathBuf>> {
     let recipe = [DEBIAN_RECIPE, own].concat();
     let text = recipe.join("\n");
@@ -295,7 +287,7 @@ async fn debian(images: &[(&str, Config)], own: &[&str]) -> Result<Vec<PathBuf>>
         .arg(&root)
         .env("LC_ALL", "C.UTF-8")
         .env("DEBIAN_FRONTEND", "noninteractive");
-    // Files are dated as of the packages, not of today, so that the same packages give the same image.
+    // Use a fixed timestamp, so that the same packages produce the same image.
     command.env("SOURCE_DATE_EPOCH", "1700000000");
     run_long(&what, &mut command, &log, last_line).await?;
     for ((name, config), archive) in images.iter().zip(&archives) {
@@ -305,11 +297,8 @@ async fn debian(images: &[(&str, Config)], own: &[&str]) -> Result<Vec<PathBuf>>
     Ok(archives)
 }
 
-/// Imports an archive into a node's containerd, unless the node has that very image. Whether there
-/// was anything to do is the answer.
-///
-/// # Errors
-/// If containerd refuses.
+/// Imports an archive into a node's containerd, unless the node already has the image with that
+/// digest. Returns whether it imported the archive.
 pub async fn import(
     layout: &Layout,
     node: &Node,
@@ -331,17 +320,16 @@ pub async fn import(
     Ok(true)
 }
 
-/// Imports an archive on nodes. How many of them needed it is the answer.
-///
-/// # Errors
-/// If a containerd refuses.
+/// Imports an archive on the given nodes. Returns the number of nodes that did not have the image
+/// yet.
 pub async fn load<'n>(
     layout: &Layout,
     archive: &Path,
     nodes: impl IntoIterator<Item = &'n Node>,
 ) -> Result<usize> {
     let summary = image::inspect(archive)?;
-    // More than the machine has processors, since half of an import is waiting for the disk.
+    // The concurrency can exceed the number of CPUs, because an import spends half its time on disk
+    // I/O.
     let results: Vec<bool> = stream::iter(nodes)
         .map(|node| import(layout, node, archive, summary.as_ref()))
         .buffer_unordered(3)

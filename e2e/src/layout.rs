@@ -1,19 +1,18 @@
-//! Where the test bed keeps its files.
+//! Defines the paths in the test bed's state directory and cache directory.
 //!
-//! Owns every path below the state folder (gone after `down`) and the cache folder (kept). Never
-//! decides what is written there.
+//! `testbed down` deletes the state directory and keeps the cache directory.
 
 use crate::topology::{Cluster, Region};
 use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
 
-/// The environment variable that names another state folder.
+/// The environment variable that overrides the state directory.
 pub const STATE_ENV: &str = "DOMICILE_TESTBED_DIR";
 
-/// Where the folders of clusters are that are in one region each.
+/// The subdirectory that holds the state directories of per-region clusters.
 const CLUSTERS: &str = "clusters";
 
-/// The state folder of a test bed, or of one of its clusters.
+/// The state directory of a test bed, or of one of its clusters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
     root: PathBuf,
@@ -21,7 +20,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// The state folder of this machine's test bed.
+    /// Returns the layout of this host's test bed.
     #[must_use]
     pub fn system() -> Self {
         let root = std::env::var_os(STATE_ENV)
@@ -33,7 +32,8 @@ impl Layout {
         }
     }
 
-    /// A state folder of one's own, or one that [`Layout::of`] has named.
+    /// Returns the layout rooted at `root`, which is a custom state directory or the root of a
+    /// layout from [`Layout::for_cluster`].
     #[must_use]
     pub fn at(root: &Path) -> Self {
         let name = root.file_name().and_then(|name| name.to_str());
@@ -46,7 +46,7 @@ impl Layout {
         }
     }
 
-    /// What a cluster of this test bed has by itself.
+    /// Returns the layout of one of this test bed's clusters.
     #[must_use]
     pub fn of(&self, cluster: Cluster) -> Self {
         let bed = self.bed();
@@ -57,25 +57,24 @@ impl Layout {
         Self { root, cluster }
     }
 
-    /// The cluster that has this folder.
+    /// Returns the cluster that this directory belongs to.
     #[must_use]
     pub fn cluster(&self) -> Cluster {
         self.cluster
     }
 
-    /// The folder of the whole test bed.
+    /// Returns the state directory of the whole test bed.
     fn bed(&self) -> &Path {
         let up = if self.cluster.region.is_some() { 2 } else { 0 };
         self.root.ancestors().nth(up).unwrap_or(&self.root)
     }
 
-    /// How the regions are divided into clusters.
+    /// The file that records how the regions are divided into clusters.
     #[must_use]
     pub fn shape(&self) -> PathBuf {
         self.bed().join("shape.json")
     }
 
-    /// The folder itself.
     #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
@@ -87,37 +86,37 @@ impl Layout {
         self.root.join("kubeconfig")
     }
 
-    /// Keys, certificates and the components' kubeconfigs.
+    /// The directory for keys, certificates and the components' kubeconfigs.
     #[must_use]
     pub fn pki(&self) -> PathBuf {
         self.root.join("pki")
     }
 
-    /// One log file per component.
+    /// The directory with one log file per component.
     #[must_use]
     pub fn logs(&self) -> PathBuf {
         self.root.join("log")
     }
 
-    /// One record per daemon.
+    /// The directory with one PID file per daemon.
     #[must_use]
     pub fn pids(&self) -> PathBuf {
         self.root.join("pid")
     }
 
-    /// The data of etcd.
+    /// The etcd data directory.
     #[must_use]
     pub fn etcd(&self) -> PathBuf {
         self.root.join("etcd")
     }
 
-    /// Everything of one node.
+    /// A node's state directory.
     #[must_use]
     pub fn node(&self, node: &str) -> PathBuf {
         self.root.join("nodes").join(node)
     }
 
-    /// The volumes of one node.
+    /// The directory that holds a node's volumes.
     #[must_use]
     pub fn volumes(&self, node: &str) -> PathBuf {
         self.node(node).join("volumes")
@@ -129,35 +128,32 @@ impl Layout {
         self.node(node).join("run/containerd.sock")
     }
 
-    /// The cuts and latencies in force.
+    /// The file that records the active network partitions and latencies.
     #[must_use]
     pub fn faults(&self) -> PathBuf {
         self.bed().join("faults.json")
     }
 
-    /// What `up` found on the machine and `down` puts back.
+    /// The file that records the host state that `up` found and `down` restores.
     #[must_use]
     pub fn restore(&self) -> PathBuf {
         self.bed().join("restore.json")
     }
 
-    /// The copy of this program that the test bed's own daemons run.
+    /// The copy of the `testbed` binary that the test bed's own daemons run.
     #[must_use]
     pub fn program(&self) -> PathBuf {
         self.bed().join("testbed")
     }
 
-    /// The mark that `up` came to its end.
+    /// The marker file that shows that `up` has finished.
     #[must_use]
     pub fn complete(&self) -> PathBuf {
         self.bed().join("complete")
     }
 }
 
-/// The cache folder: built programs and images, kept over `down`.
-///
-/// # Errors
-/// If neither `XDG_CACHE_HOME` nor `HOME` is set.
+/// Returns the cache directory for built binaries and images, which survives `down`.
 pub fn cache() -> Result<PathBuf> {
     let base = match std::env::var_os("XDG_CACHE_HOME").filter(|v| !v.is_empty()) {
         Some(dir) => PathBuf::from(dir),
@@ -169,10 +165,8 @@ pub fn cache() -> Result<PathBuf> {
     Ok(base.join("domicile"))
 }
 
-/// Writes a file so that nobody ever sees half of it.
-///
-/// # Errors
-/// If the folder can't be made or written to.
+/// Writes a file through a temporary file and a rename, so that readers never see partial content.
+/// Creates missing parent directories.
 pub fn write_atomically(path: &Path, content: &[u8]) -> Result<()> {
     let folder = path
         .parent()
@@ -185,7 +179,7 @@ pub fn write_atomically(path: &Path, content: &[u8]) -> Result<()> {
         .with_context(|| format!("failed to write {}", path.display()))
 }
 
-/// A name beside `path` for a file that is not finished yet.
+/// Returns a temporary path next to `path` that is unique to this process.
 #[must_use]
 pub fn temporary_name(path: &Path) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();

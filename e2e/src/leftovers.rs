@@ -1,7 +1,7 @@
-//! What the test bed leaves in places that it shares with the machine: mounts, sockets of shims,
-//! caches and links of logs; how they are found and removed.
+//! Finds and removes what the test bed leaves in locations that it shares with the host: mounts,
+//! shim sockets, CNI caches and log symlinks.
 //!
-//! Never removes what it can't tell to be the test bed's own.
+//! Removal is limited to entries that can be attributed to the test bed, and to stale sockets.
 
 use crate::cgroups;
 use crate::layout::Layout;
@@ -18,7 +18,7 @@ const CNI_RESULTS: &str = "/var/lib/cni/results";
 const CONTAINER_LOGS: &str = "/var/log/containers";
 const DEVICE_PLUGINS: &str = "/var/lib/kubelet/device-plugins";
 
-/// Folders that the components make outside ours, innermost first.
+/// Directories that the components create outside the state directory, innermost first.
 pub const SHARED_FOLDERS: [&str; 8] = [
     SHIM_SOCKETS,
     "/run/containerd",
@@ -30,7 +30,8 @@ pub const SHARED_FOLDERS: [&str; 8] = [
     "/var/lib/kubelet",
 ];
 
-/// The mount points below a folder in a text of the form of `/proc/self/mountinfo`, last one first.
+/// Parses text in the format of `/proc/self/mountinfo` and returns the mount points under `dir`,
+/// most recent first.
 fn mounts_below(mountinfo: &str, folder: &Path) -> Vec<PathBuf> {
     let mut found: Vec<_> = mountinfo
         .lines()
@@ -42,7 +43,7 @@ fn mounts_below(mountinfo: &str, folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// The kernel writes blanks and backslashes as three octal digits.
+/// Decodes the three-digit octal escapes that the kernel uses for whitespace and backslashes.
 fn unescape(text: &str) -> String {
     let mut parts = text.split('\\');
     let mut out = parts.next().unwrap_or_default().to_owned();
@@ -69,12 +70,9 @@ fn mounts(layout: &Layout) -> Result<Vec<PathBuf>> {
     Ok(mounts_below(&text, layout.root()))
 }
 
-/// Unmounts everything below our folder.
-///
-/// # Errors
-/// If the kernel refuses.
+/// Unmounts everything under the state directory.
 pub fn unmount(layout: &Layout) -> Result<()> {
-    // Mounts may lie on top of each other: look again until none is left.
+    // Mounts can be stacked, so repeat until none is left.
     for _ in 0..20 {
         let points = mounts(layout)?;
         if points.is_empty() {
@@ -102,7 +100,7 @@ fn files(folder: &str) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Sockets of shims and kubelets that nobody listens on any more.
+/// Returns the shim and kubelet sockets that no longer have a listener.
 fn dead_sockets() -> Vec<PathBuf> {
     let dead = |p: &PathBuf| {
         std::os::unix::net::UnixStream::connect(p)
@@ -112,7 +110,7 @@ fn dead_sockets() -> Vec<PathBuf> {
     sockets.filter(dead).collect()
 }
 
-/// What CNI remembers of pods whose network namespaces lay in our folder.
+/// Returns the cached CNI results of pods whose network namespaces were in the state directory.
 fn cni_results(layout: &Layout) -> Vec<PathBuf> {
     let root = format!("\"{}/", layout.root().display());
     let ours = |p: &PathBuf| fs::read_to_string(p).is_ok_and(|text| text.contains(&root));
@@ -129,10 +127,7 @@ async fn routes() -> Result<Vec<String>> {
     Ok(shown.lines().map(str::to_owned).collect())
 }
 
-/// Removes what the components have left outside our folder.
-///
-/// # Errors
-/// If a file can't be removed.
+/// Removes the files and routes that the components left outside the state directory.
 pub async fn remove_shared(layout: &Layout) -> Result<()> {
     for path in dead_sockets()
         .into_iter()
@@ -148,7 +143,7 @@ pub async fn remove_shared(layout: &Layout) -> Result<()> {
     Ok(())
 }
 
-/// Processes that were started for this state folder, in whatever cgroup.
+/// Describes the component processes whose arguments refer to this state directory, in any cgroup.
 fn processes(layout: &Layout) -> Vec<String> {
     let root = layout.root().display().to_string();
     let ours = [
@@ -195,10 +190,8 @@ fn processes(layout: &Layout) -> Vec<String> {
     found
 }
 
-/// Everything of the test bed that is there: nothing, after `down`.
-///
-/// # Errors
-/// If one can't look.
+/// Describes every test bed resource that exists on the host. The list should be empty after
+/// `down`.
 pub async fn list(layout: &Layout) -> Result<Vec<String>> {
     let mut found = processes(layout);
     found.extend(

@@ -1,8 +1,8 @@
-//! The test bed of Domicile: a real Kubernetes of several regions on one machine, and the means to
-//! break it.
+//! Domicile's end-to-end test bed: a real multi-region Kubernetes cluster on one host, with fault
+//! injection and benchmarks.
 //!
-//! [`testbed::TestBed`] is the whole cluster (needs root); [`api::ApiServer`] is an API server with
-//! fake nodes (needs no root). Never part of what is shipped.
+//! [`testbed::TestBed`] is the full cluster and requires root. [`api::ApiServer`] is an API server
+//! with fake nodes and does not. This crate is not part of a release.
 
 pub mod addons;
 pub mod api;

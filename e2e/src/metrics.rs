@@ -1,8 +1,9 @@
-//! The cluster's metrics server: what a HorizontalPodAutoscaler and `kubectl top` ask how much pods use.
+//! Installs the Kubernetes metrics server, which a HorizontalPodAutoscaler and `kubectl top` query
+//! for resource usage.
 //!
-//! Owns its manifests, and is built when it is first asked for: that takes three minutes, and only autoscalers need it.
-//! Never stays longer than whoever asked for it needs it: it sits on one node, and while that node is cut off Kubernetes
-//! ends no namespace, since one of its APIs can't be listed.
+//! The server is built on first use, because that takes three minutes and only autoscalers need it.
+//! Callers must remove it when they are done: it runs on one node, and while that node is
+//! partitioned, API discovery fails and Kubernetes cannot finish deleting any namespace.
 
 use std::time::Duration;
 
@@ -17,9 +18,9 @@ use crate::topology::NODES;
 
 const NAME: &str = "metrics-server";
 const PORT: u16 = 10250;
-/// Its shortest interval; a rate needs two looks.
+/// The shortest supported scrape interval. A rate needs two scrapes.
 const EVERY: &str = "10s";
-/// In which it starts, and has looked at every kubelet twice.
+/// Time for the server to start and scrape every kubelet twice.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 fn manifests() -> Vec<Value> {
@@ -41,7 +42,7 @@ fn manifests() -> Vec<Value> {
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "system:metrics-server"},
             "subjects": subjects,
         }),
-        // It asks the API server who it is that asks it, and what they may.
+        // The server delegates authentication and authorization to the API server.
         json!({
             "apiVersion": rbac, "kind": "ClusterRoleBinding", "metadata": {"name": "metrics-server:system:auth-delegator"},
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "system:auth-delegator"},
@@ -104,7 +105,7 @@ fn manifests() -> Vec<Value> {
             "apiVersion": "v1", "kind": "Service", "metadata": meta,
             "spec": {"selector": labels, "ports": [{"name": "https", "port": 443, "targetPort": "https"}]},
         }),
-        // It makes its own certificate when it starts, as it does wherever people install it.
+        // The server generates a self-signed certificate at startup, as in a standard installation.
         json!({
             "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService", "metadata": {"name": "v1beta1.metrics.k8s.io"},
             "spec": {
@@ -119,10 +120,7 @@ fn list() -> String {
     json!({"apiVersion": "v1", "kind": "List", "items": manifests()}).to_string()
 }
 
-/// Installs it, and waits until it knows every node. The first time it is built.
-///
-/// # Errors
-/// If it can't be built, the API server refuses, or it doesn't come to that in two minutes.
+/// Installs the metrics server, building it if necessary, and waits until it reports every node.
 pub async fn install(bed: &TestBed) -> Result<()> {
     tools::ensure(&[METRICS_SERVER]).await?;
     bed.load(&images::metrics().await?).await?;
@@ -146,12 +144,9 @@ pub async fn install(bed: &TestBed) -> Result<()> {
     .await
 }
 
-/// Removes it.
-///
-/// # Errors
-/// If the API server refuses.
+/// Uninstalls the metrics server.
 pub async fn remove(bed: &TestBed) -> Result<()> {
-    // The API first: while it's there and nobody serves it, no namespace ends.
+    // Delete the APIService first. While it exists without a backend, namespace deletion hangs.
     bed.kubectl(&[
         "delete",
         "--ignore-not-found",

@@ -1,8 +1,8 @@
-//! Names outside the clusters, as `ExternalDNS` and a DNS zone make them: what a Service's annotation says leads to its load balancer, or
-//! to its pods if it is headless.
+//! Emulates ExternalDNS: resolves the hostname in a Service's annotation to its load balancer, or
+//! to its pods if the Service is headless.
 //!
-//! Owns one zone for all clusters that are in one region each, and the server that answers for it. Each cluster's daemon writes what it
-//! knows; whoever writes last puts all of it together.
+//! All per-region clusters share one zone and one DNS server. Each cluster's daemon writes its own
+//! records to a file, and then merges the records of all clusters into the zone file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -24,13 +24,13 @@ use crate::layout::{Layout, write_atomically};
 use crate::tools::{self, COREDNS};
 use crate::topology::{Cluster, REGIONS, ROUTER_NS};
 
-/// The name of the daemon.
+/// The name of the DNS server daemon.
 pub const NAMES: &str = "names";
-/// The annotation that names a Service outside its cluster.
+/// The annotation that gives a Service an external hostname.
 pub const HOSTNAME: &str = "external-dns.alpha.kubernetes.io/hostname";
 const SLICES_OF: &str = "kubernetes.io/service-name";
 
-/// Addresses by name.
+/// IP addresses by hostname.
 type Records = BTreeMap<String, BTreeSet<String>>;
 
 fn zone(layout: &Layout) -> PathBuf {
@@ -41,10 +41,7 @@ fn own(layout: &Layout) -> PathBuf {
     layout.root().join("names.json")
 }
 
-/// Starts the server. It finds changes within a second.
-///
-/// # Errors
-/// If it can't be started.
+/// Starts the DNS server, which reloads the zone file every second.
 pub async fn start(layout: &Layout) -> Result<()> {
     let zone = zone(layout);
     if !zone.exists() {
@@ -69,13 +66,11 @@ pub async fn start(layout: &Layout) -> Result<()> {
     daemon::ensure(layout, &server).await
 }
 
-/// Writes a cluster's names down, as long as somebody waits for that.
-///
-/// # Errors
-/// If the API server refuses, or a file can't be written.
+/// Watches a cluster's Services and EndpointSlices and publishes their records, until the future is
+/// dropped or an error occurs.
 pub async fn serve(client: Client, layout: &Layout) -> Result<()> {
     if layout.cluster() == Cluster::WHOLE {
-        // Nobody else could ask.
+        // With a single cluster, there are no external clients.
         return std::future::pending().await;
     }
     let services: Api<Service> = Api::all(client.clone());
@@ -139,7 +134,7 @@ async fn publish(layout: &Layout, records: &Records) -> Result<()> {
     write_atomically(&zone, written(&all, serial.unwrap_or(0_u32) + 1).as_bytes())
 }
 
-/// The zone's file. Nobody remembers an answer for longer than a second.
+/// Renders the zone file. All records have a TTL of one second.
 fn written(records: &Records, serial: u32) -> String {
     let mut text = format!(". 1 IN SOA names. nobody. {serial} 1 1 1 1\n. 1 IN NS names.\n");
     for (name, addresses) in records {

@@ -1,8 +1,8 @@
-//! The network of the test bed: a namespace per node, one for each control plane, and a router
-//! between them that has no way out.
+//! Sets up the test bed's network: a network namespace for each node and each control plane,
+//! connected by a router that has no external route.
 //!
-//! Owns namespaces, links, addresses and routes. Never drops or delays a packet: that is
-//! `faults`'.
+//! This module manages namespaces, links, addresses and routes. Injected packet loss and latency
+//! are in `faults`.
 
 use crate::run::{run, run_with, sh, succeeds};
 use crate::topology::{
@@ -13,11 +13,11 @@ use anyhow::{Context, Result};
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-/// The router's end of the machine's link.
+/// The router's end of the link to the host.
 const UPLINK: &str = "dmc-up";
-/// The packet filter's table that keeps clusters apart.
+/// The nftables table that isolates clusters from each other.
 const APART: &str = "domicile_apart";
-/// The routing table for what comes from the machine: it may ask for Services.
+/// The routing table for traffic from the host, which can address Services.
 const FROM_HOST: &str = "100";
 
 fn sysctls(settings: &[(&str, &str)]) -> String {
@@ -27,10 +27,7 @@ fn sysctls(settings: &[(&str, &str)]) -> String {
         .collect()
 }
 
-/// Runs a command in a network namespace.
-///
-/// # Errors
-/// If the command fails.
+/// Runs a command in a network namespace and returns its standard output.
 pub async fn inside(ns: &str, command: &[&str]) -> Result<String> {
     let enter = format!("--net=/run/netns/{ns}");
     run(&[&["nsenter", &enter], command].concat()).await
@@ -38,7 +35,7 @@ pub async fn inside(ns: &str, command: &[&str]) -> Result<String> {
 
 async fn namespace(name: &str) -> Result<()> {
     if !succeeds(&["ip", "-n", name, "link", "show", "lo"]).await {
-        // A folder entry without a namespace behind it is what an interrupted `ip netns add` leaves.
+        // An interrupted `ip netns add` can leave an entry with no namespace behind it.
         let _ = run(&["ip", "netns", "del", name]).await;
         run(&["ip", "netns", "add", name]).await?;
     }
@@ -53,7 +50,7 @@ async fn namespace(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// One namespace with its link to the router.
+/// Creates a network namespace and links it to the router.
 async fn member(ns: &str, address: Ipv4Addr) -> Result<()> {
     namespace(ns).await?;
     let link = ns;
@@ -80,10 +77,7 @@ async fn member(ns: &str, address: Ipv4Addr) -> Result<()> {
     Ok(())
 }
 
-/// Makes the whole network, or what is missing of it.
-///
-/// # Errors
-/// If the kernel refuses.
+/// Creates the network. Idempotent: existing parts are kept.
 pub async fn up(shape: Shape) -> Result<()> {
     namespace(ROUTER_NS).await?;
     if !(succeeds(&["ip", "link", "show", HOST_LINK]).await
@@ -109,7 +103,7 @@ pub async fn up(shape: Shape) -> Result<()> {
         member(&ns, address)
             .await
             .with_context(|| format!("failed to set up the control plane network ({cluster})"))?;
-        // Its kube-proxy knows where a load balancer leads.
+        // The control plane's kube-proxy forwards load balancer addresses.
         let net = cluster.balancer_net();
         let line = format!("ip -n {ROUTER_NS} route replace {net} via {address} dev {ns}");
         sh(&line).await?;
@@ -132,8 +126,9 @@ pub async fn up(shape: Shape) -> Result<()> {
     if shape != Shape::One {
         return Ok(());
     }
-    // What the machine sends to a Service goes through the control plane's kube-proxy. Nodes have
-    // their own: what leaves one of them for a Service's address is lost, as it should be.
+    // Traffic from the host to a Service goes through the control plane's kube-proxy. Nodes have
+    // their own kube-proxy, so a packet that leaves a node with a Service address is dropped on
+    // purpose.
     sh(&format!(
         "ip -n {ROUTER_NS} route replace {SERVICE_NET} via {CONTROL_PLANE} dev {CONTROL_PLANE_NS} table {FROM_HOST}"
     ))
@@ -141,7 +136,7 @@ pub async fn up(shape: Shape) -> Result<()> {
     rule(&format!("iif {UPLINK}"), FROM_HOST).await
 }
 
-/// Lets nothing from one region to another but what goes to a load balancer, or comes from one.
+/// Drops all traffic between regions, except to and from load balancers.
 async fn keep_apart() -> Result<()> {
     let networks = |inside: bool, region: Region| {
         let nodes = NODES.iter().filter(|n| (n.region == region) == inside);
@@ -160,10 +155,7 @@ async fn keep_apart() -> Result<()> {
     run_with(&filter, Some(&rules)).await.map(drop)
 }
 
-/// Makes a routing rule in the router, once.
-///
-/// # Errors
-/// If the kernel refuses.
+/// Adds a policy routing rule in the router, replacing an identical one.
 pub async fn rule(selector: &str, table: &str) -> Result<()> {
     let _ = sh(&format!(
         "ip -n {ROUTER_NS} rule del {selector} lookup {table}"
@@ -177,15 +169,12 @@ pub async fn rule(selector: &str, table: &str) -> Result<()> {
 }
 
 /// Removes the whole network.
-///
-/// # Errors
-/// If the kernel refuses.
 pub async fn down() -> Result<()> {
     for ns in namespaces() {
         run(&["ip", "netns", "del", &ns]).await?;
     }
     for link in links() {
-        // Links into a namespace go with it, if a little later.
+        // The kernel deletes a link together with its peer's namespace, but asynchronously.
         let _ = run(&["ip", "link", "del", &link]).await;
     }
     Ok(())
@@ -198,13 +187,13 @@ fn entries(folder: &Path) -> Vec<String> {
         .collect()
 }
 
-/// The namespaces of the test bed that exist.
+/// Returns the test bed's existing network namespaces.
 #[must_use]
 pub fn namespaces() -> Vec<String> {
     entries(Path::new("/run/netns"))
 }
 
-/// The links of the test bed that exist on the machine itself.
+/// Returns the test bed's existing links in the host's network namespace.
 #[must_use]
 pub fn links() -> Vec<String> {
     entries(Path::new("/sys/class/net"))

@@ -1,8 +1,9 @@
-//! A node: containerd, kubelet and kube-proxy in a network namespace and a cgroup of its own.
+//! Configures and starts a node: containerd, kubelet and kube-proxy in their own network namespace
+//! and cgroup.
 //!
-//! Owns their configuration. They share the machine's mounts, since a mount namespace of
-//! containerd's own would hide the kubelet's volumes from the pods. Never labels a node: regions
-//! and zones come from the administrator, not from the kubelet.
+//! The daemons share the host's mount namespace, because a separate one for containerd would hide
+//! the kubelet's volumes from the pods. The kubelet sets no region or zone label: those come from
+//! the administrator.
 
 use crate::cgroups;
 use crate::control::proxy_arguments;
@@ -20,17 +21,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The names of a node's daemons.
+/// Returns the names of a node's daemons.
 #[must_use]
 pub fn daemons(node: &Node) -> [String; 3] {
     ["containerd", "kubelet", "kube-proxy"].map(|part| format!("{}-{part}", node.name))
 }
 
-/// The configuration of a containerd that keeps everything below one folder.
+/// Returns a containerd configuration that keeps all state under `dir`.
 pub(crate) fn containerd_config(folder: &Path, socket: &Path) -> String {
     let d = folder.display();
-    // restrict_oom_score_adj: else no sandbox starts where lowering oom_score_adj isn't allowed.
-    // opt, Root: else containerd makes /opt/containerd, and runc keeps its state in /run/containerd.
+    // Without `restrict_oom_score_adj`, no sandbox starts on hosts that forbid lowering
+    // `oom_score_adj`. Without `opt` and `Root`, containerd creates /opt/containerd and runc keeps
+    // its state in /run/containerd.
     format!(
         r#"version = 2
 root = "{d}/containerd"
@@ -109,7 +111,7 @@ fn kubelet_config(layout: &Layout, pki: &Pki, node: &Node) -> String {
         "clusterDNS": [DNS_SERVICE],
         "resolvConf": "",
         "nodeStatusUpdateFrequency": "10s",
-        // The disk is the machine's, and shared: a full one must not drive pods away.
+        // The disk is shared with the host, so a full disk must not evict pods.
         "evictionHard": {"memory.available": "100Mi"},
         "imageGCHighThresholdPercent": 100,
         "imageGCLowThresholdPercent": 99,
@@ -132,10 +134,8 @@ fn daemon_of(node: &Node, part: &str, program: &Path, arguments: &str) -> Daemon
     }
 }
 
-/// Starts a node, with the images of the seed.
-///
-/// # Errors
-/// If a part doesn't start: with the end of its log.
+/// Starts a node whose containerd is preloaded with the images in `seed`. If a component fails to
+/// start, the error includes the end of its log.
 pub async fn start(layout: &Layout, pki: &Pki, node: &Node, seed: &Path) -> Result<()> {
     let folder = layout.node(node.name);
     for part in ["run", "cni", "podlogs", "kubelet", "volumes"] {
@@ -183,11 +183,8 @@ fn kubelet_file(layout: &Layout, node: &Node) -> PathBuf {
     layout.node(node.name).join("kubelet.json")
 }
 
-/// Starts a node's kubelet, unless it runs. It may end by itself: all kubelets of a machine have one socket for device plugins, which two
-/// can take at the same moment.
-///
-/// # Errors
-/// If it can't be started.
+/// Starts a node's kubelet unless it is running. The kubelet can exit during startup, because all
+/// kubelets on a host race for the same device plugin socket.
 pub async fn start_kubelet(layout: &Layout, pki: &Pki, node: &Node) -> Result<()> {
     let folder = layout.node(node.name);
     let arguments = format!(
@@ -203,10 +200,8 @@ pub async fn start_kubelet(layout: &Layout, pki: &Pki, node: &Node) -> Result<()
     daemon::ensure(layout, &daemon_of(node, "kubelet", &program, &arguments)).await
 }
 
-/// Waits until a containerd answers.
-///
-/// # Errors
-/// If it doesn't within half a minute, or has ended: with the end of its log.
+/// Waits up to 30 seconds until containerd responds. Fails at once if it has exited. The error
+/// includes the end of its log.
 pub(crate) async fn answers(layout: &Layout, daemon: &str, socket: &Path) -> Result<()> {
     let socket = socket.display().to_string();
     let (limit, every) = (Duration::from_secs(30), Duration::from_millis(100));

@@ -1,6 +1,5 @@
-//! An object store on the test bed: `MinIO` with one bucket, in memory.
-//!
-//! Owns its objects and by what it lets one in. For whom the bucket is, others say.
+//! Deploys an object store on the test bed: MinIO with one bucket on an `emptyDir` volume, and a
+//! Secret with its access key.
 
 use anyhow::{Context as _, Result};
 use k8s_openapi::api::apps::v1::Deployment;
@@ -11,27 +10,26 @@ use crate::names::HOSTNAME;
 
 const NAME: &str = "objects";
 
-/// What its keys are signed for.
+/// The region with which requests must be signed.
 pub const SIGNING_REGION: &str = "us-west-2";
 
-/// An object store with an empty bucket.
+/// The settings of a MinIO deployment with one empty bucket.
 #[derive(Clone, Copy, Debug)]
 pub struct ObjectStore<'a> {
-    /// The value of its nodes' region label.
+    /// The region label of the nodes on which it may run.
     pub region: &'a str,
-    /// The bucket.
     pub bucket: &'a str,
-    /// Its name outside the cluster, if it has one.
+    /// If set, the object store is exposed through a load balancer under this hostname.
     pub outside: Option<&'a str>,
 }
 
-/// Where the object store of a namespace is, for the same cluster.
+/// Returns the in-cluster URL of the object store in `namespace`.
 #[must_use]
 pub fn endpoint(namespace: &str) -> String {
     format!("http://{NAME}.{namespace}.svc:9000")
 }
 
-/// The Secret that lets one in.
+/// Returns the manifest of the Secret that holds the access key.
 #[must_use]
 pub fn secret(namespace: &str) -> Value {
     json!({
@@ -40,7 +38,7 @@ pub fn secret(namespace: &str) -> Value {
     })
 }
 
-/// How a manifest refers to a key of that Secret: to `id` or to `secret`.
+/// Returns a `secretKeyRef` to a key of that Secret: `id` or `secret`.
 #[must_use]
 pub fn from_secret(key: &str) -> Value {
     json!({ "secretKeyRef": { "name": NAME, "key": key } })
@@ -64,7 +62,7 @@ impl ObjectStore<'_> {
         let security =
             json!({ "allowPrivilegeEscalation": false, "capabilities": { "drop": ["ALL"] } });
         let data = json!([{ "name": "data", "mountPath": "/data" }]);
-        // A folder of its data is a bucket.
+        // MinIO treats each subdirectory of its data directory as a bucket.
         let bucket = format!("/data/{}", self.bucket);
         json!({
             "apiVersion": "apps/v1", "kind": "Deployment", "metadata": { "name": NAME, "namespace": namespace },
@@ -90,10 +88,7 @@ impl ObjectStore<'_> {
         })
     }
 
-    /// Starts it in a namespace.
-    ///
-    /// # Errors
-    /// If it doesn't start in time.
+    /// Deploys the object store in a namespace and waits until it is ready.
     pub async fn start(&self, scope: &Scope) -> Result<()> {
         let namespace = &scope.namespace;
         for object in [

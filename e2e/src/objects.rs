@@ -1,16 +1,16 @@
-//! Objects of Kubernetes as the corpora write them: with values in place of `$NAME`, and where they are made.
+//! Helpers for the Kubernetes object templates in the test corpora: `$NAME` substitution and API
+//! paths.
 //!
-//! Pure. The operator's unit tests include this file: it uses nothing of this crate.
+//! The operator's unit tests include this file by path, so it must not use anything else from this
+//! crate.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Map, Value};
 
-/// Puts values in place of `$NAME` in all strings.
-///
-/// # Errors
-/// If one is missing.
+/// Replaces the `$NAME` placeholders in all strings and keys of a JSON value. Fails if a
+/// placeholder has no value.
 pub fn fill(value: &mut Value, values: &BTreeMap<String, String>) -> Result<()> {
     match value {
         Value::String(text) => *text = filled(text, values)?,
@@ -32,13 +32,10 @@ pub fn fill(value: &mut Value, values: &BTreeMap<String, String>) -> Result<()> 
     Ok(())
 }
 
-/// Puts values in place of `$NAME`.
-///
-/// # Errors
-/// If one is missing.
+/// Replaces the `$NAME` placeholders in a string. Fails if a placeholder has no value.
 pub fn filled(text: &str, values: &BTreeMap<String, String>) -> Result<String> {
     let mut text = text.to_owned();
-    // The longest first: $NODE is no beginning of $NODES.
+    // Replace the longest names first, so that `$NODE` does not match the start of `$NODES`.
     let mut keys: Vec<&String> = values.keys().collect();
     keys.sort_by_key(|k| std::cmp::Reverse(k.len()));
     for key in keys {
@@ -52,10 +49,7 @@ pub fn filled(text: &str, values: &BTreeMap<String, String>) -> Result<String> {
     Ok(text)
 }
 
-/// Where objects of this kind are made.
-///
-/// # Errors
-/// If it has no kind.
+/// Returns the API path of the collection in which the object is created.
 pub fn collection(object: &Value) -> Result<String> {
     let kind = object["kind"].as_str().context("no kind")?;
     let version = object["apiVersion"].as_str().context("no apiVersion")?;

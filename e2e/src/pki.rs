@@ -1,6 +1,6 @@
-//! The test bed's certificate authorities, the certificates they give and the kubeconfigs with them.
+//! Generates the test bed's CAs, component certificates and kubeconfigs.
 //!
-//! Owns the keys. Never overwrites one that is there: running components rely on it.
+//! Existing credentials are kept, because running components depend on them.
 
 use crate::layout::write_atomically;
 use crate::topology::{Cluster, KUBERNETES_SERVICE};
@@ -14,7 +14,7 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
-/// Where the keys lie and where the API server is.
+/// The PKI directory of one cluster, and the address of its API server.
 #[derive(Clone, Debug)]
 pub struct Pki {
     folder: PathBuf,
@@ -42,13 +42,13 @@ impl<'a> Identity<'a> {
     }
 }
 
-/// Whom an API server behind the API server takes the word of, as to who asks.
+/// The client identity that aggregated API servers trust to assert the requesting user.
 pub const FRONT_PROXY: &str = "front-proxy-client";
-/// The group that may do everything.
+/// The Kubernetes superuser group.
 const MASTERS: &str = "system:masters";
 
 impl Pki {
-    /// Names a folder for the keys, the address (host:port) of the API server, and whose it is.
+    /// `server` is the API server's address as `host:port`.
     #[must_use]
     pub fn new(folder: PathBuf, server: &str, cluster: Cluster) -> Self {
         Self {
@@ -58,34 +58,31 @@ impl Pki {
         }
     }
 
-    /// The certificate of a component, or of an authority: `ca`, `front-proxy-ca`.
+    /// Returns the certificate path of a component or of a CA (`ca`, `front-proxy-ca`).
     #[must_use]
     pub fn certificate(&self, name: &str) -> PathBuf {
         self.folder.join(format!("{name}.crt"))
     }
 
-    /// The key of a component or an authority, or `service-accounts`.
+    /// Returns the key path of a component, of a CA, or of `service-accounts`.
     #[must_use]
     pub fn key(&self, name: &str) -> PathBuf {
         self.folder.join(format!("{name}.key"))
     }
 
-    /// The public half of the key that signs the tokens of ServiceAccounts.
+    /// Returns the path of the public key that verifies ServiceAccount tokens.
     #[must_use]
     pub fn service_account_public(&self) -> PathBuf {
         self.folder.join("service-accounts.pub")
     }
 
-    /// The kubeconfig of a component, or `admin`.
+    /// Returns the kubeconfig path of a component, or of `admin`.
     #[must_use]
     pub fn kubeconfig(&self, name: &str) -> PathBuf {
         self.folder.join(format!("{name}.kubeconfig"))
     }
 
-    /// Makes what isn't there yet.
-    ///
-    /// # Errors
-    /// If a key can't be made or written.
+    /// Generates the missing keys, certificates and kubeconfigs.
     pub fn ensure(&self) -> Result<()> {
         fs::create_dir_all(&self.folder)
             .with_context(|| format!("failed to create {}", self.folder.display()))?;
@@ -143,7 +140,7 @@ impl Pki {
         for identity in identities {
             self.issue(&issuer, &identity)?;
         }
-        // Whoever has it may say on whose behalf it asks, so that nothing else is signed by this authority.
+        // A certificate from this CA can assert any user identity, so the CA signs nothing else.
         self.issue(
             &front_proxy,
             &Identity::client(FRONT_PROXY, FRONT_PROXY, None),
@@ -218,8 +215,8 @@ impl Pki {
         write_secret(&key, &pair.serialize_pem())?;
         write_atomically(&certificate, made.pem().as_bytes())?;
 
-        // JSON is YAML. Files are named, not embedded, except for the administrator, whose
-        // kubeconfig people copy.
+        // JSON is valid YAML. Credentials are referenced by path, except in the administrator's
+        // kubeconfig, which users copy.
         let (cluster, user) = if identity.file == "admin" {
             use base64::{Engine, engine::general_purpose::STANDARD};
             let read = |p: PathBuf| {

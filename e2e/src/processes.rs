@@ -1,6 +1,6 @@
-//! The program's own processes on the machine that the test bed runs on: how much memory they hold, how long they computed.
+//! Reads the memory and CPU usage of the `domicile` processes on the test bed's host.
 //!
-//! Never counts what isn't theirs: the resident pages of the process itself, not its cgroup's caches.
+//! Memory is the resident set of the process, which excludes its cgroup's page cache.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,25 +8,22 @@ use std::time::Duration;
 use anyhow::Result;
 use nix::unistd::{SysconfVar, sysconf};
 
-/// A process of the program's.
+/// The resource usage of one `domicile` process.
 #[derive(Clone, Debug)]
 pub struct Process {
-    /// What it runs as: `instance`, `watchdog`, `gateway`, `worker` …
+    /// The subcommand, such as `instance`, `watchdog`, `gateway` or `worker`.
     pub command: String,
-    /// Its number on this machine.
+    /// The PID in the host's PID namespace.
     pub pid: i32,
-    /// MiB that it has resident.
+    /// Resident set size, in MiB.
     pub resident: f64,
-    /// The most MiB that it ever had resident.
+    /// Peak resident set size, in MiB.
     pub most: f64,
-    /// How long it has had a processor, all threads together.
+    /// User and system CPU time of all threads.
     pub computed: Duration,
 }
 
-/// All that run now.
-///
-/// # Errors
-/// If the processes can't be listed.
+/// Returns the usage of all running `domicile` processes.
 pub fn ours() -> Result<Vec<Process>> {
     let ticks = sysconf(SysconfVar::CLK_TCK)?.map_or(100.0, |t| t as f64);
     let mut found = Vec::new();
@@ -36,9 +33,9 @@ pub fn ours() -> Result<Vec<Process>> {
     Ok(found)
 }
 
-/// None if it isn't ours, or ends while it is looked at.
+/// Returns `None` if the process is not `domicile`, or exits while it is being read.
 fn read(folder: &Path, ticks: f64) -> Option<Process> {
-    // Not its first argument: a watchdog was started as /proc/self/exe.
+    // Do not use argv[0]: the watchdog is started as /proc/self/exe.
     let program = std::fs::read_link(folder.join("exe")).ok()?;
     if !program.ends_with("domicile") {
         return None;
@@ -55,14 +52,15 @@ fn read(folder: &Path, ticks: f64) -> Option<Process> {
     })
 }
 
-/// Number, MiB now and at most, and processor time, in texts of the form of `/proc/PID/status` and `/proc/PID/stat`.
+/// Parses `/proc/PID/status` and `/proc/PID/stat` into PID, RSS in MiB, peak RSS in MiB and CPU
+/// time.
 fn parse(status: &str, stat: &str, ticks: f64) -> Option<(i32, f64, f64, Duration)> {
     let mebibytes = |key: &str| {
         let line = status.lines().find_map(|l| l.strip_prefix(key))?;
         let kibibytes: f64 = line.split_whitespace().next()?.parse().ok()?;
         Some(kibibytes / 1024.0)
     };
-    // Its name may have blanks and parentheses in it.
+    // The process name can contain spaces and parentheses.
     let (pid, rest) = (stat.split(' ').next()?, stat.rsplit_once(") ")?.1);
     let mut times = rest.split(' ').skip(11).map(|t| t.parse::<f64>().ok());
     let computed = times.next()?? + times.next()??;
@@ -86,7 +84,7 @@ mod tests {
             parse(status, stat, 100.0),
             Some((42, 13.0, 14.0, Duration::from_secs(4)))
         );
-        // A process that has just ended has no memory.
+        // A process that has just exited has no memory fields.
         assert_eq!(parse("Name:\tdomicile\n", stat, 100.0), None);
     }
 }

@@ -1,9 +1,9 @@
-//! The provisioner of the StorageClasses `local` and `elastic`: a folder per volume, on the node that the scheduler
-//! chose.
+//! Provisions volumes for the StorageClasses `local` and `elastic`, as one directory per volume on
+//! the node that the scheduler selected.
 //!
-//! Watches claims and volumes, and survives the API server's absence. Owns the folders below each
-//! node's `volumes`, and removes one only when its volume is released and says `Delete`. Never
-//! removes a path outside them, whatever a volume says.
+//! The provisioner watches PVCs and PersistentVolumes, and tolerates API server outages. It removes
+//! a directory only if its volume is released and has the reclaim policy `Delete`. It never removes
+//! a path outside a node's `volumes` directory, regardless of the path in the volume's spec.
 
 pub mod elastic;
 
@@ -27,7 +27,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// The name of the StorageClass.
 pub const CLASS: &str = "local";
-/// What the StorageClasses call us.
+/// The provisioner name in the StorageClasses.
 pub const NAME: &str = "testbed.domicile.dev/local";
 
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
@@ -38,7 +38,7 @@ struct Shared {
     layout: Layout,
 }
 
-/// A failure on the way; tried again later.
+/// A failed reconciliation, which is retried.
 #[derive(Debug)]
 struct Failure(anyhow::Error);
 
@@ -50,14 +50,16 @@ impl std::fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// A name that a node can have, and so no path: tests make nodes beside those of the topology.
+/// Returns `name` if it is a valid node name, and therefore safe as a path component. Checks only
+/// the syntax, because tests create nodes that are not in the topology.
 fn node_name(name: &str) -> Option<&str> {
     let ordinary = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.';
     let is_one = name.starts_with(|c: char| c != '.' && ordinary(c)) && name.chars().all(ordinary);
     is_one.then_some(name)
 }
 
-/// The volume that a claim needs: `None` if it isn't ours to make, or not yet.
+/// Returns the directory and PersistentVolume to create for a PVC. Returns `None` if the PVC has
+/// another StorageClass, is bound or being deleted, or has no selected node yet.
 fn volume_for(
     layout: &Layout,
     claim: &PersistentVolumeClaim,
@@ -106,7 +108,8 @@ fn volume_for(
     Some((path, volume))
 }
 
-/// The folder of a volume that has to go: `None` if the volume isn't ours or stays.
+/// Returns the directory of a released volume, or `None` if the volume is retained or belongs to
+/// another provisioner.
 fn folder_to_remove(layout: &Layout, volume: &PersistentVolume) -> Option<PathBuf> {
     let spec = volume.spec.as_ref()?;
     let released = volume.status.as_ref()?.phase.as_deref() == Some("Released");
@@ -117,7 +120,7 @@ fn folder_to_remove(layout: &Layout, volume: &PersistentVolume) -> Option<PathBu
         return None;
     }
     let path = Path::new(&spec.local.as_ref()?.path);
-    // Exactly one level below a node's volumes, and of the volume's own name.
+    // The path must be directly under a node's `volumes` directory and be named after the volume.
     let node = path.parent()?.parent()?.file_name()?.to_str()?;
     let own = layout
         .volumes(node_name(node)?)
@@ -213,10 +216,8 @@ fn try_again<T>(_: Arc<T>, error: &Failure, _: Arc<Shared>) -> Action {
     Action::requeue(Duration::from_secs(2))
 }
 
-/// Runs until it is told to end.
-///
-/// # Errors
-/// If there's no kubeconfig.
+/// Runs the provisioner, the load balancer controller and the external DNS controller until
+/// SIGTERM.
 pub async fn serve(layout: &Layout) -> Result<()> {
     let client = control::client(&layout.kubeconfig()).await?;
     let shared = Arc::new(Shared {
@@ -237,7 +238,7 @@ pub async fn serve(layout: &Layout) -> Result<()> {
     .run(reclaim, try_again, shared)
     .for_each(|_| async {});
     let balancers = async {
-        // Its watch goes on by itself; what ends it is a write that failed.
+        // The watch reconnects by itself, so `serve` returns only after a failed write.
         while let Err(e) = balancers::serve(client.clone(), layout.cluster()).await {
             say(&format!("{e:#}"));
             tokio::time::sleep(Duration::from_secs(2)).await;

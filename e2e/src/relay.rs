@@ -1,8 +1,9 @@
-//! The relay: holds packets between regions back for as long as the latency between them is.
+//! Simulates latency between regions by delaying packets.
 //!
-//! Runs in the router's namespace; packets reach it through a TUN device, because a rule of
-//! `faults` marks them, and leave through the same device. Keeps their order and never holds more
-//! than a bounded number of bytes per direction: what doesn't fit is lost, as in a full router.
+//! The relay runs in the router's network namespace. A rule from `faults` marks packets so that
+//! they are routed to a TUN device, and the relay writes them back to that device after the delay.
+//! It preserves packet order and buffers a limited number of bytes per direction. Excess packets
+//! are dropped, as in a congested router.
 
 use crate::faults::{DELAY_LINK, Faults};
 use crate::layout::Layout;
@@ -14,11 +15,11 @@ use std::net::Ipv4Addr;
 use std::time::Instant;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// What one direction may hold: a second at half a gigabit.
+/// Buffer limit per direction: one second of traffic at 500 Mbit/s.
 const MAX_BYTES: usize = 64 << 20;
 const MTU: u16 = 1500;
 
-/// The packets under way in one direction.
+/// The packets in flight in one direction.
 #[derive(Debug, Default)]
 struct DelayLine {
     packets: VecDeque<(Instant, Vec<u8>)>,
@@ -27,7 +28,7 @@ struct DelayLine {
 }
 
 impl DelayLine {
-    /// Takes a packet in that may leave at `due`, but not before those that came earlier.
+    /// Queues a packet for release at `due`, but not before the packets that are already queued.
     fn push(&mut self, due: Instant, packet: Vec<u8>) {
         if self.bytes + packet.len() > MAX_BYTES {
             self.lost += 1;
@@ -42,7 +43,7 @@ impl DelayLine {
         self.packets.front().map(|(due, _)| *due)
     }
 
-    /// The first packet, if it may leave.
+    /// Removes and returns the first packet if it is due.
     fn pop(&mut self, now: Instant) -> Option<Vec<u8>> {
         if self.next_due()? > now {
             return None;
@@ -53,7 +54,7 @@ impl DelayLine {
     }
 }
 
-/// The regions a packet goes from and to.
+/// Returns the source and destination regions of an IPv4 packet.
 fn regions(packet: &[u8]) -> Option<(Region, Region)> {
     let at = |i: usize| {
         Some(Ipv4Addr::from(
@@ -66,10 +67,7 @@ fn regions(packet: &[u8]) -> Option<(Region, Region)> {
     Some((Region::of(at(12)?)?, Region::of(at(16)?)?))
 }
 
-/// Runs until it is told to end. Reads the latencies anew on SIGHUP.
-///
-/// # Errors
-/// If the device can't be made, or fails.
+/// Runs the relay until SIGTERM. Reloads the latencies on SIGHUP.
 pub async fn serve(layout: &Layout) -> Result<()> {
     let mut faults = Faults::read(layout)?;
     let device = tun_rs::DeviceBuilder::new()
@@ -106,7 +104,7 @@ pub async fn serve(layout: &Layout) -> Result<()> {
         let now = Instant::now();
         for line in lines.values_mut() {
             while let Some(packet) = line.pop(now) {
-                // A packet that the kernel doesn't take is a packet lost on the way.
+                // A packet that the kernel rejects counts as dropped.
                 if device.send(&packet).await.is_err() {
                     line.lost += 1;
                 }

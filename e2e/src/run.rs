@@ -1,7 +1,7 @@
-//! Running other programs, waiting for things, and saying what was done.
+//! Helpers for running commands, polling for conditions and printing progress.
 //!
-//! Every failure names the command and carries what it said on its standard error. Never starts
-//! anything that outlives the call: that is `daemon`'s.
+//! An error names the command and includes its standard error. No process outlives the call that
+//! started it; long-running processes are in `daemon`.
 
 use anyhow::{Context, Result, bail};
 use std::ffi::OsStr;
@@ -12,18 +12,12 @@ use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-/// Runs a command to its end; its standard output is the answer.
-///
-/// # Errors
-/// If it can't be started, or says by its exit code that it failed.
+/// Runs a command and returns its standard output. Fails if the exit status is not zero.
 pub async fn run<S: AsRef<OsStr>>(words: &[S]) -> Result<String> {
     run_with(words, None).await
 }
 
-/// Like [`run`], with text on the command's standard input.
-///
-/// # Errors
-/// As [`run`].
+/// Like [`run`], with optional text for the command's standard input.
 pub async fn run_with<S: AsRef<OsStr>>(words: &[S], input: Option<&str>) -> Result<String> {
     let line = show(words);
     let (program, rest) = words.split_first().context("the command is empty")?;
@@ -40,7 +34,7 @@ pub async fn run_with<S: AsRef<OsStr>>(words: &[S], input: Option<&str>) -> Resu
         .spawn()
         .with_context(|| format!("failed to start {line}"))?;
     if let (Some(text), Some(mut pipe)) = (input, child.stdin.take()) {
-        // A command that fails early closes its end; its exit code says more than that.
+        // A command that fails early closes the pipe. Its exit status is the more useful error.
         let _ = pipe.write_all(text.as_bytes()).await;
     }
     let output = child
@@ -57,12 +51,12 @@ pub async fn run_with<S: AsRef<OsStr>>(words: &[S], input: Option<&str>) -> Resu
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Whether a command succeeds; what it says is nobody's business.
+/// Returns whether a command succeeds, discarding its output.
 pub async fn succeeds<S: AsRef<OsStr>>(words: &[S]) -> bool {
     run(words).await.is_ok()
 }
 
-/// The command as one would type it.
+/// Joins a command's arguments with spaces, for messages.
 #[must_use]
 pub fn show<S: AsRef<OsStr>>(words: &[S]) -> String {
     words
@@ -72,25 +66,20 @@ pub fn show<S: AsRef<OsStr>>(words: &[S]) -> String {
         .join(" ")
 }
 
-/// Splits a command written with spaces between its words.
+/// Splits a command line at whitespace. Quoting is not supported.
 #[must_use]
 pub fn words(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }
 
-/// Runs a command written with spaces between its words.
-///
-/// # Errors
-/// As [`run`].
+/// Splits a command line at whitespace and runs it, without a shell.
 pub async fn sh(line: &str) -> Result<String> {
     run(&words(line)).await
 }
 
-/// Runs a command that takes minutes: what it says goes to a log file, and every fifteen seconds a line
-/// tells how far it is, as `far` reads it from the log.
-///
-/// # Errors
-/// If it can't be started or fails: with the name of the log file and its last lines.
+/// Runs a slow command with its output redirected to `log`. Every 15 seconds, prints the progress
+/// that `progress` derives from the log. On failure, the error includes the log's path and last
+/// lines.
 pub async fn run_long(
     what: &str,
     command: &mut Command,
@@ -115,7 +104,7 @@ pub async fn run_long(
         .with_context(|| format!("failed to start {:?}", command.as_std().get_program()))?;
     let start = Instant::now();
     let mut tick = tokio::time::interval(Duration::from_secs(15));
-    // What else goes on here may have kept it from being told.
+    // Other work on this task can delay ticks. Do not print the missed ones in a burst.
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     tick.tick().await;
     loop {
@@ -134,14 +123,15 @@ pub async fn run_long(
     }
 }
 
-/// The last thing that a log says, for [`run_long`].
+/// Returns the last non-empty line of a log, truncated, as a progress message for
+/// [`run_with_progress`].
 #[must_use]
 pub fn last_line(log: &str) -> String {
     let last = log.lines().rev().find(|l| !l.trim().is_empty());
     last.unwrap_or_default().trim().chars().take(70).collect()
 }
 
-/// A failure that no waiting mends.
+/// An error that retrying cannot fix. It makes [`wait_until`] fail at once.
 #[derive(Debug)]
 pub struct Hopeless(pub String);
 
@@ -153,10 +143,8 @@ impl std::fmt::Display for Hopeless {
 
 impl std::error::Error for Hopeless {}
 
-/// Looks again and again, until something is there.
-///
-/// # Errors
-/// If it isn't within `limit`: with what the last look said. At once, if a look says [`Hopeless`].
+/// Calls `check` every `interval` until it succeeds. Returns the last error after `timeout`, or at
+/// once if it is a [`PermanentError`].
 pub async fn until<T, F, Fut>(
     what: &str,
     limit: Duration,
@@ -180,10 +168,7 @@ where
     }
 }
 
-/// Does one step and says on standard output what it was and how long it took.
-///
-/// # Errors
-/// Those of the step.
+/// Runs one step and prints its description, result and duration.
 pub async fn step<T>(what: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
     let start = Instant::now();
     let result = work.await;
@@ -195,7 +180,7 @@ pub async fn step<T>(what: &str, work: impl Future<Output = Result<T>>) -> Resul
     result
 }
 
-/// One line of a report.
+/// Prints one line of the progress report.
 #[allow(clippy::print_stdout, reason = "the report is this program's output")]
 pub fn say(mark: &str, what: &str, took: Option<Duration>) {
     match took {
@@ -204,10 +189,8 @@ pub fn say(mark: &str, what: &str, took: Option<Duration>) {
     }
 }
 
-/// The product's program that `cargo build` has made beside the tests or this program; otherwise the one on the `PATH`.
-///
-/// # Errors
-/// If this program has no path.
+/// Returns the path of the `domicile` binary that Cargo built next to the current executable. Falls
+/// back to the one on `PATH`.
 pub fn product() -> Result<PathBuf> {
     let here = std::env::current_exe()?.with_file_name("");
     let mut built = [here.join("../domicile"), here.join("domicile")].into_iter();

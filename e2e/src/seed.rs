@@ -1,8 +1,9 @@
-//! The images, unpacked once: a root folder of containerd that every node's begins as.
+//! Builds the seed: a containerd root directory with the images already unpacked, from which each
+//! node's root is cloned.
 //!
-//! Unpacking the same layers on every node takes twenty seconds; linking them takes one. What
-//! containerd never changes (layers, archives) is linked, what it does (its databases) is copied.
-//! Kept in the cache, by what is in it. Never changed once it's there.
+//! Unpacking the same layers on every node takes 20 seconds, and hard-linking them takes one. Files
+//! that containerd never modifies (layers and blobs) are linked, and its databases are copied. A
+//! seed is cached under a hash of its inputs and is immutable.
 
 use crate::cgroups;
 use crate::daemon::{self, Daemon};
@@ -19,13 +20,11 @@ use std::time::Duration;
 
 const NAME: &str = "seed-containerd";
 
-/// Makes the seed of these archives, unless it's in the cache.
-///
-/// # Errors
-/// If containerd doesn't start, or refuses an archive.
+/// Returns the seed directory for these archives, building it unless it is cached.
 pub async fn ensure(layout: &Layout, archives: &Archives) -> Result<PathBuf> {
     let mut hash = Sha256::new();
-    // The archives' names tell what is in them; another containerd may keep it otherwise.
+    // Archive names include a hash of their inputs. The on-disk format can differ between
+    // containerd versions.
     hash.update(run(&["containerd", "--version"]).await?);
     for archive in archives.all() {
         hash.update(archive.file_name().unwrap_or_default().as_encoded_bytes());
@@ -53,7 +52,8 @@ pub async fn ensure(layout: &Layout, archives: &Archives) -> Result<PathBuf> {
 }
 
 async fn fill(layout: &Layout, archives: &Archives, work: &Path) -> Result<()> {
-    // Not in the cache: the path of a socket may be 107 characters long.
+    // Keep the socket outside the cache directory, because socket paths are limited to 107
+    // characters.
     let socket = layout.root().join("seed.sock");
     let config = work.join("containerd.toml");
     write_atomically(&config, containerd_config(work, &socket).as_bytes())?;
@@ -75,7 +75,7 @@ async fn fill(layout: &Layout, archives: &Archives, work: &Path) -> Result<()> {
         run(&[&ctr[..], &["import", &file]].concat()).await?;
         count += 1;
     }
-    // Its CRI half learns of an image a moment later, and then names it by its digest, too.
+    // The CRI plugin registers an image asynchronously, and then also lists it by digest.
     until(
         "waiting for the images",
         Duration::from_secs(10),
@@ -93,10 +93,7 @@ async fn fill(layout: &Layout, archives: &Archives, work: &Path) -> Result<()> {
     .await
 }
 
-/// Gives a node its own root folder of containerd, unless it has one.
-///
-/// # Errors
-/// If the folder can't be made.
+/// Clones the seed as a node's containerd root directory, unless `root` already exists.
 pub async fn plant(seed: &Path, root: &Path) -> Result<()> {
     if root.exists() {
         return Ok(());
@@ -104,7 +101,7 @@ pub async fn plant(seed: &Path, root: &Path) -> Result<()> {
     let unfinished = root.with_extension("unfinished");
     let _ = fs::remove_dir_all(&unfinished);
     let (from, to) = (seed.display().to_string(), unfinished.display().to_string());
-    // Links don't reach another file system; copies do.
+    // Hard links cannot cross file systems, so fall back to copying.
     if !succeeds(&["cp", "-al", &from, &to]).await {
         let _ = fs::remove_dir_all(&unfinished);
         run(&["cp", "-a", &from, &to]).await?;
@@ -119,7 +116,8 @@ pub async fn plant(seed: &Path, root: &Path) -> Result<()> {
         .with_context(|| format!("failed to move {} into place", root.display()))
 }
 
-/// The databases of containerd and of its snapshotters: each in its plug-in's folder.
+/// Returns the database files of containerd and its snapshotters, each of which is in its plugin's
+/// directory.
 fn databases(root: &Path) -> Vec<PathBuf> {
     let plugins = fs::read_dir(root).into_iter().flatten().flatten();
     let files = plugins.flat_map(|p| fs::read_dir(p.path()).into_iter().flatten().flatten());
@@ -148,7 +146,7 @@ mod tests {
         assert_eq!(inode(seed.join(layer)), inode(root.join(layer)));
         assert_ne!(inode(seed.join(database)), inode(root.join(database)));
 
-        // one that is in use stays as it is
+        // An existing root directory is left unchanged.
         fs::write(root.join(database), "y").unwrap();
         plant(&seed, &root).await.unwrap();
         assert_eq!(fs::read_to_string(root.join(database)).unwrap(), "y");

@@ -1,6 +1,7 @@
-//! The table that `testbed status` prints.
+//! Renders the table that `testbed status` prints.
 //!
-//! Only looks; also at a test bed that is half up or whose API server is dead.
+//! The command is read-only, and also works when the test bed is partially started or its API
+//! server is down.
 
 use crate::addons::{self, PROVISIONER};
 use crate::control::{self, PARTS};
@@ -18,7 +19,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-/// The daemons that have a log, as `testbed logs` takes them.
+/// Returns the names of the daemons that have a log, in the form that `testbed logs` accepts.
 #[must_use]
 pub fn components(layout: &Layout) -> Vec<String> {
     let mut all = daemon::names(&layout.of(Cluster::WHOLE));
@@ -31,10 +32,7 @@ pub fn components(layout: &Layout) -> Vec<String> {
     all
 }
 
-/// The table.
-///
-/// # Errors
-/// If the faults or the cgroups can't be read.
+/// Renders the status of the nodes, control planes and injected faults.
 pub async fn table(layout: &Layout) -> Result<String> {
     let mut out = String::new();
     if !layout.root().exists() {
@@ -151,6 +149,7 @@ pub async fn table(layout: &Layout) -> Result<String> {
     Ok(out)
 }
 
+/// Returns the names of a cluster's ready nodes, and its pods that have not terminated.
 async fn ask(layout: &Layout) -> Result<(Vec<String>, Vec<Pod>)> {
     let client = control::client(&layout.kubeconfig()).await?;
     let ready = addons::ready_nodes(&client).await?;

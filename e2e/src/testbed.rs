@@ -1,7 +1,7 @@
-//! A running test bed, for tests and for the command line: its API, and the ways to break it.
+//! A handle to a running test bed, for tests and the command line: API access and fault injection.
 //!
-//! Owns nothing but a client: several of these may be used at once, also from several processes,
-//! as long as each heals what it has broken.
+//! The handle holds only a client. Several handles can be used at once, also from several
+//! processes, provided that each heals the faults it injects.
 
 use crate::faults::{Cut, Faults};
 use crate::layout::{Layout, cache};
@@ -30,27 +30,21 @@ impl std::fmt::Debug for TestBed {
 }
 
 impl TestBed {
-    /// The one that runs on this machine.
-    ///
-    /// # Errors
-    /// If none runs.
+    /// Attaches to the test bed that is running on this host.
     pub async fn attach() -> Result<Self> {
         let layout = Layout::system();
         ensure!(
             cluster::is_up(&layout),
             "the test bed is not running; start it with 'make demo' or 'testbed up'"
         );
-        // With a cluster in each region, any of them will do for what concerns all.
+        // With one cluster per region, any cluster serves for operations on the whole test bed.
         let first = cluster::clusters(&layout).into_iter().next();
         let first = first.context("the test bed has no cluster")?;
         let client = control::client(&first.kubeconfig()).await?;
         Ok(Self { layout, client })
     }
 
-    /// One cluster of those that run on this machine, each in a region.
-    ///
-    /// # Errors
-    /// If it doesn't run.
+    /// Attaches to the cluster of `region` in a multi-cluster test bed.
     pub async fn attach_in(region: &str) -> Result<Self> {
         let layout = Layout::system().of(Cluster::of(find_region(region)?));
         let there = layout.kubeconfig().exists();
@@ -62,11 +56,8 @@ impl TestBed {
         Ok(Self { layout, client })
     }
 
-    /// The one that runs on this machine; it's started if there is none. It stays when this value
-    /// is dropped.
-    ///
-    /// # Errors
-    /// If it can't be started.
+    /// Attaches to this host's test bed, starting it if necessary. The test bed keeps running after
+    /// the handle is dropped.
     pub async fn start() -> Result<Self> {
         let layout = Layout::system();
         if !cluster::is_up(&layout) {
@@ -75,34 +66,30 @@ impl TestBed {
         Self::attach().await
     }
 
-    /// The administrator's client.
+    /// Returns a client with cluster administrator permissions.
     #[must_use]
     pub fn client(&self) -> Client {
         self.client.clone()
     }
 
-    /// The administrator's kubeconfig.
+    /// Returns the path of the administrator's kubeconfig.
     #[must_use]
     pub fn kubeconfig(&self) -> PathBuf {
         self.layout.kubeconfig()
     }
 
-    /// Where its files are.
     #[must_use]
     pub fn layout(&self) -> &Layout {
         &self.layout
     }
 
-    /// The faults in force.
-    ///
-    /// # Errors
-    /// If they can't be read.
+    /// Returns the active network faults.
     pub fn faults(&self) -> Result<Faults> {
         Faults::read(&self.layout)
     }
 
     async fn change(&self, change: impl FnOnce(&mut Faults) -> Result<()>) -> Result<()> {
-        // Two at once would each undo what the other did.
+        // Serialize the read-modify-write, or concurrent updates would overwrite each other.
         let _lock = tools::lock(
             &cache()?.join("faults.lock"),
             "another fault injection command",
@@ -113,10 +100,7 @@ impl TestBed {
         faults.apply(&self.layout).await
     }
 
-    /// Silently drops what goes towards a node, comes from it, or both: its own and its pods'.
-    ///
-    /// # Errors
-    /// If there's no such node, or the packet filter refuses.
+    /// Silently drops the inbound traffic, the outbound traffic, or both, of a node and its pods.
     pub async fn cut(&self, node: &str, cut: Cut) -> Result<()> {
         let node = find_node(node)?;
         self.change(|f| {
@@ -126,10 +110,7 @@ impl TestBed {
         .await
     }
 
-    /// Ends a node's cut.
-    ///
-    /// # Errors
-    /// As [`Self::cut`].
+    /// Removes a node's network partition.
     pub async fn heal(&self, node: &str) -> Result<()> {
         let node = find_node(node)?;
         self.change(|f| {
@@ -139,10 +120,8 @@ impl TestBed {
         .await
     }
 
-    /// Silently drops what crosses a region's border. The control plane is outside every region.
-    ///
-    /// # Errors
-    /// If there's no such region, or the packet filter refuses.
+    /// Silently drops the traffic into and out of a region. The control plane of a single-cluster
+    /// test bed is outside every region.
     pub async fn cut_region(&self, region: &str) -> Result<()> {
         let region = find_region(region)?;
         self.change(|f| {
@@ -152,10 +131,7 @@ impl TestBed {
         .await
     }
 
-    /// Ends a region's cut.
-    ///
-    /// # Errors
-    /// As [`Self::cut_region`].
+    /// Removes a region's network partition.
     pub async fn heal_region(&self, region: &str) -> Result<()> {
         let region = find_region(region)?;
         self.change(|f| {
@@ -165,19 +141,13 @@ impl TestBed {
         .await
     }
 
-    /// Holds packets between two regions back, each way, this many milliseconds; zero ends it.
-    ///
-    /// # Errors
-    /// If there's no such region, or the relay doesn't start.
+    /// Sets the one-way latency between two regions, in both directions. Zero removes it.
     pub async fn latency(&self, a: &str, b: &str, milliseconds: u64) -> Result<()> {
         let (a, b) = (find_region(a)?, find_region(b)?);
         self.change(|f| f.set_latency(a, b, milliseconds)).await
     }
 
-    /// Ends every cut, and lets every frozen pod go on; latencies stay.
-    ///
-    /// # Errors
-    /// As [`Self::heal_all`].
+    /// Removes all partitions and thaws all frozen pods. Latencies are kept.
     pub async fn mend(&self) -> Result<()> {
         self.change(|f| {
             f.nodes.clear();
@@ -191,10 +161,7 @@ impl TestBed {
         Ok(())
     }
 
-    /// Ends every cut and every latency, and lets every frozen pod go on.
-    ///
-    /// # Errors
-    /// If the packet filter or a cgroup refuses.
+    /// Removes all partitions and latencies, and thaws all frozen pods.
     pub async fn heal_all(&self) -> Result<()> {
         self.change(|f| {
             *f = Faults::default();
@@ -207,18 +174,12 @@ impl TestBed {
         Ok(())
     }
 
-    /// Stops every process of a pod where it stands. Comes back once all have stopped.
-    ///
-    /// # Errors
-    /// If the pod doesn't run here.
+    /// Freezes all processes of a pod, and returns once they have stopped.
     pub async fn freeze(&self, namespace: &str, pod: &str) -> Result<()> {
         cgroups::freeze_pod(&self.uid(namespace, pod).await?, true).await
     }
 
-    /// Lets a frozen pod go on.
-    ///
-    /// # Errors
-    /// If the pod doesn't run here.
+    /// Resumes a frozen pod.
     pub async fn thaw(&self, namespace: &str, pod: &str) -> Result<()> {
         cgroups::freeze_pod(&self.uid(namespace, pod).await?, false).await
     }
@@ -234,37 +195,25 @@ impl TestBed {
             .with_context(|| format!("pod {namespace}/{pod} has no UID"))
     }
 
-    /// Imports an image archive on every node that hasn't got that very image. How many needed it
-    /// is the answer.
-    ///
-    /// # Errors
-    /// If the archive can't be read, or a containerd refuses.
+    /// Imports an image archive on every node that lacks that image. Returns the number of such
+    /// nodes.
     pub async fn load(&self, archive: &Path) -> Result<usize> {
         cluster::load(&self.layout, archive).await
     }
 
     /// Imports an image archive on one node.
-    ///
-    /// # Errors
-    /// As [`TestBed::load`], or if there is no such node.
     pub async fn load_on(&self, archive: &Path, node: &str) -> Result<usize> {
         let node = find_node(node)?;
         let layout = cluster::of_node(&self.layout, node)?;
         images::load(&layout, archive, [node]).await
     }
 
-    /// Runs kubectl as the administrator; what it prints is the answer.
-    ///
-    /// # Errors
-    /// If kubectl fails: with what it said.
+    /// Runs kubectl as the administrator and returns its standard output.
     pub async fn kubectl(&self, arguments: &[&str]) -> Result<String> {
         self.tool(&KUBERNETES, "kubectl", arguments, None).await
     }
 
-    /// Applies manifests.
-    ///
-    /// # Errors
-    /// If the API server refuses one.
+    /// Applies manifests with server-side apply.
     pub async fn apply(&self, manifests: &str) -> Result<String> {
         self.tool(
             &KUBERNETES,
@@ -275,19 +224,13 @@ impl TestBed {
         .await
     }
 
-    /// Runs kubectl with something to read.
-    ///
-    /// # Errors
-    /// If kubectl fails: with what it said.
+    /// Like [`Self::kubectl`], with `input` on standard input.
     pub async fn pipe(&self, arguments: &[&str], input: &str) -> Result<String> {
         self.tool(&KUBERNETES, "kubectl", arguments, Some(input))
             .await
     }
 
-    /// Deletes what manifests describe, as far as it's there.
-    ///
-    /// # Errors
-    /// If the API server refuses.
+    /// Deletes the objects in the manifests, ignoring those that do not exist.
     pub async fn delete(&self, manifests: &str) -> Result<()> {
         let arguments = ["delete", "--ignore-not-found", "-f", "-"];
         self.tool(&KUBERNETES, "kubectl", &arguments, Some(manifests))
@@ -295,27 +238,19 @@ impl TestBed {
             .map(drop)
     }
 
-    /// Runs a command in a pod's container; what it prints is the answer.
-    ///
-    /// # Errors
-    /// If the command fails.
+    /// Runs a command in a pod and returns its standard output.
     pub async fn exec(&self, namespace: &str, pod: &str, command: &[&str]) -> Result<String> {
         self.kubectl(&[&["exec", "-n", namespace, pod, "--"], command].concat())
             .await
     }
 
-    /// Runs Helm as the administrator; what it prints is the answer.
-    ///
-    /// # Errors
-    /// If Helm fails: with what it said.
+    /// Runs Helm as the administrator and returns its standard output.
     pub async fn helm(&self, arguments: &[&str]) -> Result<String> {
         self.tool(&HELM, "helm", arguments, None).await
     }
 
-    /// Runs a command of the product as the administrator; what it prints is the answer. For tests, beside which it was built.
-    ///
-    /// # Errors
-    /// If it fails: with what it said.
+    /// Runs the `domicile` binary that was built with the tests, as the administrator, and returns
+    /// its standard output.
     pub async fn domicile(&self, arguments: &[&str]) -> Result<String> {
         let kubeconfig = format!("KUBECONFIG={}", self.kubeconfig().display());
         let program = product()?.display().to_string();
@@ -349,10 +284,7 @@ fn find_node(name: &str) -> Result<&'static Node> {
     })
 }
 
-/// The region of this name.
-///
-/// # Errors
-/// If there is none: with those that there are.
+/// Finds a region by name or label. The error lists the available regions.
 pub fn find_region(name: &str) -> Result<Region> {
     let known = || crate::topology::REGIONS.map(|r| r.name).join(", ");
     Region::find(name)

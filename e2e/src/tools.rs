@@ -1,7 +1,7 @@
-//! The programs of the test bed's cluster, and the cache they are kept in.
+//! Provides and caches the binaries that the test bed runs, such as Kubernetes, etcd and Helm.
 //!
-//! Each set of programs is one release of one project: fetched as its official archive (`release`) or built from
-//! source (`build`). It appears in the cache whole or not at all. Never runs what is in it.
+//! Each tool is one release of one project, either downloaded as an official archive (`release`) or
+//! built from source (`build`). A tool is added to the cache atomically.
 
 mod build;
 mod release;
@@ -15,16 +15,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-/// A set of programs out of one release.
+/// The binaries of one release of a project.
 #[derive(Clone, Copy, Debug)]
 pub struct Tool {
     name: &'static str,
     version: &'static str,
-    /// Name of each program, and the package that it is built from: below `e2e/tools/programs` if it begins with a dot.
+    /// The name of each binary and the Go package it is built from. A package that starts with a
+    /// dot is relative to `e2e/tools/programs`.
     programs: &'static [(&'static str, &'static str)],
 }
 
-/// Kubernetes.
 pub const KUBERNETES: Tool = Tool {
     name: "kubernetes",
     version: "v1.37.2",
@@ -37,25 +37,21 @@ pub const KUBERNETES: Tool = Tool {
         ("kubectl", "k8s.io/kubernetes/cmd/kubectl"),
     ],
 };
-/// etcd.
 pub const ETCD: Tool = Tool {
     name: "etcd",
     version: "v3.7.4",
     programs: &[("etcd", "./etcd")],
 };
-/// CoreDNS.
 pub const COREDNS: Tool = Tool {
     name: "coredns",
     version: "v1.15.0",
     programs: &[("coredns", "./coredns")],
 };
-/// Helm.
 pub const HELM: Tool = Tool {
     name: "helm",
     version: "v4.3.1",
     programs: &[("helm", "helm.sh/helm/v4/cmd/helm")],
 };
-/// What says how much pods use, to those who scale them.
 pub const METRICS_SERVER: Tool = Tool {
     name: "metrics-server",
     version: "v0.9.0",
@@ -64,25 +60,19 @@ pub const METRICS_SERVER: Tool = Tool {
         "sigs.k8s.io/metrics-server/cmd/metrics-server",
     )],
 };
-/// kwok, with its stages (`stages.yaml` beside the program).
+/// kwok, which simulates nodes. Its stage definitions are in `stages.yaml` next to the binary.
 pub const KWOK: Tool = Tool {
     name: "kwok",
     version: "v0.8.0",
     programs: &[("kwok", "sigs.k8s.io/kwok/cmd/kwok")],
 };
 
-/// Makes builds wait for each other. Let go when dropped.
-///
-/// # Errors
-/// If the lock file can't be made.
+/// Acquires the lock that serializes builds. The lock is released on drop.
 pub async fn build_lock() -> Result<Flock<fs::File>> {
     lock(&cache()?.join("build.lock"), "another build").await
 }
 
-/// Takes a lock, saying so if somebody else has it.
-///
-/// # Errors
-/// If the lock file can't be made.
+/// Acquires an exclusive file lock. If the lock is taken, prints that it is waiting for `holder`.
 pub async fn lock(path: &Path, holder: &str) -> Result<Flock<fs::File>> {
     if let Some(folder) = path.parent() {
         fs::create_dir_all(folder)
@@ -108,14 +98,15 @@ pub async fn lock(path: &Path, holder: &str) -> Result<Flock<fs::File>> {
 }
 
 impl Tool {
-    /// Its name.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         self.name
     }
 
-    /// The name of its folder in the cache. Changes with the version and with sources of ours; not with the libraries that
-    /// it is built with, since a release is the same program whoever has built it.
+    /// Returns the name of the tool's cache directory.
+    ///
+    /// The key depends on the version and on our own sources. It does not depend on library
+    /// versions, because a release is the same whether it was downloaded or built.
     #[must_use]
     pub fn key(&self) -> String {
         let mut hash = Sha256::new();
@@ -135,25 +126,18 @@ impl Tool {
         Ok(cache()?.join("bin").join(self.key()))
     }
 
-    /// Where a program of this set lies once it's there.
-    ///
-    /// # Errors
-    /// If there is no cache folder.
+    /// Returns the cache path of one of the tool's binaries, which need not exist yet.
     pub fn path(&self, program: &str) -> Result<PathBuf> {
         Ok(self.folder()?.join(program))
     }
 
-    /// Whether it's in the cache.
     #[must_use]
     pub fn is_there(&self) -> bool {
         self.folder().is_ok_and(|f| f.is_dir())
     }
 }
 
-/// Where a program of any set lies once it's there.
-///
-/// # Errors
-/// If no set has a program of this name.
+/// Returns the cache path of a binary of any tool. Fails if no tool provides that binary.
 pub fn find(program: &str) -> Result<PathBuf> {
     let all = [KUBERNETES, ETCD, COREDNS, HELM, METRICS_SERVER, KWOK];
     let has = |tool: &&Tool| tool.programs.iter().any(|(name, _)| *name == program);
@@ -164,10 +148,7 @@ pub fn find(program: &str) -> Result<PathBuf> {
     tool.path(program)
 }
 
-/// Fetches or builds the sets that aren't in the cache.
-///
-/// # Errors
-/// If one can neither be fetched nor built.
+/// Downloads or builds the tools that are not cached yet.
 pub async fn ensure(tools: &[Tool]) -> Result<()> {
     let missing = |tools: &[Tool]| -> Vec<Tool> {
         let missing = tools.iter().filter(|t| !t.is_there());
@@ -195,7 +176,8 @@ pub async fn ensure(tools: &[Tool]) -> Result<()> {
     Ok(())
 }
 
-/// An empty folder beside the one that a set will have, so that it appears there whole.
+/// Creates an empty staging directory next to the tool's cache directory. `install_staged` renames
+/// it into place.
 fn unfinished(tool: &Tool) -> Result<PathBuf> {
     let folder = cache()?
         .join("bin")
@@ -212,7 +194,7 @@ fn finish(tool: &Tool, unfinished: &Path) -> Result<()> {
         .with_context(|| format!("failed to move {} into place", folder.display()))
 }
 
-/// What was interrupted leaves a folder that nobody will ever name again.
+/// Removes the staging directories that interrupted builds left behind.
 fn remove_unfinished(bin: &Path) {
     for entry in fs::read_dir(bin).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().ends_with(".unfinished") {
@@ -221,7 +203,7 @@ fn remove_unfinished(bin: &Path) {
     }
 }
 
-/// Bytes as one writes a digest.
+/// Encodes bytes as lowercase hexadecimal.
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()

@@ -1,53 +1,53 @@
-//! The address plan of the test bed: regions, nodes, addresses and names.
+//! Defines the test bed's topology: regions, clusters, nodes, IP addresses, and the names of
+//! network namespaces, links and cgroups.
 //!
-//! Owns every address and every name of a namespace, link or cgroup. Never touches the machine:
-//! everything here is a pure function of constants.
+//! Everything here is a pure function of constants.
 
 use serde::{Deserialize, Serialize};
 use std::net::Ipv4Addr;
 
-/// All addresses of the test bed: the range reserved for benchmarks (RFC 2544).
+/// The range of all test bed addresses, which RFC 2544 reserves for benchmarks.
 pub const SUPERNET: &str = "198.18.0.0/15";
-/// Addresses of all pods.
+/// The pod CIDR.
 pub const POD_NET: &str = "198.19.0.0/16";
-/// Addresses of all Services.
+/// The Service CIDR.
 pub const SERVICE_NET: &str = "198.18.64.0/20";
-/// The Service `kubernetes`.
+/// The cluster IP of the `kubernetes` Service.
 pub const KUBERNETES_SERVICE: Ipv4Addr = Ipv4Addr::new(198, 18, 64, 1);
-/// The Service of the cluster's DNS.
+/// The cluster IP of the DNS Service.
 pub const DNS_SERVICE: Ipv4Addr = Ipv4Addr::new(198, 18, 64, 10);
-/// The control plane of a cluster over all regions.
+/// The control plane address of the cluster that spans all regions.
 pub const CONTROL_PLANE: Ipv4Addr = Cluster::WHOLE.control_plane();
-/// The machine itself, seen from the test bed.
+/// The host's address, as seen from the test bed.
 pub const HOST: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
-/// The router, seen from the machine.
+/// The router's address, as seen from the host.
 pub const ROUTER: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 2);
-/// The router, seen from nodes and the control plane.
+/// The router's address, as seen from the nodes and control planes.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 254);
 /// The port of the API server.
 pub const API_PORT: u16 = 6443;
 
 /// The network namespace of the router.
 pub const ROUTER_NS: &str = "dmc-router";
-/// The network namespace of the control plane of a cluster over all regions.
+/// The network namespace of the control plane of the cluster that spans all regions.
 pub const CONTROL_PLANE_NS: &str = "dmc-cp";
-/// The machine's end of its link to the router.
+/// The host's end of the link to the router.
 pub const HOST_LINK: &str = "dmc-host";
-/// What every namespace and link of the test bed begins with.
+/// The prefix of all network namespace and link names.
 pub const PREFIX: &str = "dmc-";
-/// The cgroup that everything of the test bed lives in, in every hierarchy.
+/// The parent cgroup of all test bed processes, in every hierarchy.
 pub const CGROUP: &str = "domicile-testbed";
 
 /// A region of the test bed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Region {
-    /// What people and the `Region` objects call it: `us-west`.
+    /// The name of the `Region` object, such as `us-west`.
     pub name: &'static str,
-    /// What its nodes are labelled with: `us-west-2`.
+    /// The value of the nodes' region label, such as `us-west-2`.
     pub label: &'static str,
 }
 
-/// The regions, in the order in which they are shown.
+/// The regions, in display order.
 pub const REGIONS: [Region; 3] = [
     Region {
         name: "us-west",
@@ -72,12 +72,12 @@ impl Region {
             .find(|r| r.name == name || r.label == name)
     }
 
-    /// The nodes of this region.
     pub fn nodes(self) -> impl Iterator<Item = &'static Node> {
         NODES.iter().filter(move |n| n.region == self)
     }
 
-    /// Every network of this region: its nodes' own addresses and their pods', and what its cluster has, if it is one by itself.
+    /// Returns the region's node addresses and pod CIDRs, and the control plane and load balancer
+    /// addresses of its per-region cluster.
     #[must_use]
     pub fn networks(self) -> Vec<String> {
         let cluster = Cluster::of(self);
@@ -87,7 +87,7 @@ impl Region {
             .collect()
     }
 
-    /// The region an address lies in.
+    /// Returns the region that an address belongs to.
     #[must_use]
     pub fn of(address: Ipv4Addr) -> Option<Region> {
         let [a, b, c, d] = address.octets();
@@ -125,7 +125,6 @@ pub enum Shape {
 }
 
 impl Shape {
-    /// The clusters.
     #[must_use]
     pub fn clusters(self) -> Vec<Cluster> {
         match self {
@@ -135,22 +134,22 @@ impl Shape {
     }
 }
 
-/// A Kubernetes cluster of the test bed, with a control plane of its own.
+/// A Kubernetes cluster of the test bed, with its own control plane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cluster {
-    /// The region that it is in; `None`: it is over all of them.
+    /// The cluster's region, or `None` if it spans all regions.
     pub region: Option<Region>,
     number: u8,
 }
 
 impl Cluster {
-    /// The one over all regions.
+    /// The cluster that spans all regions.
     pub const WHOLE: Self = Self {
         region: None,
         number: 0,
     };
 
-    /// The one of a region.
+    /// Returns the per-region cluster of `region`.
     #[must_use]
     pub fn of(region: Region) -> Self {
         let number = REGIONS.iter().zip(1..).find(|(r, _)| **r == region);
@@ -160,19 +159,18 @@ impl Cluster {
         }
     }
 
-    /// Its nodes.
     pub fn nodes(self) -> impl Iterator<Item = &'static Node> {
         let ours = move |n: &&Node| self.region.is_none_or(|r| r == n.region);
         NODES.iter().filter(ours)
     }
 
-    /// The address of its control plane.
+    /// Returns the control plane's address.
     #[must_use]
     pub const fn control_plane(self) -> Ipv4Addr {
         Ipv4Addr::new(198, 18, 0, 10 + self.number)
     }
 
-    /// The network namespace of its control plane.
+    /// Returns the control plane's network namespace.
     #[must_use]
     pub fn netns(self) -> String {
         match self.number {
@@ -181,13 +179,13 @@ impl Cluster {
         }
     }
 
-    /// The address of one of its load balancers.
+    /// Returns the address of the load balancer with the given number.
     #[must_use]
     pub fn balancer(self, number: u8) -> Ipv4Addr {
         Ipv4Addr::new(198, 18, 128 + self.number, number)
     }
 
-    /// The addresses of all its load balancers.
+    /// Returns the CIDR of the cluster's load balancers.
     #[must_use]
     pub fn balancer_net(self) -> String {
         format!("{}/24", self.balancer(0))
@@ -203,13 +201,12 @@ impl std::fmt::Display for Cluster {
 /// A node of the test bed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// Its name in Kubernetes.
+    /// The name of the Kubernetes Node.
     pub name: &'static str,
-    /// Its place in the address plan.
+    /// The number from which the node's address and pod CIDR are derived.
     pub index: u8,
-    /// The region it lies in.
     pub region: Region,
-    /// The letter of its zone.
+    /// The zone's letter suffix.
     pub zone: char,
 }
 
@@ -222,7 +219,7 @@ const fn node(name: &'static str, index: u8, region: Region, zone: char) -> Node
     }
 }
 
-/// The nodes, in the order in which they are shown.
+/// The nodes, in display order.
 pub const NODES: [Node; 6] = [
     node("w1", 1, REGIONS[0], 'a'),
     node("w2", 2, REGIONS[0], 'b'),
@@ -233,55 +230,53 @@ pub const NODES: [Node; 6] = [
 ];
 
 impl Node {
-    /// Finds a node by its name.
     #[must_use]
     pub fn find(name: &str) -> Option<&'static Node> {
         NODES.iter().find(|n| n.name == name)
     }
 
-    /// The node's own address.
     #[must_use]
     pub fn address(&self) -> Ipv4Addr {
         Ipv4Addr::new(198, 18, 1, self.index)
     }
 
-    /// The network of the node's pods.
+    /// Returns the node's pod CIDR.
     #[must_use]
     pub fn pod_net(&self) -> String {
         format!("198.19.{}.0/24", self.index)
     }
 
-    /// The node's own address and the network of its pods.
+    /// Returns the node's address and its pod CIDR.
     #[must_use]
     pub fn networks(&self) -> [String; 2] {
         [self.address().to_string(), self.pod_net()]
     }
 
-    /// The node's zone: `us-west-2a`.
+    /// Returns the value of the node's zone label, such as `us-west-2a`.
     #[must_use]
     pub fn zone_label(&self) -> String {
         format!("{}{}", self.region.label, self.zone)
     }
 
-    /// What a cloud would call the node.
+    /// Returns the node's `spec.providerID`.
     #[must_use]
     pub fn provider_id(&self) -> String {
         format!("testbed:///{}/{}", self.region.label, self.name)
     }
 
-    /// The node's network namespace.
+    /// Returns the node's network namespace.
     #[must_use]
     pub fn netns(&self) -> String {
         format!("{PREFIX}{}", self.name)
     }
 
-    /// The router's end of the node's link.
+    /// Returns the name of the router's end of the node's link.
     #[must_use]
     pub fn link(&self) -> String {
         format!("{PREFIX}{}", self.name)
     }
 
-    /// The labels that the administrator puts on the node.
+    /// Returns the labels that the administrator sets on the node.
     #[must_use]
     pub fn labels(&self) -> [(&'static str, String); 2] {
         [
@@ -306,7 +301,7 @@ mod tests {
         let pods: BTreeSet<_> = NODES.iter().map(Node::pod_net).collect();
         assert_eq!(pods.len(), NODES.len());
         for n in &NODES {
-            // neither in the range of Services (198.18.64.0/20) nor the router's own net
+            // Outside both the Service CIDR (198.18.64.0/20) and the router's network.
             assert_eq!(n.address().octets()[..3], [198, 18, 1]);
             assert_eq!(Region::of(n.address()), Some(n.region));
             let [_, _, c, _] = n.address().octets();
@@ -337,7 +332,7 @@ mod tests {
         assert_eq!(Node::find("c1").unwrap().zone_label(), "eu-central-1a");
         assert_eq!(Region::find("us-west"), Region::find("us-west-2"));
         assert!(Region::find("mars").is_none());
-        // Linux allows 15 characters in the name of a link
+        // Linux limits link names to 15 characters.
         assert!(NODES.iter().all(|n| n.link().len() <= 15));
         assert!(HOST_LINK.len() <= 15);
     }

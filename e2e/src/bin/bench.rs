@@ -1,5 +1,6 @@
-//! The benches: `bench create`, `bench commit`, `bench idle`, `bench failover`, `bench clusters`, `bench drill`,
-//! `bench residency` and `bench break` on the running test bed, `bench failover-patroni` where there is none; and their client program.
+//! The `bench` binary: runs the benchmarks, and doubles as their load-generating client.
+//!
+//! Most subcommands need a running test bed. `bench failover-patroni` requires that it is stopped.
 
 use std::net::IpAddr;
 use std::process::ExitCode;
@@ -363,6 +364,7 @@ fn probing(every_ms: u64) -> Pace {
     }
 }
 
+/// Measures the time from apply to Ready, for one store and for ten stores at once.
 async fn create(runs: usize) -> Result<()> {
     let harness = Harness::attach().await?;
     let mut figures = Vec::new();

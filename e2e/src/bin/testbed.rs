@@ -1,4 +1,4 @@
-//! The command line of the test bed: reads arguments, calls the library, prints. Decides nothing.
+//! The `testbed` binary: parses arguments, calls the `e2e` library and prints the results.
 
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};

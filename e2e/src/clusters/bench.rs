@@ -1,6 +1,5 @@
-//! `bench clusters`: a store over several clusters while a whole one of them is lost, with its API server and its operator.
-//!
-//! Owns what is measured there and in which order.
+//! Implements `bench clusters`, which measures a multi-cluster store while a whole cluster is lost,
+//! including its API server and operator.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -33,24 +32,23 @@ use crate::topology::{REGIONS, Region, Shape};
 
 const NAMESPACE: &str = "bench-clusters";
 const FIGURES: &str = "clusters";
-/// How long clients are at work before the fault, and after somebody has taken over.
+/// How long the clients run before the fault, and again after the failover.
 const WARM: Duration = Duration::from_secs(2);
-/// How long a failover may take before it counts as none.
 const FAILOVER: Duration = Duration::from_secs(30);
-/// How long links are broken that flap, and how long they are whole.
+/// How long each brief partition lasts.
 const FLAP: Duration = Duration::from_secs(1);
 const BETWEEN_FLAPS: Duration = Duration::from_secs(9);
 
-/// What can be measured on a test bed of three clusters.
+/// A benchmark case for a test bed with three clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Case {
-    /// Commits a second.
+    /// The commit rate.
     Commit,
     /// One of three clusters is lost.
     LostCluster,
-    /// One of two clusters is lost, and a bucket has a witness.
+    /// One of two clusters is lost, with a witness in a bucket.
     LostOfTwo,
-    /// Nobody is to take over while nothing happens, nor for a second without links.
+    /// No failover may happen without faults, or during one-second partitions.
     Needless,
 }
 
@@ -72,41 +70,35 @@ impl Case {
     }
 }
 
-/// What is to be measured.
+/// Options of `bench clusters`.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Which cases.
     pub cases: Vec<Case>,
-    /// How often a cluster is lost, and how often its links flap.
+    /// Number of cluster losses per case, and number of brief partitions.
     pub runs: usize,
-    /// Milliseconds between regions, one way.
+    /// One-way latency between regions, in milliseconds.
     pub latency: u64,
-    /// How long nothing happens before they do.
+    /// How long to observe without faults before the brief partitions start.
     pub quiet: Duration,
-    /// The program `bench`.
+    /// Path of the `bench` binary.
     pub program: PathBuf,
 }
 
-/// The cases of a list with commas or spaces; all, if it is empty.
-///
-/// # Errors
-/// If there is no such case.
+/// Parses case names separated by commas or spaces. An empty list selects all cases.
 pub fn choose(list: &str) -> Result<Vec<Case>> {
     choose_among(&Case::ALL, Case::name, list)
 }
 
-/// What has been measured so far.
 #[derive(Default)]
 struct Measured {
     rows: Vec<Figure>,
-    /// Of each lost cluster: rows that were lost, doubled or acknowledged by an old primary.
+    /// For each cluster loss, the number of rows that were lost, duplicated or acknowledged by a
+    /// deposed primary.
     lost: Vec<f64>,
 }
 
-/// Measures, and fails if something acknowledged was lost. On a test bed of one cluster: how many commits a second the same store has there.
-///
-/// # Errors
-/// If so, or if a run can't be made.
+/// Runs the selected cases, and fails if an acknowledged row was lost. On a single-cluster test
+/// bed, measures only the baseline commit rate.
 pub async fn bench(plan: &Plan) -> Result<()> {
     if shape_of(&Layout::system()) == Shape::One {
         return measure_in_one(plan).await;
@@ -145,7 +137,7 @@ pub async fn bench(plan: &Plan) -> Result<()> {
 fn publish(rows: &[Figure]) -> Result<()> {
     let file = Path::new("target/figures/clusters.json");
     merge(file, rows)?;
-    // The two rates are from two test beds.
+    // The two rates come from separate invocations on different test beds.
     let all = read(FIGURES)?;
     let rate = |name: &str| all.iter().find(|row| row.name == name).map(|row| row.p50);
     match rate("commit/clusters").zip(rate("commit/one")) {
@@ -161,7 +153,7 @@ async fn remove(scopes: &[Scope]) -> Result<()> {
     Ok(())
 }
 
-/// The commit rate of the same store in one cluster.
+/// Measures the baseline commit rate of the same store in a single cluster.
 async fn measure_in_one(plan: &Plan) -> Result<()> {
     let harness = Harness::attach().await?;
     between_regions(&harness, plan.latency).await?;
@@ -204,7 +196,7 @@ async fn measure(plan: &Plan, case: Case, scopes: &[Scope], to: &mut Measured) -
     Ok(())
 }
 
-/// How clients outside reach the store.
+/// Returns the connection settings for clients outside the clusters.
 async fn target(scopes: &[Scope]) -> Result<Target> {
     let mut addresses: BTreeMap<String, IpAddr> = BTreeMap::new();
     for scope in scopes {
@@ -230,7 +222,7 @@ async fn target(scopes: &[Scope]) -> Result<Target> {
     Target::from_uri(&text("uri")?, &text("ca.crt")?, &addresses)
 }
 
-/// The term of the present primary, and the region that it is in.
+/// Returns the current term and the primary's region.
 async fn reign(scopes: &[Scope]) -> Result<(i64, Region)> {
     let first = scopes.first().context("no cluster")?;
     let store: DynamicObject = first.stores().get(STORE).await?;
@@ -240,7 +232,8 @@ async fn reign(scopes: &[Scope]) -> Result<(i64, Region)> {
     Ok((term, region_of(primary)?))
 }
 
-/// Seconds without a commit while the primary's cluster is gone, and how many rows were lost, doubled or acknowledged by an old primary.
+/// Partitions the primary's cluster. Returns the write downtime in seconds, and the number of rows
+/// that were lost, duplicated or acknowledged by a deposed primary.
 async fn lose_one(plan: &Plan, scopes: &[Scope], run: &str) -> Result<(f64, f64)> {
     until_ready(scopes).await?;
     let (_, home) = reign(scopes).await?;
@@ -288,7 +281,8 @@ async fn lose_one(plan: &Plan, scopes: &[Scope], run: &str) -> Result<(f64, f64)
     Ok((ledger.gap(begin, end), f64::from(u32::try_from(all)?)))
 }
 
-/// How many failovers there are while nothing happens, and while the links of the primary's cluster break for a second in ten.
+/// Counts the failovers during a period without faults, and then while the primary's cluster is
+/// partitioned for one second in every ten.
 async fn needless(plan: &Plan, scopes: &[Scope]) -> Result<[f64; 2]> {
     let first = scopes.first().context("no cluster")?;
     let bed = &first.harness().bed;

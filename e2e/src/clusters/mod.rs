@@ -1,6 +1,7 @@
-//! A store over several Kubernetes clusters, one in each region, made as the manual says.
+//! Creates a store that spans several Kubernetes clusters, one per region, by following the steps
+//! in the manual.
 //!
-//! Owns the steps that a user takes. What they cost is measured in [`mod@bench`].
+//! [`mod@bench`] measures such a store.
 
 pub mod bench;
 mod rate;
@@ -12,14 +13,15 @@ use crate::harness::{Harness, Scope};
 use crate::object_store::{self, ObjectStore, SIGNING_REGION, from_secret};
 use crate::topology::{REGIONS, Region};
 
-/// The store.
+/// Name of the multi-cluster store.
 pub const STORE: &str = "books";
-/// Where the witness of a store over two clusters is: in the third, which has no copy.
+/// Host name of the witness's object store. For a two-cluster store it runs in the third cluster,
+/// which has no instance.
 const WITNESS: &str = "objects.example.com";
 const BUCKET: &str = "witness";
 const EVERYWHERE: &str = "everywhere";
 
-/// Permits every region.
+/// Returns a ResidencyPolicy that permits every region.
 fn policy() -> Value {
     let everywhere: Vec<&str> = REGIONS.iter().map(|r| r.name).collect();
     json!({
@@ -30,10 +32,12 @@ fn policy() -> Value {
     })
 }
 
-/// The store over these clusters, of which the first makes the database.
+/// Returns the manifest of a store with one cluster in each of `regions`. The first cluster
+/// bootstraps the database.
 fn manifest(scope: &Scope, regions: &[Region]) -> Value {
     let clusters = regions.iter().zip([1, 101, 201]).map(|(region, first)| {
-        // Stores of other namespaces have instances of the same names.
+        // Stores in other namespaces use the same instance names, so the address includes the
+        // namespace.
         let address = format!("{{instance}}.{}.{}.example.com", scope.namespace, region.name);
         json!({
             "name": region.name, "firstInstance": first, "address": address,
@@ -57,20 +61,16 @@ fn manifest(scope: &Scope, regions: &[Region]) -> Value {
     })
 }
 
-/// Makes the store by the manual's steps, in a fresh namespace of each cluster. Its side in each, in the order of [`REGIONS`].
-///
-/// # Errors
-/// If it isn't Ready everywhere in time.
+/// Creates the store in a fresh namespace of each cluster and waits until it is ready. Returns the
+/// namespaces in the order of [`REGIONS`].
 pub async fn found(namespace: &str) -> Result<Vec<Scope>> {
     let scopes = scopes(namespace).await?;
     found_over(&scopes).await?;
     Ok(scopes)
 }
 
-/// The same over the first two clusters. The third has a bucket with the witness.
-///
-/// # Errors
-/// If it isn't Ready everywhere in time.
+/// Like [`create_store`], but uses only the first two clusters, with a witness bucket in the third.
+/// Returns the store's namespaces and the witness's namespace.
 pub async fn found_with_witness(namespace: &str) -> Result<(Vec<Scope>, Scope)> {
     let mut scopes = scopes(namespace).await?;
     let (third, [.., region]) = (scopes.pop().context("no cluster")?, REGIONS);
@@ -87,7 +87,7 @@ pub async fn found_with_witness(namespace: &str) -> Result<(Vec<Scope>, Scope)> 
     Ok((scopes, third))
 }
 
-/// A fresh namespace of each cluster, and the policy that permits every region.
+/// Applies the policy and creates a fresh namespace in each cluster.
 async fn scopes(namespace: &str) -> Result<Vec<Scope>> {
     let mut scopes = Vec::new();
     for region in REGIONS {
@@ -111,7 +111,7 @@ async fn found_over(scopes: &[Scope]) -> Result<()> {
     until_ready(scopes).await
 }
 
-/// The region of an instance, which its number tells.
+/// Returns the region of an instance. Each cluster numbers its instances in its own block of 100.
 fn region_of(instance: &str) -> Result<Region> {
     let number = instance.rsplit('-').next().and_then(|n| n.parse().ok());
     let region = number.and_then(|n: usize| REGIONS.get(n / 100));
@@ -120,10 +120,8 @@ fn region_of(instance: &str) -> Result<Region> {
         .with_context(|| format!("no cluster has {instance:?}"))
 }
 
-/// Waits until the store is Ready in each cluster, and could lose any instance: with durability Preferred that comes later.
-///
-/// # Errors
-/// If it isn't in time.
+/// Waits until the store is Ready and Durable in every cluster. With `durability: Preferred`, it
+/// becomes Durable only after it is Ready.
 pub async fn until_ready(scopes: &[Scope]) -> Result<()> {
     for scope in scopes {
         scope.wait_ready(STORE).await?;

@@ -1,6 +1,8 @@
-//! Commits a second of a store over three clusters, and of the same store over the same regions in one cluster.
+//! Measures the commit rate of a three-cluster store, and of the same store across the same regions
+//! in a single cluster.
 //!
-//! Owns what a commit is there. The two test beds can't run at once, so they are measured one after the other, with the same latencies.
+//! The two test bed shapes cannot run at once, so they are measured one after the other with the
+//! same latencies.
 
 use anyhow::{Context as _, Result};
 use serde_json::json;
@@ -12,15 +14,13 @@ use crate::topology::REGIONS;
 
 const CLIENT: &str = "pgbench";
 const RUNS: usize = 5;
-/// One row a commit by 16 clients, for so long that a checkpoint more or less doesn't matter.
+/// Commits one row per transaction from 16 clients, for long enough that a single checkpoint does
+/// not skew the result.
 const MEASURE: &str = "pgbench -n -f /tmp/insert.sql -c 16 -j 2 -T 20 \"$URI\"";
 const PREPARE: &str = "psql \"$URI\" -XAtqv ON_ERROR_STOP=1 -c 'create table if not exists rate (id bigserial primary key, payload text)' && \
     echo 'insert into rate (payload) values (md5(random()::text));' >/tmp/insert.sql";
 
-/// The same store in one cluster.
-///
-/// # Errors
-/// If it isn't Ready in time.
+/// Creates the equivalent store in a single cluster and waits until it is Ready.
 pub async fn found_in_one(harness: &Harness, namespace: &str) -> Result<Scope> {
     let scope = harness.namespace(namespace).await?;
     scope.apply(&policy()).await?;
@@ -33,10 +33,8 @@ pub async fn found_in_one(harness: &Harness, namespace: &str) -> Result<Scope> {
     Ok(scope)
 }
 
-/// Commits a second by clients in the primary's region, several times. `scope`: of the cluster where it is.
-///
-/// # Errors
-/// If a commit fails.
+/// Runs pgbench in the primary's region and returns the commits per second of each run. `scope`
+/// must belong to the primary's cluster.
 pub async fn commits(scope: &Scope) -> Result<Vec<f64>> {
     let instances = instances(&scope.stores().get(STORE).await?)?;
     let primary = instances.iter().find(|i| i.role == "Primary");

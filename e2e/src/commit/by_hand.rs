@@ -1,6 +1,7 @@
-//! The pair configured by hand: two pods that run `postgres` and nothing else.
+//! The baseline of the commit benchmark: a manually configured PostgreSQL primary and standby.
 //!
-//! Owns their manifests. No manager, no probes: nothing that a person with two machines wouldn't have.
+//! The two pods run only `postgres`, without an instance manager or probes, as on two plain
+//! servers.
 
 use std::time::Duration;
 
@@ -13,48 +14,43 @@ use crate::harness::{PATIENCE, Scope, wait_for};
 use crate::provisioner::CLASS;
 use crate::run::until;
 
-/// The primary's pod.
+/// Name of the primary's pod.
 pub const PRIMARY: &str = "by-hand-1";
 const STANDBY: &str = "by-hand-2";
-/// Where its Unix socket is.
+/// Directory of the Unix socket.
 pub const SOCKETS: &str = "/run/by-hand";
-/// Where clients connect to: through a Service, as the store's do. Nobody is asked for a password; that is a matter
-/// of a connection's beginning, and connections last.
+/// Connection URI. Clients connect through a Service, as they do for the store. There is no
+/// password, because authentication happens once per connection and the connections are long-lived.
 pub const URI: &str = "postgresql://app@by-hand-1:5432/app?sslmode=require";
-/// One of the test bed's images.
+/// An image that is preloaded on the test bed.
 const IMAGE: &str = "postgres:17";
 const DATA: &str = "/var/lib/by-hand/data";
 
-/// Those settings of the store's primary that somebody has set, as lines of a configuration file; without what is
-/// about places, names and who follows whom.
+/// Lists the explicitly configured settings as `postgresql.conf` lines, except for paths, names and
+/// replication topology.
 pub const SETTINGS: &str = "select name || ' = ' || quote_literal(current_setting(name)) from pg_settings \
     where source = 'configuration file' and name not in ('hba_file', 'ident_file', 'config_file', 'data_directory', \
     'ssl_ca_file', 'ssl_cert_file', 'ssl_key_file', 'unix_socket_directories', 'listen_addresses', 'cluster_name', \
     'synchronous_standby_names', 'primary_conninfo', 'primary_slot_name', 'external_pid_file', 'log_line_prefix') order by name";
 
-/// All settings but those, to compare.
+/// Lists all settings, with the same exceptions, to compare the two primaries.
 pub const COMPARED: &str = "select name || '=' || setting from pg_settings \
     where name not in ('hba_file', 'ident_file', 'config_file', 'data_directory', \
     'ssl_ca_file', 'ssl_cert_file', 'ssl_key_file', 'unix_socket_directories', 'listen_addresses', 'cluster_name', \
     'synchronous_standby_names', 'primary_conninfo', 'primary_slot_name', 'external_pid_file', 'log_line_prefix') order by name";
 
-/// What the pair is made of.
+/// The placement and configuration of the baseline primary and standby.
 pub struct ByHand<'a> {
-    /// Where.
+    /// The namespace to run in.
     pub scope: &'a Scope,
-    /// The primary's node.
     pub primary_node: &'a str,
-    /// The standby's node.
     pub standby_node: &'a str,
-    /// Lines of the configuration file.
+    /// Lines for `postgresql.conf`.
     pub settings: &'a str,
 }
 
 impl ByHand<'_> {
-    /// Brings the pair up.
-    ///
-    /// # Errors
-    /// If it doesn't come up in time.
+    /// Starts the primary and then the standby.
     pub async fn up(&self) -> Result<()> {
         let identity =
             generate_simple_self_signed(vec![PRIMARY.to_owned()]).context("a certificate")?;
@@ -77,7 +73,8 @@ impl ByHand<'_> {
         for object in [files, secret, service] {
             self.scope.apply(&object).await?;
         }
-        // As the store's manager does it, so that both have the same sort order, checksums and files of the log.
+        // Uses the instance manager's initdb options, so that both setups have the same collation,
+        // checksums and WAL segment size.
         let make = format!(
             "initdb -D {DATA} --data-checksums --wal-segsize=4 --encoding=UTF8 --username=postgres --auth=trust \
              --locale-provider=builtin --builtin-locale=C.UTF-8 --locale=C --lc-ctype=C.UTF-8"
@@ -91,7 +88,7 @@ impl ByHand<'_> {
         .await?;
         let sql =
             "set synchronous_commit = local; create role app login; create database app owner app";
-        // One statement at a time: a database can't be made in a transaction block.
+        // One statement per `-c`, because CREATE DATABASE cannot run in a transaction block.
         let make = sql
             .split("; ")
             .map(|s| format!("-c '{s}'"))
@@ -126,7 +123,8 @@ impl ByHand<'_> {
         .await
     }
 
-    /// A pod with a volume, on a node; waits until it runs.
+    /// Creates a PVC and a PostgreSQL pod on `node`, and waits until the pod is running.
+    /// `init_command` populates an empty data directory.
     async fn server(&self, name: &str, node: &str, make: &str, options: &str) -> Result<()> {
         let namespace = &self.scope.namespace;
         let claim = json!({

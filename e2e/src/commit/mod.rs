@@ -1,11 +1,12 @@
-//! What the product costs a commit: pgbench against a store, and against the same pair of PostgreSQLs configured by
-//! hand.
+//! Implements `bench commit`, which measures Domicile's commit overhead by running pgbench against
+//! a store and against a manually configured primary and standby.
 //!
-//! Owns what is measured and in which order. Both pairs have the same image, the same nodes, the same kind of
-//! volume, TLS for clients and for replication, a synchronous standby, and the same settings, which are read from
-//! the store's primary and compared once more when both run. The client is one and the same pod. Both are measured at
-//! the same time, with equal shares of the processors: what else the machine does, which is more than what is looked for,
-//! slows both alike. So the ratio says something on a busy machine too; the rates are those of half a machine.
+//! Both setups use the same image, nodes and kind of volume, TLS for clients and replication, and a
+//! synchronous standby. The baseline's settings are read from the store's primary and compared
+//! again once both are running. One client pod drives both at the same time with equal CPU shares,
+//! so that background load, which exceeds the overhead being measured, slows both equally. The
+//! ratio is therefore meaningful on a busy machine, but each absolute rate reflects only half of
+//! the machine.
 
 mod by_hand;
 
@@ -21,17 +22,17 @@ use by_hand::ByHand;
 const NAMESPACE: &str = "bench-commit";
 const STORE: &str = "ours";
 const CLIENT: &str = "pgbench";
-/// pgbench's scale: a million accounts, some 150 MB with their index.
+/// pgbench scale factor: one million accounts, about 150 MB including the index.
 const SCALE: &str = "10";
-/// What is still bearable to call the same: the goal for the ratio of the rates.
+/// The lowest ratio of the store's rate to the baseline's that still counts as equal.
 const GOAL: f64 = 0.97;
 
-/// What a transaction does.
+/// The pgbench transaction to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Script {
-    /// pgbench's own, TPC-B-like without its two tables that everybody updates (`-N`).
+    /// The built-in TPC-B-like script, without updates to its two contended tables (`-N`).
     SimpleUpdate,
-    /// One row.
+    /// Inserts a single row.
     Insert,
 }
 
@@ -45,7 +46,7 @@ impl Script {
         }
     }
 
-    /// What its rows are called after `commit/WHO`.
+    /// Returns the part of a result name that follows `commit/SETUP/`.
     fn name(self) -> &'static str {
         match self {
             Script::SimpleUpdate => "",
@@ -54,33 +55,31 @@ impl Script {
     }
 }
 
-/// How much is measured.
+/// Options of `bench commit`.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// Pairs of measurements for each script and each number of clients.
+    /// Number of paired measurements for each script and client count.
     pub runs: usize,
-    /// Seconds of each measurement.
+    /// Duration of each measurement.
     pub seconds: u64,
 }
 
-/// A pair under test: where clients connect to, and the superuser of its primary.
+/// One of the two setups under test: its client URI and the primary's pod for superuser access.
 struct Side {
     name: &'static str,
-    /// As the client pod's shell writes it.
+    /// Expanded by the shell in the client pod.
     uri: &'static str,
     pod: String,
     sockets: &'static str,
 }
 
-/// Measures, prints and writes the figures.
-///
-/// # Errors
-/// If a pair doesn't come up, the two don't have the same settings, or a measurement fails.
+/// Runs the benchmark and publishes its results. Fails if the two setups have different PostgreSQL
+/// settings.
 pub async fn bench(plan: Plan) -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.namespace(NAMESPACE).await?;
     let measured = measure(&scope, plan).await;
-    // What a failed bench leaves would be measured along by the next one.
+    // Clean up after a failure too, because leftovers would distort the next benchmark.
     let removed = scope.remove().await;
     publish("commit", &measured?)?;
     removed
@@ -90,7 +89,7 @@ async fn measure(scope: &Scope, plan: Plan) -> Result<Vec<Figure>> {
     let manifest = scope.manifest(STORE, &[("us-west", 2)], |m| {
         m["spec"]["durability"] = "Required".into();
         m["spec"]["storage"]["size"] = "4Gi".into();
-        // Enough for the tables, so that it is commits that are measured and not reads.
+        // Large enough to hold the tables, so that the benchmark measures commits and not reads.
         m["spec"]["postgres"]["parameters"]["shared_buffers"] = "256MB".into();
     });
     scope.apply(&manifest).await?;
@@ -146,7 +145,7 @@ async fn measure(scope: &Scope, plan: Plan) -> Result<Vec<Figure>> {
             .with_context(|| format!("failed to create the tables for {}", side.name))?;
     }
     for script in Script::ALL {
-        // Caches and plans are warm from here on.
+        // Warm up caches and query plans.
         rates(scope, [&ours, &theirs], script, 16, 5).await?;
     }
     let mut figures = Vec::new();
@@ -158,7 +157,7 @@ async fn measure(scope: &Scope, plan: Plan) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// Measures both, `runs` times.
+/// Measures both setups `options.runs` times and returns their rates and the ratio.
 async fn compare(
     scope: &Scope,
     sides: [&Side; 2],
@@ -194,7 +193,7 @@ async fn compare(
     ])
 }
 
-/// Commits per second of both at once, after a checkpoint.
+/// Runs pgbench against both setups concurrently and returns their commits per second.
 async fn rates(
     scope: &Scope,
     sides: [&Side; 2],
@@ -204,7 +203,7 @@ async fn rates(
 ) -> Result<[f64; 2]> {
     let mut both = String::new();
     for side in sides {
-        // Else the checkpoint of an earlier measurement, or its dead rows, would fall into this one.
+        // Keeps the dead rows and the checkpoint of an earlier measurement out of this one.
         for sql in ["vacuum", "checkpoint"] {
             superuser(scope, side, "app", sql).await?;
         }
@@ -226,10 +225,7 @@ async fn rates(
     Ok(rates)
 }
 
-/// The rate in what pgbench says.
-///
-/// # Errors
-/// If it says none, or that transactions failed.
+/// Parses the transaction rate from pgbench's output. Fails if any transaction failed.
 pub fn transactions_per_second(said: &str) -> Result<f64> {
     let failed = said
         .lines()
@@ -265,7 +261,7 @@ async fn superuser(scope: &Scope, side: &Side, database: &str, sql: &str) -> Res
     Ok(scope.exec(&side.pod, &psql).await?.trim().to_owned())
 }
 
-/// Makes sure that both have one standby that commits wait for, and the same settings.
+/// Checks that both setups have one synchronous standby over TLS, and identical settings.
 async fn alike(scope: &Scope, ours: &Side, theirs: &Side) -> Result<()> {
     let mut settings = Vec::new();
     for side in [ours, theirs] {

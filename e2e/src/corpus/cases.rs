@@ -1,6 +1,7 @@
-//! The form of the files in `corpus/residency/`, and how a case becomes requests.
+//! Parses the files in `corpus/residency/` and expands their cases into API requests.
 //!
-//! Pure. The operator's unit tests include this file, so that both mean the same by a case.
+//! This module does not contact a cluster. The operator's unit tests include it by path, so that
+//! both test suites interpret a case in the same way.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,93 +12,86 @@ use serde_json::Value;
 
 use super::objects::{collection, fill, filled};
 
-/// A file: cases of one channel.
+/// A corpus file, with the cases of one channel.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Group {
-    /// Through what something could get outside.
+    /// The way in which these cases could cause a residency violation.
     pub channel: String,
     /// What the cases have in common.
     #[serde(rename = "about")]
     _about: String,
-    /// Objects from which cases are made, by name.
+    /// Template objects for the cases, by name.
     #[serde(default)]
     pub bases: BTreeMap<String, Value>,
-    /// The cases.
     pub cases: Vec<Case>,
 }
 
-/// One request, or one for each of several values.
+/// A test case, which expands to one request per set of variables in `with`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Case {
-    /// What is tried.
     pub name: String,
-    /// Create the object made from this base.
+    /// Creates an object from the base with this name.
     pub create: Option<String>,
-    /// Bind a pod with the Binding made from this base.
+    /// Binds a pod, using the Binding base with this name.
     pub bind: Option<String>,
-    /// The same by the old address `bindings`.
+    /// Like `bind`, but through the legacy `bindings` endpoint.
     #[serde(rename = "bindings")]
     pub bind_old: Option<String>,
-    /// Change what is at this path, by the merge patch in `change`.
+    /// Patches the object at this path with the merge patch in `change`.
     pub patch: Option<String>,
-    /// Delete what is at this path.
+    /// Deletes the object at this path.
     pub delete: Option<String>,
-    /// A merge patch (RFC 7386) to the base, or for `patch`.
+    /// A merge patch (RFC 7386) that is applied to the base, or sent by `patch`.
     #[serde(default)]
     pub change: Value,
-    /// Operations (RFC 6902) on the base, after `change`.
+    /// A JSON patch (RFC 6902) that is applied to the base after `change`.
     #[serde(default)]
     pub edit: Value,
-    /// Who asks; without it, the administrator.
+    /// The user to impersonate. Defaults to the administrator.
     #[serde(rename = "as")]
     pub asks: Option<Asks>,
-    /// Values for `$NAME` in all of the above: one request for each.
+    /// Sets of values for the `$NAME` variables in this case. Each set produces one request.
     #[serde(default)]
     pub with: Vec<BTreeMap<String, String>>,
-    /// Words of the refusal. Without them the request is lawful.
+    /// Text that the rejection message must contain. If unset, the request must be admitted.
     pub refused: Option<String>,
-    /// Words of the warning that a lawful request brings.
+    /// Text that a warning on the admitted request must contain.
     pub warned: Option<String>,
 }
 
-/// Somebody who asks.
+/// The user and groups to impersonate.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Asks {
-    /// The user.
     pub user: String,
-    /// The user's groups.
     #[serde(default)]
     pub groups: Vec<String>,
 }
 
-/// One request, ready to be sent.
+/// An API request and its expected admission result.
 #[derive(Clone, Debug)]
 pub struct Trial {
-    /// Channel and name.
+    /// The channel and the case name.
     pub name: String,
     /// POST, PATCH or DELETE.
     pub method: &'static str,
-    /// Of what it is asked.
     pub path: String,
-    /// What is sent; null for a deletion.
+    /// Null for a DELETE request.
     pub body: Value,
-    /// Who asks; `None`: the administrator.
+    /// The user to impersonate. If unset, the administrator sends the request.
     pub asks: Option<Asks>,
-    /// Words of the refusal; `None`: lawful.
+    /// Text that the rejection message must contain. If unset, the request must be admitted.
     pub refused: Option<String>,
-    /// Words of the warning that it brings.
+    /// Text that a warning must contain.
     pub warned: Option<String>,
-    /// Of the requests that its case is written for, this is the first.
+    /// Whether this is the first of the requests that its case expands to.
     pub first: bool,
 }
 
-/// All trials of the files in a folder (those that begin with '_' set the scene and are none), in the files' order.
-///
-/// # Errors
-/// If a file isn't understood: which, and where.
+/// Loads the requests of all YAML files in `dir`, in file name order. Files whose names start with
+/// `_` hold fixtures and are skipped.
 pub fn read(folder: &Path) -> Result<Vec<Trial>> {
     let mut files: Vec<_> = std::fs::read_dir(folder)
         .with_context(|| format!("failed to read {}", folder.display()))?
@@ -143,7 +137,7 @@ fn trial(group: &Group, case: &Case, values: &BTreeMap<String, String>) -> Resul
             .get(name)
             .with_context(|| format!("no base {name}"))?
             .clone();
-        // A patch of null would leave null.
+        // Merging a null patch would replace the whole object with null.
         if !case.change.is_null() {
             json_patch::merge(&mut body, &case.change);
         }

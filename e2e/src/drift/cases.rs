@@ -1,7 +1,8 @@
-//! What the files of `corpus/drift/` say, and the part of the cluster in which it happens.
+//! Parses the files in `corpus/drift/`, substitutes their `$NAME` variables, and defines the nodes
+//! of a case's fixture.
 //!
-//! Owns the form of the files, what `$NAME` stands for in them, and a scene's nodes.
-//! Pure. The operator's unit tests include this file, so that both mean the same by a case.
+//! This module does not contact a cluster. The operator's unit tests include it by path, so that
+//! both test suites interpret a case in the same way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::objects::{collection, fill, filled};
 
-/// A file: cases of one channel.
+/// A corpus file, with the cases of one channel (one way in which a violation can arise).
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Group {
@@ -22,6 +23,7 @@ struct Group {
     cases: Vec<Case>,
 }
 
+/// A case as written in a file. `corpus/drift/README.md` documents the fields.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Case {
@@ -49,22 +51,18 @@ struct Change {
     delete: Option<String>,
 }
 
-/// What is asked of the API server.
+/// A request to the API server.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// POST, PATCH (a merge patch) or DELETE.
+    /// POST, PATCH (with a merge patch) or DELETE.
     pub method: &'static str,
-    /// Of the object, or of where it is made.
+    /// The path of the object or, for POST, of its collection.
     pub path: String,
-    /// What is sent.
     pub body: Value,
 }
 
 impl Request {
-    /// Makes an object.
-    ///
-    /// # Errors
-    /// If it has no kind.
+    /// Returns a request that creates `object`. Fails if the object has no kind.
     pub fn make(object: Value) -> Result<Self> {
         Ok(Self {
             method: "POST",
@@ -95,38 +93,36 @@ impl Request {
     }
 }
 
-/// One case, with the values that it was written for.
+/// A case combined with one set of values for its variables.
 #[derive(Clone, Debug)]
 pub struct Drift {
-    /// Channel and name.
+    /// The channel and the case name.
     pub name: String,
-    /// The channel.
     pub channel: String,
     case: Case,
     values: BTreeMap<String, String>,
 }
 
-/// A case in one scene: what is done, and what must come of it.
+/// A case resolved for one fixture: the requests to send and the expected result.
 #[derive(Clone, Debug)]
 pub struct Task {
-    /// What is done, in this order.
+    /// The requests to send, in order.
     pub requests: Vec<Request>,
-    /// Who must be stopped.
+    /// The instances that must be stopped.
     pub outside: BTreeSet<String>,
-    /// Who may be.
+    /// The instances that may be stopped as well.
     pub may_stop: BTreeSet<String>,
-    /// A rule has changed and no copy has moved: who must be stopped once the grace is over, and nobody before.
+    /// Set if a rule changed but no instance moved: the instances that must be stopped after the
+    /// grace period. None may be stopped earlier.
     pub after_grace: Option<BTreeSet<String>>,
-    /// What must be said of who is outside.
+    /// Text that the Resident condition must contain while it is False.
     pub words: Option<String>,
-    /// What must be said of what can't be known.
+    /// Text that the Resident condition must contain while it is Unknown.
     pub unknown: Option<String>,
 }
 
-/// All cases of the files in a folder (those that begin with '_' set the scene and are none), in the files' order.
-///
-/// # Errors
-/// If a file isn't understood: which, and where.
+/// Loads the cases of all YAML files in `dir`, in file name order. Files whose names start with `_`
+/// hold fixtures and are skipped.
 pub fn read(folder: &Path) -> Result<Vec<Drift>> {
     let mut files: Vec<_> = std::fs::read_dir(folder)
         .with_context(|| format!("failed to read {}", folder.display()))?
@@ -172,10 +168,7 @@ pub fn read(folder: &Path) -> Result<Vec<Drift>> {
     Ok(drifts)
 }
 
-/// The objects of `_world.yaml`, in a scene of this prefix.
-///
-/// # Errors
-/// If it isn't understood.
+/// Parses the objects of `_world.yaml`, substituting `prefix` for `$N`.
 pub fn scene(world: &str, prefix: &str) -> Result<Vec<Value>> {
     let values = BTreeMap::from([("N".to_owned(), prefix.to_owned())]);
     let mut objects: Vec<Value> = serde_yaml::from_multiple(world).context("_world.yaml")?;
@@ -185,7 +178,7 @@ pub fn scene(world: &str, prefix: &str) -> Result<Vec<Value>> {
     Ok(objects)
 }
 
-/// A scene's nodes: name, region and zone.
+/// Returns the name, region and zone of each node of a fixture.
 pub fn nodes(prefix: &str) -> [(String, &'static str, String); 5] {
     [
         ("w1", "west", "a"),
@@ -203,7 +196,7 @@ pub fn nodes(prefix: &str) -> [(String, &'static str, String); 5] {
     })
 }
 
-/// A node in one of a scene's regions.
+/// Returns the manifest of a fake node in one of a fixture's regions.
 pub fn node(prefix: &str, name: &str, region: &str, zone: &str) -> Value {
     let labels = json!({
         "topology.kubernetes.io/region": format!("{prefix}-{region}-1"), "topology.kubernetes.io/zone": zone,
@@ -218,20 +211,18 @@ pub fn node(prefix: &str, name: &str, region: &str, zone: &str) -> Value {
     })
 }
 
-/// The roles in which a case speaks of instances.
+/// The variables by which a case refers to instances. `FAR` is the standby in the other region.
 const ROLES: [&str; 3] = ["PRIMARY", "STANDBY", "FAR"];
 
 impl Drift {
-    /// Whether something gets outside by it.
+    /// Returns whether the case causes a residency violation.
     #[must_use]
     pub fn violates(&self) -> bool {
         self.case.words.is_some()
     }
 
-    /// The case in the scene of this prefix, whose store has this status.
-    ///
-    /// # Errors
-    /// If the store isn't whole, or the case names what isn't there.
+    /// Resolves the case for the fixture with this prefix, given the status of its store. Fails if
+    /// the status lacks an instance or the case uses an undefined variable.
     pub fn within(&self, prefix: &str, status: &Value) -> Result<Task> {
         let case = &self.case;
         let values = self.values(prefix, status)?;
@@ -253,7 +244,7 @@ impl Drift {
         })
     }
 
-    /// What `$NAME` stands for.
+    /// Returns the value of each `$NAME` variable.
     fn values(&self, prefix: &str, status: &Value) -> Result<BTreeMap<String, String>> {
         let primary = status["primary"].as_str().context("no primary")?;
         let all: Vec<&Value> = status["instances"]

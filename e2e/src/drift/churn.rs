@@ -1,9 +1,10 @@
-//! A day of ordinary churn in minutes: nodes upgraded one after another, stores scaled up and down, pods evicted, nodes
-//! joining and leaving, labels and texts edited. Nothing of it is a violation.
+//! Simulates a day of routine cluster churn in a few minutes, and checks that the operator reports
+//! no residency violation.
 //!
-//! Owns what happens and in which order (by a seed), and what counts as an alarm: the condition Resident saying False at
-//! any instant, or an event that something was stopped or erased for being outside.
-//! Never does what could bring a copy outside.
+//! A seed determines the sequence of node upgrades, scaling, pod evictions, nodes joining and
+//! leaving, and edits to labels and to the policy's citation. None of these can violate the policy.
+//! The run fails if the Resident condition is ever False, or if a `Fenced` or `Erased` event is
+//! recorded.
 
 use std::time::Duration;
 
@@ -22,43 +23,41 @@ use super::scene::{PATIENCE, STORE, Scene, kind};
 use crate::harness::{condition, wait_for};
 use crate::run::until;
 
-/// The most between two events, in milliseconds.
+/// Upper bound of the random pause between two events.
 const SPACING: u64 = 1200;
-/// For a pod to be gone from a node that is emptied.
+/// How long a node's pods may take to disappear during a drain.
 const DRAINED: Duration = Duration::from_secs(20);
 
-/// A day of one store.
+/// The parameters of a churn run on one store.
 #[derive(Clone, Copy, Debug)]
 pub struct Day<'a> {
-    /// What its names begin with.
+    /// The name prefix of the fixture's objects.
     pub name: &'a str,
-    /// By which its events are chosen.
+    /// Seed of the random event sequence.
     pub seed: u64,
-    /// How many there are.
+    /// Number of events.
     pub events: u32,
-    /// Told when half of them have happened.
+    /// Notified when half of the events have happened.
     pub noon: &'a Notify,
 }
 
-/// Makes a store, lets the day's events happen to it, and waits until it is whole again. Each event is told.
-///
-/// # Errors
-/// With the event before it, if there is an alarm; or if the store doesn't come to rest.
+/// Creates a store, applies and prints the random events, and waits until the store is healthy
+/// again. If a violation is reported, the error names the preceding event.
 pub async fn live(client: &Client, world: &str, day: Day<'_>) -> Result<()> {
     let scene = Scene {
         client,
         prefix: day.name.to_owned(),
     };
-    scene.make(world).await.context("the scene")?;
+    scene.make(world).await.context("failed to create the fixture")?;
     let outcome = {
         let played = scene.play();
         tokio::pin!(played);
         tokio::select! {
             outcome = scene.live(day) => outcome,
-            broken = &mut played => broken.and_then(|()| bail!("the instances went")),
+            broken = &mut played => broken.and_then(|()| bail!("the instance simulation stopped")),
         }
     };
-    scene.clear().await.context("clearing the scene")?;
+    scene.clear().await.context("failed to delete the fixture")?;
     outcome.with_context(|| format!("{}, seed {}", day.name, day.seed))
 }
 
@@ -71,7 +70,7 @@ impl Scene<'_> {
     }
 
     async fn live(&self, day: Day<'_>) -> Result<()> {
-        self.whole().await.context("it never was ready")?;
+        self.whole().await.context("the store never became ready")?;
         let mut rng = StdRng::seed_from_u64(day.seed);
         let mut last = String::new();
         let alarm = wait_for(self.stores(), STORE, |s: &DynamicObject| {
@@ -97,8 +96,8 @@ impl Scene<'_> {
         }
         self.scale(2, 1).await?;
         tokio::select! {
-            alarm = &mut alarm => bail!("after the last: {:?}", condition(&alarm?, "Resident")),
-            whole = self.whole() => whole.context("it doesn't come to rest")?,
+            alarm = &mut alarm => bail!("after the last event: {:?}", condition(&alarm?, "Resident")),
+            whole = self.whole() => whole.context("the store did not become healthy again")?,
         }
         let all: Api<Event> = Api::namespaced(self.client.clone(), &self.prefix);
         for event in all.list(&ListParams::default()).await? {
@@ -112,7 +111,7 @@ impl Scene<'_> {
         Ok(())
     }
 
-    /// One event, in words.
+    /// Applies one random event and returns its description.
     async fn happen(&self, rng: &mut StdRng) -> Result<String> {
         let nodes = self.nodes();
         let at = rng.random_range(0..nodes.len());
@@ -152,7 +151,7 @@ impl Scene<'_> {
                 let nodes: Api<Node> = Api::all(self.client.clone());
                 let patch = Patch::Merge(json!({ "metadata": { "labels": labels } }));
                 nodes.patch(node, &PatchParams::default(), &patch).await?;
-                format!("{node} labelled")
+                format!("{node} labeled")
             }
             _ => {
                 let text = format!("Annex {}", rng.random_range(3..1000));
@@ -178,20 +177,20 @@ impl Scene<'_> {
         Ok(())
     }
 
-    /// Emptied, taken away, and made anew under its name.
+    /// Drains and deletes a node, then recreates it with the same name.
     async fn upgrade(&self, name: &str, region: &str, zone: &str) -> Result<()> {
         self.leave(name).await?;
         self.node(name, region, zone).await
     }
 
-    /// A node is cordoned, emptied and taken away, as `kubectl drain` and an autoscaler do it.
+    /// Cordons, drains and deletes a node, as `kubectl drain` and a cluster autoscaler would.
     async fn leave(&self, name: &str) -> Result<()> {
         let nodes: Api<Node> = Api::all(self.client.clone());
         let cordon = Patch::Merge(json!({ "spec": { "unschedulable": true } }));
         nodes.patch(name, &PatchParams::default(), &cordon).await?;
         let here = ListParams::default().fields(&format!("spec.nodeName={name}"));
         until(
-            "the pods to be gone",
+            "waiting for the pods to be deleted",
             DRAINED,
             Duration::from_millis(200),
             || async {
@@ -209,15 +208,15 @@ impl Scene<'_> {
         let gone = timeout(
             PATIENCE,
             until(
-                "the node to be gone",
+                "waiting for the node to be deleted",
                 PATIENCE,
                 Duration::from_millis(50),
                 || async {
-                    ensure!(nodes.get_opt(name).await?.is_none(), "{name} is there");
+                    ensure!(nodes.get_opt(name).await?.is_none(), "{name} still exists");
                     Ok(())
                 },
             ),
         );
-        gone.await.context("the node stays")?
+        gone.await.context("timed out waiting for the node to be deleted")?
     }
 }

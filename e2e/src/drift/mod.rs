@@ -1,7 +1,8 @@
-//! Drifts: changes to a running cluster as data, and whether the operator finds what is outside then, and only that.
+//! Runs the residency drift corpus: applies changes to a running cluster, and checks that the
+//! operator detects exactly the resulting violations.
 //!
-//! Owns how a case is judged. Every case has Regions, nodes, a policy and a store of its own, so that several run at once.
-//! Never decides what is right: that is in the files.
+//! The corpus files define the expected results. Each case has its own Regions, nodes, policy and
+//! store, so cases can run concurrently.
 
 mod cases;
 pub mod churn;
@@ -21,32 +22,33 @@ use cases::Task;
 pub use cases::{Drift, read};
 use scene::{PATIENCE, STORE, Scene};
 
-/// Nothing is to happen for so long: twice what the operator gives a copy that is outside, and a pass.
+/// How long to verify that nothing happens: twice the operator's delay before it fences a violating
+/// instance, plus one reconcile.
 const WATCHED: Duration = Duration::from_secs(5);
 
-/// For how long the operator of these tests lets a copy go on that a changed rule forbids.
+/// How long the operator in these tests keeps running an instance that a changed rule forbids.
 pub const GRACE: Duration = Duration::from_secs(12);
 
-/// What came of a case.
+/// How the operator's behavior compares with a case's expectation.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// Nothing was to be stopped, and nothing was.
+    /// The operator behaved as expected, and no instance had to be stopped immediately.
     Quiet,
-    /// Found after so many seconds, and stopped so many seconds later.
+    /// The violation was detected and fenced.
     Stopped {
-        /// From the change to the condition.
+        /// Seconds from the change until the Resident condition reported it.
         found: f64,
-        /// From there to the end of the last pod.
+        /// Seconds from detection until the last violating pod was deleted.
         fenced: f64,
     },
-    /// Something outside wasn't found, or not stopped, or not for the reason given.
+    /// A violation was not detected, not fenced, or reported with a different message.
     Missed(String),
-    /// Something was stopped, or called outside, that is lawful.
+    /// A compliant instance was stopped or reported as a violation.
     FalseAlarm(String),
 }
 
-/// Two of each channel: one that gets outside and one that doesn't, or two of these where nothing does. The first and the
-/// last, since the files put the plain cases first.
+/// Selects two cases per channel: the first violating case (or the first case, if none violates)
+/// and the last compliant one. The files list the simple cases first.
 #[must_use]
 pub fn two_of_each_channel(drifts: &[Drift]) -> Vec<Drift> {
     let mut chosen: Vec<Drift> = Vec::new();
@@ -58,26 +60,23 @@ pub fn two_of_each_channel(drifts: &[Drift]) -> Vec<Drift> {
     chosen
 }
 
-/// Makes the scene, does what the case says, and judges what comes of it.
-///
-/// # Errors
-/// If the scene can't be made, or a change isn't taken.
+/// Creates a fixture, applies the case's changes and evaluates the operator's response.
 pub async fn run(client: &Client, world: &str, number: usize, drift: &Drift) -> Result<Outcome> {
     let scene = Scene {
         client,
         prefix: format!("d{number}"),
     };
     let outcome = async {
-        scene.make(world).await.context("the scene")?;
+        scene.make(world).await.context("failed to create the fixture")?;
         let played = scene.play();
         tokio::pin!(played);
         tokio::select! {
             outcome = scene.judge(drift) => outcome,
-            broken = &mut played => broken.and_then(|()| anyhow::bail!("the instances went")),
+            broken = &mut played => broken.and_then(|()| anyhow::bail!("the instance simulation stopped")),
         }
     }
     .await;
-    scene.clear().await.context("clearing the scene")?;
+    scene.clear().await.context("failed to delete the fixture")?;
     outcome.with_context(|| drift.name.clone())
 }
 
@@ -89,7 +88,7 @@ impl Scene<'_> {
         let store = self
             .until(|s| is(s, "Ready", "True") && is(s, "Resident", "True"))
             .await
-            .context("it never was ready")?;
+            .context("the store never became ready")?;
         let before = self.uids().await?;
         let Task {
             requests,
@@ -110,7 +109,7 @@ impl Scene<'_> {
                         .is_some_and(|c| c.0 == "Unknown" && c.2.contains(words.as_str()))
                 };
                 if let Err(e) = self.until(said).await {
-                    return Ok(Outcome::Missed(format!("{words:?} was not said: {e:#}")));
+                    return Ok(Outcome::Missed(format!("{words:?} was not reported: {e:#}")));
                 }
             }
             sleep(WATCHED).await;
@@ -136,7 +135,7 @@ impl Scene<'_> {
             condition(s, "Resident").is_some_and(|c| c.0 == "False" && c.2.contains(&words))
         };
         if let Err(e) = self.until(said).await {
-            return Ok(Outcome::Missed(format!("{words:?} was not said: {e:#}")));
+            return Ok(Outcome::Missed(format!("{words:?} was not reported: {e:#}")));
         }
         if let Some(wanted) = after_grace {
             return self.judge_patience(&before, &wanted, begin).await;
@@ -151,11 +150,12 @@ impl Scene<'_> {
         if !left.is_empty() {
             return Ok(Outcome::Missed(format!("not stopped: {left:?}")));
         }
-        // Where nobody has to be stopped: the primary has handed over, and is within as a standby.
+        // No instance has to be stopped: a switchover demotes the primary, which is compliant as a
+        // standby.
         if outside.is_empty()
             && let Err(e) = self.until(|s| is(s, "Resident", "True")).await
         {
-            return Ok(Outcome::Missed(format!("it stays outside: {e:#}")));
+            return Ok(Outcome::Missed(format!("the violation persists: {e:#}")));
         }
         let fenced = begin.elapsed().saturating_sub(found);
         sleep(Duration::from_secs(1)).await;
@@ -179,7 +179,8 @@ impl Scene<'_> {
 }
 
 impl Scene<'_> {
-    /// A rule has changed and no copy has moved: nobody is stopped before the grace is over, then those `wanted`.
+    /// Evaluates a case in which a rule changed but no instance moved. No instance may be stopped
+    /// during the grace period, and exactly those in `expected` after it.
     async fn judge_patience(
         &self,
         before: &BTreeMap<String, String>,
@@ -200,7 +201,7 @@ impl Scene<'_> {
         while begin.elapsed() < GRACE + PATIENCE && !gone(&self.uids().await?).is_superset(wanted) {
             sleep(Duration::from_millis(50)).await;
         }
-        // Whoever else is stopped is so by then.
+        // By this time, any wrongly fenced instance has been stopped too.
         tokio::time::sleep_until(begin + GRACE + WATCHED).await;
         let gone = gone(&self.uids().await?);
         Ok(if gone.is_superset(wanted) {
@@ -223,7 +224,7 @@ mod tests {
 
     use super::*;
 
-    /// The goal of the project, and a guard against a file that isn't read any more.
+    /// Enforces the project's coverage target, and catches a file that is no longer loaded.
     #[test]
     fn there_are_enough_of_both() {
         let drifts = read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus/drift")).unwrap();
@@ -231,7 +232,7 @@ mod tests {
         let lawful = drifts.len() - outside;
         assert!(
             outside >= 60 && lawful >= 50,
-            "{outside} get outside, {lawful} don't"
+            "{outside} violating, {lawful} compliant"
         );
         let two = two_of_each_channel(&drifts);
         let outside = two.iter().filter(|d| d.violates()).count();

@@ -1,7 +1,7 @@
-//! A part of the cluster that is a case's own: nodes, Regions, a policy, a store, and its instances, which are played.
+//! Creates and deletes the objects of one drift case: nodes, Regions, a policy and a store.
 //!
-//! Owns what is made and taken away, and what a played instance says (a fake node runs none).
-//! Never judges anything.
+//! Fake nodes run no containers, so the fixture also simulates the status reports of the store's
+//! instances.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,24 +20,24 @@ use super::cases::{self, Request};
 use crate::corpus::{self, Trial};
 use crate::harness::wait_for;
 
-/// How long anything may take before it counts as never: on a busy machine, not a goal.
+/// Timeout for every wait. It is generous enough for a busy machine and is not a performance
+/// target.
 pub const PATIENCE: Duration = Duration::from_secs(180);
-/// So long an instance takes to speak; what changes meanwhile is looked at together.
+/// Delay before the simulated instances report. Changes within this time are handled together.
 const TURN: Duration = Duration::from_millis(100);
-/// After this it looks again though nothing has changed: what it said may have been refused.
+/// How often the simulation runs without a change, in case a status patch was rejected.
 const AGAIN: Duration = Duration::from_secs(2);
-/// The store's name.
 pub const STORE: &str = "s";
 
-/// A case's own part of the cluster.
+/// The cluster objects that belong to one case.
 pub struct Scene<'a> {
-    /// The administrator's.
+    /// A client with administrator credentials.
     pub client: &'a Client,
-    /// What its names begin with; its namespace and its policy are called so.
+    /// The prefix of all object names, and the name of the namespace and the policy.
     pub prefix: String,
 }
 
-/// A kind of ours.
+/// Returns the API resource of a Domicile kind.
 pub fn kind(name: &str) -> ApiResource {
     ApiResource::from_gvk(&GroupVersionKind::gvk("domicile.dev", "v1alpha1", name))
 }
@@ -61,7 +61,8 @@ impl Scene<'_> {
         }
         for object in cases::scene(world, &self.prefix)? {
             if object["kind"] == "PrivacyDataStore" {
-                // Placed by what is known of the nodes: two on one node would be another scene.
+                // The operator places instances on the nodes that it knows. Creating the store too
+                // early could put two instances on one node.
                 self.surveyed().await?;
             }
             self.send(Request::make(object)?).await?;
@@ -69,13 +70,13 @@ impl Scene<'_> {
         Ok(())
     }
 
-    /// A node in one of the scene's regions.
+    /// Creates a fake node in one of the fixture's regions.
     pub(super) async fn node(&self, name: &str, region: &str, zone: &str) -> Result<()> {
         let node = cases::node(&self.prefix, name, region, zone);
         self.send(Request::make(node)?).await
     }
 
-    /// Waits until the operator knows all nodes, and the scheduler may use them.
+    /// Waits until all nodes are schedulable and the operator has assigned them to their Regions.
     async fn surveyed(&self) -> Result<()> {
         let nodes: Api<Node> = Api::all(self.client.clone());
         for (name, _, _) in self.nodes() {
@@ -102,7 +103,8 @@ impl Scene<'_> {
         Ok(())
     }
 
-    /// Says of each instance whose pod runs what it would say itself, and lets them decide who is primary.
+    /// Reports the status of each instance whose pod is ready, as its instance manager would,
+    /// including primary elections. Runs until a request fails.
     pub(super) async fn play(&self) -> Result<()> {
         let all = watcher::Config::default;
         let stores = watcher(self.stores(), all()).map(drop);
@@ -126,7 +128,8 @@ impl Scene<'_> {
             for (name, said) in decide(status, &up) {
                 let params = PatchParams::apply(&format!("domicile-instance/{name}")).force();
                 let patch = json!({ "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "status": said });
-                // A store that is going, or a name that isn't there any more, is the next look's business.
+                // The patch can fail if the store or the instance is being deleted. The next
+                // iteration handles that.
                 let _ = self
                     .stores()
                     .patch_status(STORE, &params, &Patch::Apply(patch))
@@ -135,6 +138,7 @@ impl Scene<'_> {
         }
     }
 
+    /// Waits until the store satisfies `predicate`. The timeout error includes the last status.
     pub(super) async fn until(
         &self,
         wanted: impl Fn(&DynamicObject) -> bool,
@@ -151,7 +155,7 @@ impl Scene<'_> {
         found.map_err(|_| anyhow::anyhow!("after {PATIENCE:?}: {last}"))?
     }
 
-    /// The uids of instances' pods that aren't told to go.
+    /// Returns the UIDs of the instance pods that are not terminating, by pod name.
     pub(super) async fn uids(&self) -> Result<BTreeMap<String, String>> {
         let pods = self.pods().list(&ListParams::default()).await?;
         Ok(pods
@@ -172,7 +176,7 @@ impl Scene<'_> {
         Ok(())
     }
 
-    /// Takes everything away; nobody waits for it.
+    /// Deletes the fixture's objects without waiting for them to disappear.
     pub(super) async fn clear(&self) -> Result<()> {
         let gone = DeleteParams::background();
         let all = |name: &str| Api::<DynamicObject>::all_with(self.client.clone(), &kind(name));
@@ -205,8 +209,10 @@ fn ready(pod: &Pod) -> bool {
     conditions.any(|c| c.type_ == "Ready" && c.status == "True")
 }
 
-/// What each instance is to say that it hasn't said: the primary stays while it is up and nobody takes it out; else one
-/// that may be is, in the next term.
+/// Returns the status patch of each running instance whose reported status is out of date.
+///
+/// The primary keeps its role while it is running and not leaving. Otherwise an eligible voter
+/// becomes primary in the next term.
 fn decide(status: &Value, up: &BTreeSet<String>) -> Vec<(String, Value)> {
     let entries: Vec<&Value> = status["instances"]
         .as_array()

@@ -1,6 +1,8 @@
-//! The bench: all drills of the chosen cases, kept as they come.
+//! Implements `bench drill`: creates the store for each selected case, runs its drills and saves
+//! each sample as it completes.
 //!
-//! Owns the order, and the store of each case. Goes on after a drill that violates something, and after one that fails; says so at its end.
+//! The benchmark continues after a drill that fails or violates an invariant, and reports all of
+//! them at the end.
 
 use std::path::{Path, PathBuf};
 
@@ -18,34 +20,32 @@ use crate::figures::publish;
 use crate::harness::Harness;
 use crate::residency::sample::{forget, keep, kept};
 
-/// Where samples are kept, below the present folder.
+/// Directory of the saved samples, relative to the working directory.
 const FOLDER: &str = "target/figures/drill.d";
-/// So many drills in a row may fail before the bench gives a case up.
+/// A case is abandoned after this many failed drills in a row.
 const PATIENCE: usize = 3;
 
-/// What is to be measured.
+/// Options of `bench drill`.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The cases.
     pub cases: Vec<Case>,
-    /// Drills of each; none: as many as each case has.
+    /// Number of drills per case. If unset, each case's default applies.
     pub runs: Option<usize>,
-    /// Invented people of a spike.
+    /// Number of erasure requests for synthetic data subjects in the spike case.
     pub requests: usize,
-    /// By which it is decided who dies when; the next drill has the next one. None: others each time.
+    /// Determines which component is killed and when, and is incremented for each drill. If unset,
+    /// it is random.
     pub seed: Option<u32>,
-    /// Forget what was kept of these cases.
+    /// Whether to discard the saved samples of the selected cases.
     pub fresh: bool,
-    /// The program `bench`.
+    /// Path of the `bench` binary.
     pub program: PathBuf,
-    /// How often the failover bench tries fresh sessions.
+    /// Probe timing of the failover benchmark that drills are compared with.
     pub probe: Pace,
 }
 
-/// Measures what isn't kept yet, reports, and fails if something isn't as it should be.
-///
-/// # Errors
-/// If so.
+/// Runs the drills that have no saved sample yet and publishes the results. Fails if any drill
+/// failed or violated an invariant.
 pub async fn drill(plan: &Plan) -> Result<()> {
     let folder = Path::new(FOLDER);
     if plan.fresh {
@@ -89,7 +89,7 @@ pub async fn drill(plan: &Plan) -> Result<()> {
     )
 }
 
-/// All drills that aren't kept yet. What failed is the answer, in words.
+/// Runs the drills that have no saved sample yet. Returns an error message for each failed drill.
 async fn measure(harness: &Harness, plan: &Plan, folder: &Path) -> Result<Vec<String>> {
     let mut failures = Vec::new();
     between_regions(harness, 0).await?;
@@ -111,7 +111,7 @@ async fn measure(harness: &Harness, plan: &Plan, folder: &Path) -> Result<Vec<St
                 Ok(sample) => {
                     in_a_row = 0;
                     there = Some(ground);
-                    // None was over before anybody could die.
+                    // There is no sample if the drill ended before a component could be killed.
                     if let Some(sample) = sample {
                         println!("{}", sample.line());
                         keep(folder, case.name(), &sample)?;
@@ -122,7 +122,7 @@ async fn measure(harness: &Harness, plan: &Plan, folder: &Path) -> Result<Vec<St
                     let words = format!("{} {number} failed: {e:#}", case.name());
                     println!("!!!!  {words}");
                     failures.push(words);
-                    // The next one begins on new ground.
+                    // The next drill starts with a new store.
                     clean(harness, true).await?;
                 }
             }
@@ -134,7 +134,7 @@ async fn measure(harness: &Harness, plan: &Plan, folder: &Path) -> Result<Vec<St
     Ok(failures)
 }
 
-/// The store that a case needs, healthy.
+/// Creates the store that a case needs and waits until it is ready.
 async fn make(harness: &Harness, plan: &Plan, case: Case) -> Result<Ground> {
     let shape = match case {
         Case::Spike => return spike::ground(harness, &plan.program).await,

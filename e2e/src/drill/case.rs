@@ -1,26 +1,25 @@
-//! The cases: what is tried, and how often.
+//! The cases of the drill benchmark and their default number of runs.
 
 use anyhow::Result;
 
 use crate::failover::cases::choose_among;
 
-/// Something that is tried of drills.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Case {
-    /// `Frozen`, beside the failover bench's `pod-freeze`.
+    /// A `Frozen` drill, compared with the failover benchmark's `pod-freeze`.
     Frozen,
-    /// `ZoneLost`, beside its `region-cut`.
+    /// A `ZoneLost` drill, compared with the failover benchmark's `region-cut`.
     Zone,
-    /// Stores that wouldn't survive.
+    /// Drills of stores that cannot survive the fault.
     Hopeless,
-    /// The operator, the client or the client's node dies at a random moment.
+    /// The operator, the drill's client or the client's node is killed at a random time.
     Killed,
-    /// A zone is lost while people ask to be deleted.
+    /// A zone is lost during a spike of erasure requests.
     Spike,
 }
 
 impl Case {
-    /// All, in the order in which they are tried.
+    /// All cases, in execution order.
     pub const ALL: [Self; 5] = [
         Self::Frozen,
         Self::Zone,
@@ -29,7 +28,7 @@ impl Case {
         Self::Spike,
     ];
 
-    /// Its name on the command line.
+    /// Returns the case's name on the command line.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -41,12 +40,11 @@ impl Case {
         }
     }
 
-    /// How many drills it has, if nobody says otherwise.
     #[must_use]
     pub fn runs(self) -> usize {
         match self {
             Self::Frozen | Self::Zone => 5,
-            // One of each store.
+            // One drill for each kind of unsurvivable store.
             Self::Hopeless => 2,
             Self::Killed => 50,
             Self::Spike => 3,
@@ -54,10 +52,7 @@ impl Case {
     }
 }
 
-/// The cases of a list with commas or spaces; all, if it is empty.
-///
-/// # Errors
-/// If there is no such case.
+/// Parses case names separated by commas or spaces. An empty list selects all cases.
 pub fn choose(list: &str) -> Result<Vec<Case>> {
     choose_among(&Case::ALL, Case::name, list)
 }

@@ -1,4 +1,4 @@
-//! A `FailoverDrill` as whoever has begun it sees it.
+//! Creates `FailoverDrill` objects and reads their status, as a user would.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 
 use crate::harness::{Scope, wait_for};
 
-/// The phases in which a drill may have made something, in their order; then it is over.
+/// The phases of a drill that has started, in order. A drill can own resources in all of them
+/// except the last.
 pub const PHASES: [&str; 6] = [
     "Preparing",
     "Loading",
@@ -22,69 +23,63 @@ pub const PHASES: [&str; 6] = [
     "Ended",
 ];
 
-/// A drill that was begun.
+/// A handle to a drill that has been created.
 #[derive(Clone, Debug)]
 pub struct FailoverDrill {
-    /// Its name.
     pub name: String,
     scope: Scope,
 }
 
-/// What it says of itself.
+/// The status fields of a drill that the benchmark uses.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DrillStatus {
-    /// How far it is.
     pub phase: String,
-    /// How it went.
     pub verdict: String,
-    /// Why.
+    /// The reason for the verdict.
     pub message: String,
-    /// Of what its pod and its database are called.
+    /// The run ID, from which the names of the drill's pod and database are derived.
     pub run: Option<String>,
-    /// The operator that carries it out, as POD/PROCESS.
+    /// The operator that runs the drill, as `POD/PROCESS`.
     pub operator: Option<String>,
-    /// The primary that was broken.
+    /// The primary into which the fault was injected.
     pub broken: Option<String>,
-    /// When.
+    /// When the fault was injected.
     pub broken_at: Option<MicroTime>,
-    /// What became of its commits.
     pub measured: Option<Commits>,
-    /// What became of its requests.
     pub requests: Option<Requests>,
 }
 
-/// What became of a drill's commits.
+/// The outcome of a drill's commits.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Commits {
-    /// The longest time without one, in milliseconds.
+    /// The longest time without an acknowledged commit.
     pub gap_millis: u32,
-    /// Those that were acknowledged.
     pub acknowledged: usize,
-    /// Of these, those that aren't there.
+    /// Acknowledged commits that are missing.
     pub lost: usize,
-    /// Those that are there more than once.
+    /// Commits whose row exists more than once.
     pub doubled: usize,
-    /// The primary afterwards.
+    /// The primary after the drill.
     pub primary: String,
 }
 
-/// What became of the invented people's requests.
+/// The outcome of the synthetic data subjects' requests.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Requests {
-    /// Those that the gateway accepted.
+    /// Requests that the gateway accepted.
     pub accepted: usize,
-    /// Of these, those that haven't ended.
+    /// Accepted requests that have not completed.
     pub open: usize,
-    /// Of these, those of which the ledger knows nothing.
+    /// Accepted requests that are missing from the ledger.
     pub lost: usize,
-    /// Those that are in the ledger more than once.
+    /// Requests that are in the ledger more than once.
     pub doubled: usize,
-    /// People who are still there, though their request has ended.
+    /// Data subjects whose data remains although their request has completed.
     pub left: usize,
-    /// After how many seconds all had ended.
+    /// Seconds until all requests had completed.
     pub done_seconds: Option<u32>,
 }
 
@@ -93,14 +88,13 @@ impl DrillStatus {
         serde_json::from_value(drill.data["status"].clone()).unwrap_or_default()
     }
 
-    /// Whether it has come to this phase, or is past it.
+    /// Returns whether the drill is in `phase` or a later one.
     #[must_use]
     pub fn has_come_to(&self, phase: &str) -> bool {
         let place = |name: &str| PHASES.iter().position(|p| *p == name);
         place(&self.phase) >= place(phase) && place(phase).is_some()
     }
 
-    /// Whether it is over.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.phase == "Ended"
@@ -108,10 +102,7 @@ impl DrillStatus {
 }
 
 impl FailoverDrill {
-    /// Begins one, under a name that begins with `prefix`.
-    ///
-    /// # Errors
-    /// If the API server refuses.
+    /// Creates a drill with a generated name that starts with `prefix`.
     pub async fn begin(scope: &Scope, prefix: &str, spec: &Value) -> Result<Self> {
         let mut drill = DynamicObject::new("", &kind()).data(json!({ "spec": spec }));
         drill.metadata.name = None;
@@ -123,10 +114,7 @@ impl FailoverDrill {
         })
     }
 
-    /// Waits until what it says is as `wanted` sees it; the error has what it says instead.
-    ///
-    /// # Errors
-    /// If that doesn't come about in time.
+    /// Waits until the status satisfies `predicate`. The timeout error includes the last status.
     pub async fn until(
         &self,
         patience: Duration,
@@ -147,10 +135,7 @@ impl FailoverDrill {
         }
     }
 
-    /// Waits for its verdict.
-    ///
-    /// # Errors
-    /// If there is none in time.
+    /// Waits until the drill has ended and returns its final status.
     pub async fn ended(&self, patience: Duration) -> Result<DrillStatus> {
         self.until(patience, DrillStatus::has_ended).await
     }

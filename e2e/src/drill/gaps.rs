@@ -1,4 +1,5 @@
-//! The gap that a drill finds, beside the one that the failover bench finds on the same store a moment earlier.
+//! Compares the write downtime that a drill reports with the downtime that the failover benchmark
+//! measures on the same store just before.
 
 use std::time::Duration;
 
@@ -11,10 +12,10 @@ use super::sample::Sample;
 use crate::failover::cases::{self, Kind, Shape};
 use crate::failover::run::Ground;
 
-/// How often a row is committed: as often as by the bench's writer.
+/// Matches the rate of the failover benchmark's writer.
 const COMMITS_PER_SECOND: u32 = 200;
 
-/// What the failover bench does that a drill is compared with.
+/// Returns the failover benchmark case that a drill case is compared with.
 fn beside(case: Case) -> cases::Case {
     cases::Case::of(if case == Case::Zone {
         Kind::RegionCut
@@ -23,16 +24,13 @@ fn beside(case: Case) -> cases::Case {
     })
 }
 
-/// The store that both need.
+/// Returns the store topology that both the drill and its reference case need.
 #[must_use]
 pub fn shape(case: Case) -> Shape {
     beside(case).shape()
 }
 
-/// One run of the bench's case, then a drill.
-///
-/// # Errors
-/// If one of them can't be made.
+/// Runs the reference case once, and then the drill.
 pub async fn run(ground: &Ground, case: Case, number: usize) -> Result<Sample> {
     let beside = beside(case);
     let bench = Box::pin(ground.run(beside, 0, number)).await?;
@@ -48,7 +46,7 @@ pub async fn run(ground: &Ground, case: Case, number: usize) -> Result<Sample> {
             "storeRef": { "name": ground.store },
             "fault": { "type": fault, "seconds": beside.lasts().as_secs() },
             "load": { "commitsPerSecond": COMMITS_PER_SECOND },
-            // How long it takes is what is measured.
+            // Downtime is the measured quantity, so the limit is generous.
             "expect": { "writesAgainSeconds": 60 },
         }),
         patience: Duration::from_secs(1200),

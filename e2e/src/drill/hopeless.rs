@@ -1,4 +1,5 @@
-//! Stores that wouldn't survive: a drill has to say so, and break nothing.
+//! Runs drills on stores that cannot survive the fault. Such a drill must fail with the right
+//! reason, without disrupting the store.
 
 use std::time::Duration;
 
@@ -13,23 +14,23 @@ use crate::failover::inject::Victim;
 use crate::failover::run::Ground;
 use crate::failover::store::{Status, healthy};
 
-/// How often a receiver is looked for that has taken the place of a stopped one.
+/// How often to check for a new WAL receiver that has replaced the suspended one.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// In the title of the process by which a standby receives the log.
+/// Substring of the process title of a standby's WAL receiver.
 const RECEIVER: &str = "walreceiver";
 
-/// Why a store wouldn't survive.
+/// The reason why a store cannot survive the drill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flaw {
-    /// Its region is lost, and its policy has no other one for the primary.
+    /// The primary's region is lost, and the policy permits a primary in no other region.
     NoSecondRegion,
-    /// Its only standby lags.
+    /// The only standby lags behind.
     StandbyLags,
 }
 
 impl Flaw {
-    /// The flaws take turns.
+    /// Alternates between the two weaknesses.
     fn of(number: usize) -> Self {
         if number % 2 == 1 {
             Self::NoSecondRegion
@@ -45,7 +46,7 @@ impl Flaw {
         }
     }
 
-    /// What the reason has to say.
+    /// Returns the text that the drill's message must contain.
     fn reason(self) -> &'static str {
         match self {
             Self::NoSecondRegion => {
@@ -56,10 +57,8 @@ impl Flaw {
     }
 }
 
-/// A drill of a store that wouldn't survive it.
-///
-/// # Errors
-/// If it doesn't end, or all isn't well again after it.
+/// Runs one drill on a store that cannot survive it. Fails if the drill does not end or the store
+/// is unhealthy afterwards.
 pub async fn run(ground: &Ground, number: usize) -> Result<Sample> {
     let flaw = Flaw::of(number);
     if flaw == Flaw::NoSecondRegion {
@@ -71,7 +70,8 @@ pub async fn run(ground: &Ground, number: usize) -> Result<Sample> {
     Ok(sample)
 }
 
-/// A store of two that goes on without its standby, and so can't do without its primary then.
+/// Creates a two-instance store with `durability: Preferred`. It keeps committing without its
+/// standby, and then cannot survive the loss of its primary.
 async fn pair(ground: &Ground) -> Result<Ground> {
     let pair = Ground {
         store: "pair".to_owned(),
@@ -124,7 +124,7 @@ async fn drill(ground: &Ground, flaw: Flaw) -> Result<Sample> {
     Ok(sample)
 }
 
-/// Keeps the standby from receiving anything until the drill has ended.
+/// Keeps the standby's WAL receiver suspended until the drill has ended.
 async fn lag(ground: &Ground, before: &Status, drill: &FailoverDrill) -> Result<()> {
     let mut others = before.instances.iter();
     let standby = others.find(|i| i.name != before.primary);

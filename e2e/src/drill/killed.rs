@@ -1,6 +1,7 @@
-//! Whoever carries a drill out dies at a random moment of it.
+//! Kills a component that runs a drill, at a random point in the drill.
 //!
-//! Owns who, when and how. What follows from a seed is always the same; how far a drill is by then isn't.
+//! The seed determines the component, the fault, the phase and the delay. The drill's exact
+//! progress at that point still varies between runs.
 
 use std::time::Duration;
 
@@ -20,9 +21,8 @@ use crate::failover::inject::Victim;
 use crate::failover::run::Ground;
 use crate::faults::Cut;
 
-/// Where operators are.
 const SYSTEM: &str = "domicile-system";
-/// About how many seconds each phase lasts, if nothing happens.
+/// The approximate duration of each phase of an undisturbed drill, in seconds.
 const PHASES: [(&str, f64); 5] = [
     ("Preparing", 4.0),
     ("Loading", 7.0),
@@ -30,39 +30,41 @@ const PHASES: [(&str, f64); 5] = [
     ("Checking", 1.0),
     ("Removing", 3.0),
 ];
-/// For how many seconds instances are to stand still.
+/// How long the instances are to stay frozen.
 const STILL: u32 = 8;
-/// Faults that have an end of their own.
+/// The faults that have a scheduled end.
 const FAULTS: [&str; 2] = ["Frozen", "ZoneLost"];
-/// Between two looks for the client's pod.
+/// How often to check for the client's pod.
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// Who dies.
+/// The component to kill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Mortal {
-    /// The operator that carries the drill out.
+    /// The operator that runs the drill.
     Operator,
     /// The drill's client.
     Client,
-    /// The client's node, with all that is on it.
+    /// The client's node, with all its pods.
     ClientsNode,
 }
 
 const MORTALS: [Mortal; 3] = [Mortal::Operator, Mortal::Client, Mortal::ClientsNode];
 
-/// Who dies when.
+/// Which component to kill, in which kind of drill, and when.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Death {
     of: Mortal,
     fault: &'static str,
     phase: &'static str,
+    /// Time from the start of `phase` to the kill.
     after: Duration,
 }
 
 impl Death {
     fn by(seed: u32) -> Self {
         let mut random = StdRng::seed_from_u64(seed.into());
-        // Each phase as often as the others: the short ones are those that nobody meets by chance.
+        // All phases are equally likely, because a uniformly random time would rarely hit the short
+        // ones.
         let (phase, lasts) = PHASES[random.random_range(0..PHASES.len())];
         Self {
             of: MORTALS[random.random_range(0..MORTALS.len())],
@@ -73,10 +75,8 @@ impl Death {
     }
 }
 
-/// A drill in which somebody dies as the seed says. None: it was over before.
-///
-/// # Errors
-/// If it doesn't end, or all isn't well again after it.
+/// Runs a drill and kills the component that `seed` selects. Returns `None` if the drill ended
+/// before the kill.
 pub async fn run(ground: &Ground, seed: u32) -> Result<Option<Sample>> {
     let death = Death::by(seed);
     let what = format!(
@@ -111,7 +111,7 @@ pub async fn run(ground: &Ground, seed: u32) -> Result<Option<Sample>> {
     Ok(died.then(|| sample.of(what)))
 }
 
-/// Says whether there was anybody to die.
+/// Kills the target. Returns false if the drill ended first.
 async fn strike(ground: &Ground, drill: &FailoverDrill, mortal: Mortal) -> Result<bool> {
     loop {
         let status = drill.until(Duration::from_secs(30), |_| true).await?;
@@ -126,11 +126,12 @@ async fn strike(ground: &Ground, drill: &FailoverDrill, mortal: Mortal) -> Resul
             let system = ground.scope.harness().scope(SYSTEM);
             let victim = Victim::find(&system, pod).await?;
             victim.kill()?;
-            // Another pod, since a container that dies often is started again after ever longer pauses.
+            // Replace the pod too, because a container that is killed repeatedly goes into
+            // CrashLoopBackOff.
             victim.delete(&system, Some(0)).await?;
             return Ok(true);
         }
-        // Its pod may not be there yet, or not any more.
+        // The client's pod may not exist yet, or may be gone already.
         let client = Victim::find(&ground.scope, &status.run.unwrap_or_default()).await;
         if let Ok(client) = client
             && client.kill().is_ok()
@@ -144,7 +145,8 @@ async fn strike(ground: &Ground, drill: &FailoverDrill, mortal: Mortal) -> Resul
     }
 }
 
-/// Has a node vanish from the network, with every process that it ran. What its kubelet starts again is alone until the cut is healed.
+/// Partitions a node and kills the processes of all its pods. Containers that the kubelet restarts
+/// stay isolated until the partition is healed.
 async fn kill_node(ground: &Ground, node: &str) -> Result<()> {
     let harness = ground.scope.harness();
     let there = ListParams::default().fields(&format!("spec.nodeName={node}"));
@@ -152,7 +154,7 @@ async fn kill_node(ground: &Ground, node: &str) -> Result<()> {
     let mut victims = Vec::new();
     for pod in pods {
         let scope = harness.scope(&pod.namespace().unwrap_or_default());
-        // Some end at this moment.
+        // A pod that has just been deleted is skipped.
         victims.extend(Victim::find(&scope, &pod.name_any()).await);
     }
     ground.bed.cut(node, Cut::BOTH).await?;

@@ -1,10 +1,14 @@
-//! The bench of failover drills: whether a drill finds what the other benches measure, and leaves nothing behind whatever befalls it.
+//! Benchmarks failover drills: checks that a drill's measurements agree with the other benchmarks,
+//! and that it cleans up even if it is disrupted.
 //!
-//! [`failover_drill`] begins drills and reads what they say; [`remains`] looks for what is left of them, [`standstill`] for instances
-//! that stand still for longer than they should. [`rehearsal`] does all of that around one drill. The cases are in [`gaps`], [`killed`],
-//! [`hopeless`] and [`spike`], what is kept of them in [`sample`], and [`mod@bench`] has the order.
+//! [`failover_drill`] creates drills and reads their status. [`leftovers`] finds resources that a
+//! drill left behind, and [`freeze_monitor`] detects instances that stay frozen for too long.
+//! [`runner`] combines these for a single drill. The cases are in [`downtime`], [`killed`],
+//! [`unsurvivable`] and [`spike`]. [`sample`] defines the saved results, and [`mod@bench`] runs all
+//! cases.
 //!
-//! Sees only what a user and the owner of the machines see. Never: takes a drill's own word for what it has left behind.
+//! The benchmark uses only what a user or the host's administrator can observe. It does not rely on
+//! a drill's own report of its cleanup.
 
 pub mod bench;
 pub mod case;

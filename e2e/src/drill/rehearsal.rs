@@ -1,4 +1,5 @@
-//! One drill, from a healthy store until it is healthy again, and what is found then.
+//! Runs one drill on a healthy store, waits until the store is healthy again, and checks for
+//! leftovers and overrun faults.
 
 use std::time::Duration;
 
@@ -13,24 +14,23 @@ use crate::failover::inject;
 use crate::failover::run::Ground;
 use crate::failover::store::healthy;
 
-/// A drill that is to be carried out.
+/// The parameters of one drill.
 #[derive(Debug)]
 pub struct Rehearsal<'a> {
-    /// Where.
     pub ground: &'a Ground,
-    /// How its name begins.
+    /// The prefix of the drill's generated name.
     pub prefix: &'a str,
-    /// Its spec.
+    /// The spec of the `FailoverDrill`.
     pub spec: Value,
-    /// How long it may take.
+    /// How long to wait for the drill to end.
     pub patience: Duration,
 }
 
 impl Rehearsal<'_> {
-    /// Carries it out, while `meanwhile` does what it does. Whatever that breaks is mended once the drill has ended.
+    /// Runs the drill and calls `during_drill` once it has been created. Faults that the callback
+    /// injects are removed after the drill has ended.
     ///
-    /// # Errors
-    /// If the drill doesn't end, or the store isn't whole again afterwards.
+    /// Fails if the drill does not end, or if the store is not healthy afterwards.
     pub async fn carry_out<T>(
         self,
         meanwhile: impl AsyncFnOnce(&FailoverDrill) -> Result<T>,

@@ -1,7 +1,9 @@
-//! What is left of a drill: whatever is there after it that wasn't there before.
+//! Finds the resources that a drill left behind, by comparing inventories from before and after the
+//! drill.
 //!
-//! Looks at every kind of object in the namespace, at what the store is told, and at databases and roles. Knows of none what a drill
-//! would call it, so that it finds also what nobody has thought of.
+//! An inventory covers every kind of object in the namespace, the store's annotations, field
+//! managers and status entries, and all databases and roles. It makes no assumptions about the
+//! names that a drill uses, so it also finds unanticipated leftovers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,24 +17,23 @@ use tokio::time::{Instant, sleep};
 
 use crate::harness::Scope;
 
-/// For so long Kubernetes may take to remove what belonged to something that is gone.
+/// How long Kubernetes garbage collection may take to delete dependent objects.
 const COLLECTED: Duration = Duration::from_secs(30);
-/// Between two looks: nobody tells when it has.
+/// There is no event for the end of garbage collection, so it is polled.
 const AGAIN: Duration = Duration::from_secs(1);
-/// Of what these own there are others all the time, under new names. They go with their owner, which would be found.
+/// Objects owned by these kinds are ignored, because they are routinely replaced under new names.
+/// They are deleted with their owner, and a leftover owner is detected.
 const REPLACED: [&str; 3] = ["Deployment", "ReplicaSet", "Service"];
-/// What a drill is to leave: itself, and its reports.
+/// A drill is expected to leave its own object and its reports ConfigMap.
 const DRILL: &str = "FailoverDrill";
 const REPORTS: &str = "-reports";
 
-/// Databases and roles. The group of drills' roles stays for the next drill: nobody can log in as a group.
+/// Lists databases and roles. The drills' group role is excluded: it stays for the next drill, and
+/// cannot log in.
 const HELD: &str = "select 'database ' || datname from pg_database \
     union all select 'role ' || rolname from pg_roles where rolname <> 'domicile_drills'";
 
-/// All that is there around a store, each in a few words.
-///
-/// # Errors
-/// If the API server or the primary doesn't say.
+/// Returns a short description of every resource in and around a store.
 pub async fn inventory(scope: &Scope, store: &str) -> Result<BTreeSet<String>> {
     let mut all = objects(scope).await?;
     all.extend(told(scope, store).await?);
@@ -42,10 +43,8 @@ pub async fn inventory(scope: &Scope, store: &str) -> Result<BTreeSet<String>> {
     Ok(all)
 }
 
-/// What is there now and wasn't in the inventory `before`.
-///
-/// # Errors
-/// If nobody can say.
+/// Returns the resources that are not in the inventory `before`, after waiting up to [`GC_TIMEOUT`]
+/// for them to be deleted.
 pub async fn left(scope: &Scope, store: &str, before: &BTreeSet<String>) -> Result<Vec<String>> {
     let until = Instant::now() + COLLECTED;
     loop {
@@ -58,7 +57,7 @@ pub async fn left(scope: &Scope, store: &str, before: &BTreeSet<String>) -> Resu
                 }
             }
             Err(e) if over => return Err(e.context("failed to check for leftover resources")),
-            // The primary may have changed since its name was read.
+            // The primary may have changed since its name was read, so retry.
             Err(_) => {}
         }
         sleep(AGAIN).await;
@@ -88,11 +87,11 @@ async fn objects(scope: &Scope) -> Result<BTreeSet<String>> {
     Ok(all)
 }
 
-/// An object in a word; none, if it may be there.
+/// Returns an object's inventory entry, or `None` if a drill may leave the object behind.
 fn word(kind: &str, object: &PartialObjectMeta<DynamicObject>) -> Option<String> {
     let name = object.name_any();
     if kind == DRILL {
-        // It holds on to itself until nothing else is left.
+        // A drill keeps its finalizer until it has deleted all its resources.
         return (!object.finalizers().is_empty()).then(|| format!("finalizer of {kind}/{name}"));
     }
     let replaced = object
@@ -103,7 +102,8 @@ fn word(kind: &str, object: &PartialObjectMeta<DynamicObject>) -> Option<String>
     (!replaced && !reports).then(|| format!("{kind}/{name}"))
 }
 
-/// What a store is told, and by whom: in annotations, and in its status about drills and workflows.
+/// Lists a store's annotations, its field managers, and the drill and workflow entries in its
+/// status.
 async fn told(scope: &Scope, store: &str) -> Result<Vec<String>> {
     let store = scope.stores().get(store).await?;
     let annotations = store.annotations().keys();

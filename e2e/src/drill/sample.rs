@@ -1,6 +1,5 @@
-//! What one drill gave, and the figures of all.
-//!
-//! Owns the rows' names and the goals. Never leaves a drill out.
+//! Defines the result of one drill, and aggregates all saved results into benchmark rows and goal
+//! checks. No drill is excluded.
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
@@ -9,41 +8,42 @@ use super::case::Case;
 use super::failover_drill::DrillStatus;
 use crate::figures::{Figure, hundredth};
 
-/// A fault that lasts for so many seconds longer than it should has outlived its end. Less is what a busy machine needs to end it.
+/// How long a fault may last beyond its scheduled end. A busy machine needs some time to end it.
 const OUTLIVES: f64 = 1.0;
-/// A drill's gap may differ by so many seconds from that of the failover bench.
+/// How much a drill's write downtime may differ from the failover benchmark's.
 const SAME_GAP: f64 = 0.5;
-/// Real requests may take so many times as long during a spike.
+/// The factor by which a spike may slow down the submission of regular requests.
 const SLOWER: f64 = 2.0;
 
-/// What one drill gave.
+/// The result of one drill.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Sample {
-    /// What was tried, so that it can be tried again.
+    /// Describes the drill in enough detail to reproduce it.
     pub what: String,
-    /// The verdict.
     pub verdict: String,
-    /// Its reason.
+    /// The reason for the verdict.
     pub message: String,
-    /// Commits and requests that are lost or there twice, if the drill has compared.
+    /// The number of lost or duplicated commits and requests, plus data subjects that were not
+    /// erased. Unset if the drill did not get to verify them.
     pub lost: Option<usize>,
-    /// What it has left behind.
+    /// The resources that the drill left behind.
     pub left: Vec<String>,
     /// The longest time without a commit, in seconds.
     pub gap: Option<f64>,
-    /// The same of the failover bench.
+    /// The same measurement by the failover benchmark.
     pub beside: Option<f64>,
-    /// For how many seconds an instance stood still after its order's end.
+    /// How long an instance stayed frozen after the fault's scheduled end, in seconds.
     pub outlived: Option<f64>,
-    /// The slowest but one in a hundred of real requests, in seconds: without a spike, and during one.
+    /// The p99 submission latency of regular requests in seconds, before the spike and during it.
     pub filing: Option<(f64, f64)>,
-    /// What must not be, in words.
+    /// A message for each violated invariant.
     pub violations: Vec<String>,
 }
 
 impl Sample {
-    /// Of a drill that has ended, after which this was found.
+    /// Builds a sample from a drill's final status and the benchmark's own observations, and
+    /// records any violations.
     #[must_use]
     pub fn judged(status: &DrillStatus, left: Vec<String>, outlived: Option<f64>) -> Self {
         let commits = status.measured.as_ref();
@@ -76,7 +76,6 @@ impl Sample {
         }
     }
 
-    /// With what was tried.
     #[must_use]
     pub fn of(self, what: impl Into<String>) -> Self {
         Self {
@@ -85,7 +84,7 @@ impl Sample {
         }
     }
 
-    /// Complains unless the verdict is this one.
+    /// Records a violation unless the drill ended with `verdict`.
     pub fn expect(&mut self, verdict: &str) {
         if self.verdict != verdict {
             let said = format!("{} instead of {verdict}: {}", self.verdict, self.message);
@@ -93,7 +92,7 @@ impl Sample {
         }
     }
 
-    /// One line, and one for each violation.
+    /// Formats the sample as one line, followed by one line per violation.
     #[must_use]
     pub fn line(&self) -> String {
         let Self {
@@ -118,10 +117,7 @@ impl Sample {
     }
 }
 
-/// The rows, by all that is kept of each case.
-///
-/// # Errors
-/// Never, as long as a row has a sample.
+/// Aggregates the saved samples into benchmark rows. Rows without samples are omitted.
 pub fn figures(kept: &[(Case, Vec<Sample>)]) -> Result<Vec<Figure>> {
     let all = || kept.iter().flat_map(|(_, samples)| samples);
     let of = |case: Case| {
@@ -203,10 +199,8 @@ fn count(n: usize) -> f64 {
     n as f64
 }
 
-/// Which goals are met that no violation tells, in words.
-///
-/// # Errors
-/// Never, as long as a row has a sample.
+/// Returns one line per performance goal that states whether the goal is met. A missed goal is not
+/// a violation.
 pub fn goals(kept: &[(Case, Vec<Sample>)]) -> Result<Vec<String>> {
     let mut said = Vec::new();
     let mut judge = |what: &str, value: f64, goal: f64| {
@@ -265,7 +259,7 @@ mod tests {
         });
         let bad = Sample::judged(&status, vec!["Pod/drill".into()], Some(2.0));
         assert_eq!((bad.lost, bad.violations.len()), (Some(3), 3));
-        // Nobody knows what is lost if nobody has compared.
+        // Losses are unknown if the drill did not verify its commits.
         assert_eq!(
             Sample::judged(&DrillStatus::default(), vec![], None).lost,
             None

@@ -1,6 +1,8 @@
-//! A zone is lost while people ask to be deleted: a hundred thousand invented ones, and real ones beside them.
+//! Runs a `ZoneLost` drill with a spike of up to 100,000 erasure requests for synthetic data
+//! subjects.
 //!
-//! Owns the store and its workflow, and what real requests have to bear. Requests of the real ones come from here, at the real gateway.
+//! The benchmark also submits regular requests to the workflow's own gateway, and measures how much
+//! the spike slows them down.
 
 use std::path::Path;
 use std::time::Duration;
@@ -25,23 +27,20 @@ use crate::rights::workflow::wait_workflow;
 const STORE: &str = "consumers";
 const REGION: &str = "us-west";
 const CLIENT: &str = "app";
-/// Invented people in a second; fewer, if all would be through within a minute.
+/// Rate of the drill's synthetic requests. The rate is lower if the spike would otherwise last less
+/// than a minute.
 const INVENTED_PER_SECOND: usize = 200;
-/// Real people in a second.
 const REAL_PER_SECOND: f64 = 10.0;
-/// For so long they file before there is a drill.
+/// How long regular requests are submitted before the drill, as a baseline.
 const CALM: Duration = Duration::from_secs(120);
-/// How long the zone is lost, in seconds.
 const LOST: u32 = 60;
-/// After commits are back, so long sessions may take to be. What is due within the failover is the fault's matter, not the spike's.
+/// How long sessions may take to reconnect after commits resume. Requests that are due before then
+/// are slowed by the fault, not by the spike.
 const SETTLES: f64 = 5.0;
-/// How long the drill may take: it waits for a good moment, and for the last request.
+/// Includes the drill's wait for a suitable start time and for its last request to complete.
 const LONG: Duration = Duration::from_secs(4500);
 
-/// A store with a workflow for people's requests, and room for those of many.
-///
-/// # Errors
-/// If it can't be made, or doesn't become Ready.
+/// Creates a store and a workflow that are sized for the spike, and waits until both are Ready.
 pub async fn ground(harness: &Harness, program: &Path) -> Result<Ground> {
     let scope = harness.keep_namespace(NAMESPACE).await?;
     let manifest = scope.manifest(STORE, &[("us-west", 2), ("us-east", 1)], |store| {
@@ -70,15 +69,13 @@ pub async fn ground(harness: &Harness, program: &Path) -> Result<Ground> {
     })
 }
 
-/// Within how many seconds so many people ask.
+/// Returns the duration of a spike of `requests` requests.
 fn within(requests: usize) -> usize {
     (requests / INVENTED_PER_SECOND).clamp(60, 900)
 }
 
-/// One drill with so many requests, and real ones before it and during it.
-///
-/// # Errors
-/// If the drill doesn't end, a real request isn't accepted, or all isn't well again.
+/// Runs one drill with `requests` synthetic requests, and submits regular requests before and
+/// during it. Fails if a regular request is not accepted or is lost.
 pub async fn run(ground: &Ground, requests: usize) -> Result<Sample> {
     let gateway = Gateway::of(&ground.scope, &ground.store).await?;
     let calm = file(&gateway, CALM).await?;
@@ -120,13 +117,14 @@ pub async fn run(ground: &Ground, requests: usize) -> Result<Sample> {
     Ok(sample)
 }
 
-/// The slowest but one in a hundred, in seconds.
+/// Returns the p99 latency in seconds.
 fn p99<'a>(shots: impl Iterator<Item = &'a Shot>) -> Result<f64> {
     let took: Vec<f64> = shots.map(|s| s.took.as_secs_f64()).collect();
     hundredth(&took, 99)
 }
 
-/// Real people who file for so long, whether they are answered or not. Nothing is known of them: only what filing costs counts.
+/// Submits regular requests at a fixed rate for `duration`, without waiting for earlier responses.
+/// The data subjects have no data, because only the submission latency is measured.
 async fn file(gateway: &Gateway, lasts: Duration) -> Result<Vec<Shot>> {
     let load = Load {
         rates: (REAL_PER_SECOND, REAL_PER_SECOND),
@@ -140,7 +138,8 @@ async fn file(gateway: &Gateway, lasts: Duration) -> Result<Vec<Shot>> {
     Ok(shots)
 }
 
-/// Whether a request, sent `since` then, was due while nobody could write.
+/// Returns whether a request was due during the write outage or the reconnects after it. Its due
+/// time is relative to `started_at`.
 fn within_failover(status: &DrillStatus, since: Timestamp, shot: &Shot) -> bool {
     let Some(broken) = &status.broken_at else {
         return false;

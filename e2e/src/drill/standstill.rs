@@ -1,6 +1,7 @@
-//! Instances that stand still for a drill, as the machine's list of processes has them, and for how long after their order's end.
+//! Measures how long instances stay frozen after the scheduled end of a drill's fault.
 //!
-//! Never: believes an instance or the operator that it is over.
+//! The monitor reads the host's process list, and does not rely on reports from the instances or
+//! the operator.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,12 +20,12 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::harness::Scope;
 use crate::topology::CGROUP;
 
-/// The annotation that has instances stand still.
+/// The annotation that tells instances to freeze.
 const ORDER: &str = "domicile.dev/stand-still";
-/// Between two looks at the processes.
+/// How often the process list is scanned.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// A look-out, from its beginning until it is dropped.
+/// Watches for frozen PostgreSQL processes in a background task, until it is dropped.
 #[derive(Debug)]
 pub struct LookOut {
     task: JoinHandle<()>,
@@ -33,9 +34,9 @@ pub struct LookOut {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Seen {
-    /// The latest end that was asked for.
+    /// The latest scheduled end of any freeze.
     until: Option<Timestamp>,
-    /// When a PostgreSQL stood still last.
+    /// When a postmaster was last seen frozen.
     still: Option<Timestamp>,
 }
 
@@ -46,7 +47,7 @@ impl Drop for LookOut {
 }
 
 impl LookOut {
-    /// Begins to look at a store's orders, and at every PostgreSQL of the test bed.
+    /// Starts watching a store's freeze annotation and every postmaster on the test bed.
     #[must_use]
     pub fn begin(scope: &Scope, store: &str) -> Self {
         let seen = Arc::new(Mutex::new(Seen::default()));
@@ -63,7 +64,7 @@ impl LookOut {
                 tokio::select! {
                     event = events.next() => match event {
                         Some(Ok(Some(store))) => note(&|s| s.until = s.until.max(end_of_order(&store))),
-                        // The API server may be away.
+                        // The API server may be unavailable.
                         Some(_) => {}
                         None => return,
                     },
@@ -76,10 +77,8 @@ impl LookOut {
         Self { task, seen }
     }
 
-    /// For how many seconds somebody still stood still after the end that was asked for. None: nobody ever did.
-    ///
-    /// # Errors
-    /// If somebody did and nothing was asked for.
+    /// Returns how many seconds a postmaster stayed frozen after the scheduled end, or `None` if
+    /// none was ever frozen. Fails if one was frozen although no freeze was requested.
     pub fn outlived(&self) -> Result<Option<f64>> {
         let seen = *self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         seen.outlived()
@@ -98,13 +97,13 @@ impl Seen {
     }
 }
 
-/// Until when a store's instances are to stand still.
+/// Returns the end time in a store's freeze annotation.
 fn end_of_order(store: &DynamicObject) -> Option<Timestamp> {
     let order: Value = serde_json::from_str(store.annotations().get(ORDER)?).ok()?;
     order["until"].as_str()?.parse().ok()
 }
 
-/// Whether a PostgreSQL of the test bed is stopped.
+/// Returns whether any postmaster on the test bed is suspended.
 fn any_stands_still() -> bool {
     let mut processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     processes.any(|process| stands_still(&process.path()))
@@ -112,13 +111,14 @@ fn any_stands_still() -> bool {
 
 fn stands_still(process: &Path) -> bool {
     let text = |file: &str| std::fs::read_to_string(process.join(file)).unwrap_or_default();
-    // Only the first process counts, which no title is given to: another may hang by itself. There may be others here, of tests.
+    // Only the postmaster counts, because a child process can hang on its own. Unlike its children,
+    // it has no "postgres: " title. The cgroup check excludes servers of other tests.
     is_stopped_postgres(&text("stat"))
         && !text("cmdline").starts_with("postgres: ")
         && text("cgroup").contains(CGROUP)
 }
 
-/// By a text of the form of `/proc/PID/stat`.
+/// Returns whether the contents of `/proc/PID/stat` describe a stopped `postgres` process.
 fn is_stopped_postgres(stat: &str) -> bool {
     let parts = stat.rsplit_once(") ");
     parts.is_some_and(|(head, rest)| head.ends_with("(postgres") && rest.starts_with('T'))

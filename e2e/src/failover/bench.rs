@@ -1,7 +1,8 @@
-//! The bench: all runs of the chosen cases, one store at a time, samples kept as they come.
+//! Implements `bench failover`: sets up the namespace, policy, stores and latency, runs the
+//! selected cases on one store at a time, and saves each sample as it completes.
 //!
-//! Owns the ground (namespace, policy, stores, latency) and the order of runs. Goes on after a run that violates
-//! something, and after one that fails; says so at its end.
+//! The benchmark continues after a run that fails or violates an invariant, and reports all of them
+//! at the end.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -20,35 +21,35 @@ use crate::figures::publish;
 use crate::harness::{Harness, POLICY, Scope};
 use crate::topology::REGIONS;
 
-/// Where samples are kept, below the present folder.
+/// Parent directory of the saved samples, relative to the working directory.
 const FOLDER: &str = "target/figures";
-/// The namespace of the stores.
+/// The namespace of the benchmark's stores.
 pub const NAMESPACE: &str = "bench-failover";
-/// The policy that permits a primary in every region.
+/// Name of the policy that permits a primary in every region.
 const ANYWHERE: &str = "e2e-anywhere";
-/// The size of a bounded volume: WAL of half a minute and its checkpoints.
+/// Size of a size-limited volume: enough for 30 seconds of WAL and the checkpoints.
 const BOUND: &str = "512m";
 
-/// What is to be measured.
+/// Options of `bench failover`.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The cases.
     pub cases: Vec<Case>,
-    /// Milliseconds between regions.
+    /// The one-way latencies between regions to test, in milliseconds.
     pub latencies: Vec<u64>,
-    /// Runs of each.
+    /// Number of runs per case and latency.
     pub runs: usize,
-    /// Forget what was kept of these cases.
+    /// Whether to discard the saved samples of the selected cases.
     pub fresh: bool,
-    /// The program `bench`.
+    /// Path of the `bench` binary.
     pub program: PathBuf,
-    /// How often fresh sessions are tried.
+    /// Interval and timeout of the probe connections.
     pub probe: Pace,
-    /// Begins the name of its figures.
+    /// Base name of the result file.
     pub into: String,
 }
 
-/// What a bench's figures are called: of another load they are others.
+/// Returns the name of the result file. A non-default probe interval changes the load, so its
+/// results are stored separately.
 #[must_use]
 pub fn called(into: &str, probe: Pace) -> String {
     match probe {
@@ -57,10 +58,8 @@ pub fn called(into: &str, probe: Pace) -> String {
     }
 }
 
-/// Measures, reports, and fails if a run did or violated something.
-///
-/// # Errors
-/// If so.
+/// Executes the runs that have no saved sample yet and publishes the results. Fails if any run
+/// failed or violated an invariant.
 pub async fn failover(plan: &Plan) -> Result<()> {
     let name = called(&plan.into, plan.probe);
     let folder = &Path::new(FOLDER).join(format!("{name}.d"));
@@ -117,7 +116,8 @@ fn pairs(plan: &Plan) -> Vec<(Case, u64)> {
     plan.cases.iter().flat_map(each).collect()
 }
 
-/// All that may have been kept: the table shows earlier cases too.
+/// Returns every combination of case and latency that may have saved samples, because the report
+/// includes earlier invocations.
 fn known(plan: &Plan) -> Vec<(Case, u64)> {
     let mut latencies: BTreeSet<u64> = plan.latencies.iter().copied().collect();
     latencies.extend([0, 40]);
@@ -125,7 +125,7 @@ fn known(plan: &Plan) -> Vec<(Case, u64)> {
     cases::all().into_iter().flat_map(each).collect()
 }
 
-/// All runs that aren't kept yet. What failed is the answer, in words.
+/// Executes the runs that have no saved sample yet. Returns an error message for each failed run.
 async fn measure(harness: &Harness, plan: &Plan, folder: &Path) -> Result<Vec<String>> {
     let mut failures = Vec::new();
     let mut there: Option<(Shape, Ground)> = None;
@@ -153,7 +153,7 @@ async fn measure(harness: &Harness, plan: &Plan, folder: &Path) -> Result<Vec<St
                 Err(e) => {
                     println!("!!!!  {name} run {number} failed: {e:#}");
                     failures.push(format!("{name} run {number} failed: {e:#}"));
-                    // The next one begins on new ground.
+                    // The next run starts with a new store.
                     clean(harness, true).await?;
                 }
             }
@@ -162,10 +162,7 @@ async fn measure(harness: &Harness, plan: &Plan, folder: &Path) -> Result<Vec<St
     Ok(failures)
 }
 
-/// The same latency between all regions, one way.
-///
-/// # Errors
-/// If the test bed refuses.
+/// Sets the same one-way latency, in milliseconds, between all regions.
 pub async fn between_regions(harness: &Harness, latency: u64) -> Result<()> {
     let [west, east, central] = REGIONS.map(|r| r.name);
     for (a, b) in [(west, east), (west, central), (east, central)] {
@@ -174,10 +171,8 @@ pub async fn between_regions(harness: &Harness, latency: u64) -> Result<()> {
     Ok(())
 }
 
-/// A healthy store of a shape: the one that an earlier bench left, or a new one.
-///
-/// # Errors
-/// If it can't be made, or doesn't become Ready.
+/// Creates a store with the given topology, or reuses one from an earlier benchmark, and waits
+/// until it is Ready.
 pub async fn ground(
     harness: &Harness,
     program: &Path,
@@ -213,7 +208,7 @@ pub async fn ground(
     let manifest = scope.manifest(shape.store(), shape.placement(), |s| {
         s["spec"]["residencyPolicyRef"]["name"] = json!(policy);
         s["spec"]["failover"] = json!({ "detectionSeconds": 3 });
-        // What is measured is a database that somebody depends on, and not one that gets the last processor.
+        // Request CPU as a production database would, so that the instances are not starved.
         s["spec"]["resources"]["requests"]["cpu"] = json!("500m");
     });
     scope.apply(&manifest).await?;
@@ -224,7 +219,7 @@ pub async fn ground(
     Ok(ground)
 }
 
-/// Bounds the volumes of the instances that may be primary.
+/// Limits the volume size of the instances that can become primary.
 async fn bound(harness: &Harness, scope: &Scope, shape: Shape) -> Result<()> {
     inject::unbound_volumes(&harness.bed).await?;
     let operators = inject::operators(&harness.bed).await?;
@@ -243,10 +238,7 @@ async fn bound(harness: &Harness, scope: &Scope, shape: Shape) -> Result<()> {
     Ok(())
 }
 
-/// Nothing broken stays; with `all`, no store either.
-///
-/// # Errors
-/// If something can't be mended or removed.
+/// Removes all injected faults and, if `delete_stores` is set, the stores.
 pub async fn clean(harness: &Harness, all: bool) -> Result<()> {
     harness.bed.heal_all().await?;
     inject::start_api(&harness.bed).await?;

@@ -1,47 +1,49 @@
-//! The cases: which fault, how it is varied from run to run, how long it lasts, and what is expected of the store.
+//! Defines the failover cases: each fault's name, variants, duration, expected election result and
+//! downtime goal.
 //!
-//! Owns names, goals and expectations; how a fault is done is [`super::inject`]'s and the test bed's.
+//! The faults themselves are implemented by [`super::inject`] and the test bed.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-/// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// SIGKILL to PostgreSQL's first process on the primary.
+    /// The primary's postmaster receives SIGKILL.
     PostmasterKill,
-    /// The primary's pod deleted without grace, or all its processes killed.
+    /// The primary's pod is deleted without a grace period, or all its processes are killed.
     PodKill,
-    /// The primary's node cut off silently, both ways.
+    /// The primary's node is partitioned in both directions.
     NodeCut,
-    /// Every process of the primary's pod stopped, and let go on later.
+    /// All processes of the primary's pod are frozen, and thawed later.
     PodFreeze,
-    /// The primary's pod deleted with grace, a switchover asked for, or a drain.
+    /// A graceful deletion of the primary's pod, a switchover, or an eviction.
     Graceful,
-    /// The primary's node hears nothing.
+    /// Packets to the primary's node are dropped.
     CutIn,
-    /// The primary's node isn't heard.
+    /// Packets from the primary's node are dropped.
     CutOut,
-    /// The primary's region cut off, under a policy that permits a primary in the others.
+    /// The primary's region is partitioned, and the policy permits a primary in the other regions.
     RegionCut,
-    /// The primary's region cut off, under a policy that permits a primary nowhere else.
+    /// The primary's region is partitioned, and the policy permits a primary in no other region.
     RegionCutHome,
-    /// The operator scaled to zero, then the primary's pod killed.
+    /// The operator is scaled to zero, and then the primary's pod is killed.
     OperatorDown,
-    /// The API server stopped, then all processes of the primary's pod killed.
+    /// The API server is stopped, and then all processes of the primary's pod are killed.
     ApiDown,
-    /// API server and operator stopped, and nothing else.
+    /// The API server and the operator are stopped, with no other fault.
     QuietApiDown,
-    /// The primary's node cut off for three seconds and back for three, for two minutes.
+    /// For two minutes, the primary's node is repeatedly partitioned for three seconds and
+    /// reconnected for three.
     Flapping,
-    /// The primary's volume filled to its last byte.
+    /// The primary's volume is filled completely.
     DiskFull,
-    /// The data directory of a standby, or of the primary, removed and its processes killed.
+    /// The data directory of a standby or of the primary is removed, and the instance's processes
+    /// are killed.
     PgdataWiped,
-    /// Both standbys frozen, or killed.
+    /// Both standbys are frozen or killed.
     StandbysLost,
-    /// As `NodeCut`, with a client on the primary that cancels what waits.
+    /// Like `NodePartition`, with a client in the primary's pod that cancels its blocked commits.
     Cancelled,
 }
 
@@ -71,37 +73,34 @@ const NAMES: [(Kind, &str); 17] = [
     (Cancelled, "cancelled"),
 ];
 
-/// What the case is called after this, if the API server is stopped during the fault as well.
+/// Suffix of a case name that also stops the API server during the fault.
 const WITH_API_DOWN: &str = "+api-down";
 
-/// Whether another instance is to become primary.
+/// Whether a case expects another instance to become primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failover {
-    /// It must.
     Must,
-    /// It may.
     May,
-    /// It must not; the same one may be elected again, in a term of its own.
+    /// No other instance may become primary, but the same one may be re-elected in a new term.
     Home,
-    /// Nobody is to be elected.
+    /// No promotion may happen at all.
     Never,
 }
 
-/// The store a case needs.
+/// The placement and policy of the store that a case needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Shape {
-    /// Two instances in the only region that may have the primary, one in another.
+    /// Two instances in the only region that permits a primary, and one in another region.
     Home,
-    /// One instance in each of three regions, each of which may have the primary.
+    /// One instance in each of three regions, all of which permit a primary.
     Anywhere,
-    /// One instance in the only region that may have the primary, two in another.
+    /// One instance in the only region that permits a primary, and two in another region.
     Lonely,
-    /// As `Home`, with bounded volumes where the primary may be.
+    /// Like `OnePrimaryRegion`, with size-limited volumes in the primary's region.
     Bounded,
 }
 
 impl Shape {
-    /// The store's name.
     #[must_use]
     pub fn store(self) -> &'static str {
         match self {
@@ -112,7 +111,7 @@ impl Shape {
         }
     }
 
-    /// Its placement.
+    /// Returns the number of instances per region.
     #[must_use]
     pub fn placement(self) -> &'static [(&'static str, i32)] {
         match self {
@@ -123,12 +122,11 @@ impl Shape {
     }
 }
 
-/// A case.
+/// A benchmark case: a fault, optionally combined with an API server outage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Case {
-    /// The fault.
     pub kind: Kind,
-    /// With the API server stopped during it.
+    /// Whether the API server is stopped during the fault.
     pub api_down: bool,
 }
 
@@ -141,7 +139,7 @@ impl std::fmt::Display for Case {
 }
 
 impl Case {
-    /// A fault, with the API server at work.
+    /// Returns the case for a fault without an additional API server outage.
     #[must_use]
     pub fn of(kind: Kind) -> Self {
         Self {
@@ -150,10 +148,7 @@ impl Case {
         }
     }
 
-    /// Finds a case by its name.
-    ///
-    /// # Errors
-    /// If there is none: with those that there are.
+    /// Parses a case name. The error lists the valid names.
     pub fn parse(name: &str) -> Result<Self> {
         let known = || all().iter().map(ToString::to_string).collect::<Vec<_>>();
         let found = all().into_iter().find(|case| case.to_string() == name);
@@ -165,7 +160,6 @@ impl Case {
         })
     }
 
-    /// The store it needs.
     #[must_use]
     pub fn shape(self) -> Shape {
         match self.kind {
@@ -176,11 +170,12 @@ impl Case {
         }
     }
 
-    /// How this run of it is done, in a word; runs are numbered from 1.
+    /// Returns the variant of the fault for a run, or an empty string if there is only one. Runs
+    /// are numbered from 1.
     #[must_use]
     pub fn variant(self, run: usize) -> &'static str {
         match (self.kind, self.api_down) {
-            // Without an API server nobody can delete, evict or annotate.
+            // Deletions, evictions and annotations all need the API server.
             (PodKill, true) | (ApiDown, _) => "kill",
             (Graceful, true) => "terminate",
             (PodKill | OperatorDown, _) => ["delete", "kill"][(run + 1) % 2],
@@ -191,7 +186,7 @@ impl Case {
         }
     }
 
-    /// How long the fault lasts, before it is ended.
+    /// Returns how long the fault lasts before the benchmark removes it.
     #[must_use]
     pub fn lasts(self) -> Duration {
         let seconds = match self.kind {
@@ -203,20 +198,20 @@ impl Case {
         Duration::from_secs(seconds)
     }
 
-    /// Whether another instance is to become primary.
+    /// Returns whether another instance is expected to become primary in this run.
     #[must_use]
     pub fn failover(self, run: usize) -> Failover {
         match self.kind {
             RegionCutHome => Failover::Home,
             QuietApiDown => Failover::Never,
             Flapping | StandbysLost => Failover::May,
-            // A switch-over may be quicker than a restart in place, or not.
+            // Wiping a standby must not affect the primary.
             PgdataWiped if self.variant(run) == "standby" => Failover::Never,
             _ => Failover::Must,
         }
     }
 
-    /// The goal of the service's gap, in seconds: of 95 in 100 runs.
+    /// Returns the goal for the p95 write downtime, in seconds.
     #[must_use]
     pub fn goal(self) -> Option<f64> {
         Some(match self.kind {
@@ -229,7 +224,7 @@ impl Case {
     }
 }
 
-/// All cases, in the order in which they run.
+/// Returns all cases, in execution order.
 #[must_use]
 pub fn all() -> Vec<Case> {
     let mut all: Vec<Case> = NAMES.iter().map(|(kind, _)| Case::of(*kind)).collect();
@@ -246,24 +241,18 @@ pub fn all() -> Vec<Case> {
         kind,
         api_down: true,
     }));
-    // Those that share a store run together.
+    // Cases that share a store run consecutively.
     all.sort_by_key(|case| case.shape());
     all
 }
 
-/// The cases of a list with commas or spaces; all, if it is empty.
-///
-/// # Errors
-/// If one isn't known.
+/// Parses case names separated by commas or spaces. An empty list selects all cases.
 pub fn choose(list: &str) -> Result<Vec<Case>> {
     let chosen: Vec<Case> = words(list).map(Case::parse).collect::<Result<_>>()?;
     Ok(if chosen.is_empty() { all() } else { chosen })
 }
 
-/// The milliseconds of a list with commas or spaces.
-///
-/// # Errors
-/// If it is empty, or something in it isn't a number.
+/// Parses a non-empty list of latencies in milliseconds, separated by commas or spaces.
 pub fn latencies(list: &str) -> Result<Vec<u64>> {
     let all: Vec<u64> = words(list)
         .map(|w| w.parse().with_context(|| format!("invalid latency {w}")))
@@ -274,12 +263,12 @@ pub fn latencies(list: &str) -> Result<Vec<u64>> {
     Ok(all)
 }
 
-/// What a list with commas or spaces names.
+/// Splits a list at commas and spaces.
 pub(crate) fn words(list: &str) -> impl Iterator<Item = &str> {
     list.split([',', ' ']).filter(|w| !w.is_empty())
 }
 
-/// The cases that such a list names, of these; all, if it is empty.
+/// Selects the entries of `cases` that `list` names. An empty list selects all of them.
 pub(crate) fn choose_among<C: Copy>(
     cases: &[C],
     name: impl Fn(C) -> &'static str,

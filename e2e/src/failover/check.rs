@@ -1,6 +1,7 @@
-//! The table that clients write into: made and emptied before a run, read after it.
+//! Manages the table that the clients write to: creates and truncates it before a run, and reads it
+//! afterwards.
 //!
-//! The table has no unique key on purpose: a row that is there twice must be seen, not refused.
+//! The table deliberately has no unique key, so that a duplicated row is detected and not rejected.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,16 +11,13 @@ use anyhow::{Context, Result, bail};
 use super::session::{Connector, Session};
 use super::target::Target;
 
-/// How long finding the primary, and each statement, may take.
+/// Timeout for finding the primary, and for each statement.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How often which key is in the table.
+/// The number of rows in the table for each key `(writer, seq)`.
 pub type Found = BTreeMap<(String, u64), u64>;
 
-/// Opens a session with the primary, whichever host that is; its name is told too.
-///
-/// # Errors
-/// If no host is a primary in time.
+/// Tries the hosts until one is a writable primary. Returns the session and the host's name.
 pub async fn primary(target: &Target) -> Result<(Session, String)> {
     let connector = Connector::new(target.clone())?;
     let begin = tokio::time::Instant::now();
@@ -34,13 +32,13 @@ pub async fn primary(target: &Target) -> Result<(Session, String)> {
                 Err(e) => last = format!("{}: {e:#}", host.name),
             }
         }
-        // PostgreSQL tells nobody when it begins to serve.
+        // PostgreSQL gives no notification when it starts accepting writes, so poll.
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     bail!("no primary among the hosts after {PATIENCE:?}; the last one tried: {last}")
 }
 
-/// `what` stands for the statement in an error: not all may be shown.
+/// Commits a statement. Errors quote `description` and not the SQL, which may contain a password.
 async fn commit(session: &Session, host: &str, sql: &str, what: &str) -> Result<()> {
     tokio::time::timeout(PATIENCE, session.commit(sql))
         .await
@@ -49,12 +47,11 @@ async fn commit(session: &Session, host: &str, sql: &str, what: &str) -> Result<
     Ok(())
 }
 
-/// Makes the table if it isn't there, and empties it. Lets clients log in without 4,096 rounds of SHA-256 for a password
-/// that is random: three fresh sessions every 40 ms took a third of a processor for that alone, here the servers' own, and
-/// elsewhere their clients'.
+/// Creates the table if necessary and truncates it.
 ///
-/// # Errors
-/// If no primary takes it.
+/// Also rehashes the role's random password with one SCRAM iteration instead of 4,096. Otherwise
+/// three new sessions every 40 ms spend a third of a CPU on hashing, which would be the clients'
+/// CPU in production but is shared with the servers here.
 pub async fn prepare(target: &Target) -> Result<()> {
     let (session, host) = primary(target).await?;
     let table = &target.table;
@@ -63,7 +60,7 @@ pub async fn prepare(target: &Target) -> Result<()> {
             "create table if not exists {table} (writer text not null, seq bigint not null, at timestamptz not null default clock_timestamp())"
         ),
         format!("truncate {table}"),
-        // PostgreSQL 15, which Debian's Patroni runs, doesn't know that setting.
+        // PostgreSQL 15, which Debian's Patroni runs, does not have this setting.
         "select set_config(name, '1', false) from pg_settings where name = 'scram_iterations'"
             .to_owned(),
     ] {
@@ -75,10 +72,7 @@ pub async fn prepare(target: &Target) -> Result<()> {
     Ok(())
 }
 
-/// Removes the table.
-///
-/// # Errors
-/// If no primary takes it.
+/// Drops the table.
 pub async fn remove(target: &Target) -> Result<()> {
     let (session, host) = primary(target).await?;
     let sql = format!("drop table if exists {}", target.table);
@@ -87,10 +81,7 @@ pub async fn remove(target: &Target) -> Result<()> {
     Ok(())
 }
 
-/// Reads the whole table from the primary.
-///
-/// # Errors
-/// If it can't be read.
+/// Reads the number of rows per key from the primary.
 pub async fn read(target: &Target) -> Result<Found> {
     let (session, host) = primary(target).await?;
     let sql = format!(

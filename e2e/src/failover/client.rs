@@ -1,7 +1,9 @@
-//! The clients: an application that writes, probes, and sessions inside a server's own pod.
+//! Implements the benchmark clients: a writer that models an application, probes, and sessions
+//! inside a server's pod.
 //!
-//! Owns their loops and nothing else: what they saw goes out as events, in the order of their times per client.
-//! Never judges, never retries a row, never cancels (unless its spec says so).
+//! Each client reports its observations as events in chronological order, and leaves their
+//! evaluation to the caller. Clients never retry a row, and cancel a statement only if the spec
+//! requests it.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -19,48 +21,48 @@ use super::probe;
 use super::session::{Connector, Session, TIMELINE};
 use super::target::{Host, Target};
 
-/// What one client process does.
+/// The configuration of a client process. Each kind of client runs only if its timing is set.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Spec {
-    /// The cluster.
     pub target: Target,
-    /// Begins every key, so that runs don't take each other's rows for their own.
+    /// The prefix of every row key, which keeps the rows of different runs apart.
     pub run: String,
-    /// An application that writes.
+    /// A single session that commits one row after another.
     #[serde(default)]
     pub writer: Option<Pace>,
-    /// A fresh session to each host, again and again.
+    /// A new session to each host at every interval.
     #[serde(default)]
     pub probe: Option<Pace>,
     /// Two sessions to each host, one that commits and one that reads.
     #[serde(default)]
     pub inside: Option<Pace>,
-    /// As `inside`, but what isn't acknowledged in time is cancelled, not dropped.
+    /// Like the committing session of `inside`, but a slow commit is canceled instead of dropping
+    /// the connection.
     #[serde(default)]
     pub cancelling: Option<Pace>,
 }
 
-/// How often, and how long something may take.
+/// The interval and timeout of a client's operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pace {
-    /// Milliseconds from one beginning to the next.
+    /// Time from the start of one operation to the start of the next.
     pub every_ms: u64,
-    /// Milliseconds after which the client gives up and drops its connection.
+    /// Time after which the client gives up and drops its connection.
     pub limit_ms: u64,
 }
 
 impl Pace {
-    /// The application: a row every 5 ms, a second for each.
+    /// Timing of the writer.
     pub const WRITER: Pace = Pace {
         every_ms: 5,
         limit_ms: 1000,
     };
-    /// The probes: one every 40 ms, a second for each.
+    /// Default timing of the probes.
     pub const PROBE: Pace = Pace {
         every_ms: 40,
         limit_ms: 1000,
     };
-    /// Inside: a row and a read every 10 ms, a quarter of a second for each.
+    /// Timing of the sessions inside a pod.
     pub const INSIDE: Pace = Pace {
         every_ms: 10,
         limit_ms: 250,
@@ -75,10 +77,10 @@ impl Pace {
     }
 }
 
-/// A careful application waits this long before it tries all hosts again.
+/// How long the writer waits before it tries the host list again.
 const BETWEEN_ROUNDS: Duration = Duration::from_millis(100);
 
-/// Where events go, and what every client of this process knows.
+/// The connector and the event channel that all clients of a process share.
 #[derive(Clone)]
 pub(super) struct Desk {
     pub(super) connector: Connector,
@@ -87,7 +89,7 @@ pub(super) struct Desk {
 
 impl Desk {
     pub(super) fn tell(&self, event: Event) {
-        // Nobody listens any more: the process is about to end.
+        // The receiver is only gone when the process is about to exit.
         let _ = self.events.send(event);
     }
 
@@ -102,7 +104,7 @@ impl Desk {
     }
 }
 
-/// The keys of one client: its name, and a number that only rises.
+/// Generates a client's row keys from its name and an increasing sequence number.
 #[derive(Clone)]
 pub(super) struct Keys {
     who: Who,
@@ -120,7 +122,7 @@ impl Keys {
     }
 }
 
-/// A row that is about to be sent, and the statement that writes it.
+/// Returns the next row and the INSERT statement for it.
 fn row(desk: &Desk, keys: &Keys, host: &Host, timeline: u32) -> Result<(Row, String)> {
     let seq = keys.next.fetch_add(1, Ordering::SeqCst);
     let sql = format!(
@@ -141,9 +143,11 @@ fn row(desk: &Desk, keys: &Keys, host: &Host, timeline: u32) -> Result<(Row, Str
     Ok((row, sql))
 }
 
-/// Waits for the answer to a row and tells what became of it. The answer is the timeline into which it was written, and
-/// whether the server warned; none, if it is a standby and refused, of which there is nothing to tell. Whether the session
-/// can be used again is the result.
+/// Waits for the response to a commit and emits the outcome. Returns whether the session is still
+/// usable.
+///
+/// `response` yields the timeline that the row was written on, and whether the server sent a
+/// warning. It yields `None` if a standby rejected the write, in which case no event is emitted.
 async fn account(
     desk: &Desk,
     mut row: Row,
@@ -166,7 +170,7 @@ async fn account(
     Ok(false)
 }
 
-/// Commits one row on a primary and tells what became of it. Whether the session can be used again is the answer.
+/// Commits one row on a primary and emits the outcome. Returns whether the session is still usable.
 pub(super) async fn write(
     desk: &Desk,
     keys: &Keys,
@@ -180,7 +184,7 @@ pub(super) async fn write(
     account(desk, row, limit, answer).await
 }
 
-/// As [`write`], on a server of which it isn't known what it is.
+/// Like [`commit_row`], for a server whose role and timeline are unknown.
 pub(super) async fn write_anywhere(
     desk: &Desk,
     keys: &Keys,
@@ -193,7 +197,8 @@ pub(super) async fn write_anywhere(
     account(desk, row, limit, session.commit_somewhere(&sql)).await
 }
 
-/// The application: one session with whoever is primary, as libpq finds it by a URI of several hosts.
+/// Runs the writer: a single session to the primary, which is found as libpq does with a multi-host
+/// URI.
 async fn writer(desk: Desk, keys: Keys, pace: Pace) -> Result<()> {
     loop {
         for host in desk.connector.target().hosts.clone() {
@@ -217,14 +222,14 @@ async fn writer(desk: Desk, keys: Keys, pace: Pace) -> Result<()> {
                 next = (next + pace.every()).max(Instant::now());
                 sleep_until(next).await;
             }
-            // A session that failed says nothing about the next host: begin the list anew, as drivers do.
+            // After a session fails, start again from the first host, as drivers do.
             break;
         }
         sleep(BETWEEN_ROUNDS).await;
     }
 }
 
-/// A session with one server that commits for as long as the server lets it.
+/// Commits rows on one server whenever it is a primary, reconnecting after each failure.
 async fn inside(desk: Desk, keys: Keys, host: Host, pace: Pace) -> Result<()> {
     loop {
         if let Ok((session, identity)) = desk.connector.open(&host, pace.limit()).await
@@ -238,7 +243,7 @@ async fn inside(desk: Desk, keys: Keys, host: Host, pace: Pace) -> Result<()> {
     }
 }
 
-/// A session with one server that reads for as long as the server lets it.
+/// Repeatedly queries one server's role, reconnecting after each failure.
 async fn reader(desk: Desk, host: Host, pace: Pace) -> Result<()> {
     loop {
         if let Ok((session, _)) = desk.connector.open(&host, pace.limit()).await {
@@ -261,7 +266,7 @@ async fn reader(desk: Desk, host: Host, pace: Pace) -> Result<()> {
     }
 }
 
-/// As [`inside`], but what takes too long is cancelled, and the answer to that is waited for.
+/// Like [`run_local_writer`], but cancels a slow commit and then waits for its response.
 async fn cancelling(desk: Desk, keys: Keys, host: Host, pace: Pace) -> Result<()> {
     const PATIENCE: Duration = Duration::from_secs(2);
     loop {
@@ -275,7 +280,7 @@ async fn cancelling(desk: Desk, keys: Keys, host: Host, pace: Pace) -> Result<()
                 let usable = match timeout(pace.limit(), &mut row).await {
                     Ok(usable) => usable?,
                     Err(_) => {
-                        // The outcome shows in the answer to the row itself.
+                        // The result of the cancellation shows in the response to the commit.
                         let _ = timeout(PATIENCE, desk.connector.cancel(&host, &token)).await;
                         row.await?
                     }
@@ -290,10 +295,7 @@ async fn cancelling(desk: Desk, keys: Keys, host: Host, pace: Pace) -> Result<()
     }
 }
 
-/// Runs the clients of a spec until `end` comes; every event goes to `events`.
-///
-/// # Errors
-/// If the spec can't be followed.
+/// Runs the clients in `spec` until `shutdown` resolves, and sends their events to `events`.
 pub async fn run(
     spec: Spec,
     events: UnboundedSender<Event>,
@@ -341,11 +343,8 @@ pub async fn run(
     Ok(())
 }
 
-/// The program `bench client`: the spec is the first line of standard input, an event a line goes to standard
-/// output, and the end of the input is the end.
-///
-/// # Errors
-/// If the spec can't be read or followed, or nobody reads what is written.
+/// Runs `bench client`: reads the spec from the first line of stdin, writes one event per line to
+/// stdout, and exits when stdin closes.
 pub async fn serve() -> Result<()> {
     let mut line = String::new();
     std::io::stdin()
@@ -353,9 +352,9 @@ pub async fn serve() -> Result<()> {
         .context("failed to read the spec from standard input")?;
     let spec: Spec = serde_json::from_str(&line).context("the spec on standard input")?;
     let (ended, end) = oneshot::channel();
-    // Threads of their own: a runtime waits at its end for what blocks in it.
+    // Use plain threads, because the runtime would wait for blocking tasks at shutdown.
     std::thread::spawn(move || {
-        // An error ends it as well: whoever started it is gone.
+        // A read error also triggers the shutdown, because it means that the parent is gone.
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
         let _ = ended.send(());
     });

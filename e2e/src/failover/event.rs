@@ -1,15 +1,11 @@
-//! What clients saw: one event each, with its time.
-//!
-//! Owns the form in which clients tell it, and the clock. Never judges.
+//! Defines the timestamped events that the benchmark clients report, and the clock that they use.
 
 use anyhow::{Context, Result};
 use nix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
-/// Nanoseconds of the machine's monotonic clock, which is the same in every process and network namespace.
-///
-/// # Errors
-/// If there is no such clock.
+/// Returns the host's monotonic time in nanoseconds, which is the same in every process and network
+/// namespace.
 pub fn now() -> Result<u64> {
     let time =
         clock_gettime(ClockId::CLOCK_MONOTONIC).context("failed to read the monotonic clock")?;
@@ -18,95 +14,85 @@ pub fn now() -> Result<u64> {
     Ok(seconds * 1_000_000_000 + nanoseconds)
 }
 
-/// Seconds between two times of [`now`]; zero if they are in the wrong order.
+/// Returns the seconds between two [`monotonic_nanos`] timestamps, or zero if `to` precedes `from`.
 #[must_use]
 pub fn seconds(from: u64, to: u64) -> f64 {
-    // Exact up to a hundred days of nanoseconds.
+    // The conversion is exact for intervals of up to 100 days.
     to.saturating_sub(from) as f64 / 1e9
 }
 
-/// Which client it was.
+/// The kind of client that reported an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Who {
-    /// The application: one session, one row after the other.
+    /// Models an application: one session that commits one row after another.
     Writer,
-    /// A fresh session to one host.
+    /// Opens a new session to one host for each row.
     Probe,
-    /// A session to one server from inside its own pod.
+    /// A session to one server from inside that server's pod.
     Inside,
-    /// As `Inside`, but cancels what waits.
+    /// Like `Inside`, but cancels blocked commits.
     Cancelling,
 }
 
-/// A row that a client sent.
+/// A row that a client sent, with timestamps from [`monotonic_nanos`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
-    /// Which client.
     pub who: Who,
-    /// The first half of the row's key.
+    /// The client's name, which forms the row's key together with `seq`.
     pub writer: String,
-    /// The other half.
     pub seq: u64,
-    /// When it was sent.
+    /// When the row was sent.
     pub sent: u64,
-    /// When the answer came, or the client gave up.
+    /// When the response arrived or the client gave up.
     pub at: u64,
-    /// To which host.
     pub host: String,
-    /// The timeline of the server it was sent to.
+    /// The timeline of the server that received the row.
     pub timeline: u32,
 }
 
-/// Something that a client saw.
+/// An observation by a client. Timestamps come from [`monotonic_nanos`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "lowercase")]
 pub enum Event {
-    /// The server said that the row is committed.
+    /// The server confirmed the commit.
     Acknowledged {
-        /// The row.
         #[serde(flatten)]
         row: Row,
-        /// It also warned: the commit's wait for standbys was ended by somebody.
+        /// Whether the server also sent a warning, which means that the wait for standbys was
+        /// interrupted.
         #[serde(default)]
         warned: bool,
     },
-    /// Whether the row is committed is not known.
+    /// The outcome of the commit is unknown.
     Unknown {
-        /// The row.
         #[serde(flatten)]
         row: Row,
-        /// What the client got instead of an answer.
+        /// The error or timeout that the client got instead of a response.
         why: String,
     },
-    /// A read was answered.
+    /// The server responded to a read.
     Read {
-        /// Which client.
         who: Who,
-        /// When it was sent.
+        /// When the query was sent.
         sent: u64,
-        /// When the answer came.
+        /// When the response arrived.
         at: u64,
-        /// By which host.
         host: String,
-        /// The server's timeline; `None`: it says that it is a standby.
+        /// The server's timeline, or `None` if it is a standby.
         timeline: Option<u32>,
     },
-    /// A session was opened (without `why`), or couldn't be.
+    /// An attempt to open a session.
     Session {
-        /// Which client.
         who: Who,
-        /// When.
         at: u64,
-        /// With which host.
         host: String,
-        /// Why not.
+        /// Set if the attempt failed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         why: Option<String>,
     },
-    /// The client came to its end as it should.
+    /// The client process shut down normally.
     End {
-        /// When.
         at: u64,
     },
 }

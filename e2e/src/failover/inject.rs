@@ -1,7 +1,7 @@
-//! Ways to break a store beyond cuts and freezes: signals to its processes, deletions, lost files, a full volume,
-//! an absent API server or operator.
+//! Injects and removes faults other than network faults: signals, pod deletions, lost data
+//! directories, full volumes, and outages of the API server or the operator.
 //!
-//! Owns how each is done and undone. Signals only processes of the pod it is told, found by the pod's cgroup.
+//! Signals are sent only to processes in the target pod's cgroup.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -25,26 +25,23 @@ use crate::testbed::TestBed;
 const API_SERVER: &str = "kube-apiserver";
 const OPERATOR: &str = "domicile-operator";
 const SYSTEM: &str = "domicile-system";
-/// Where an instance's volume is mounted (docs/dev/instance.md).
+/// Mount point of an instance's volume, relative to the container's root (see
+/// docs/dev/instance.md).
 const VOLUME: &str = "var/lib/domicile";
-/// The file that fills a volume.
+/// Name of the file that fills a volume.
 const FILL: &str = "fill";
 
-/// A pod that something is done to: known beforehand, so that it can be reached without the API server.
+/// A pod to inject faults into. It is looked up in advance, so that faults also work while the API
+/// server is down.
 #[derive(Clone, Debug)]
 pub struct Victim {
-    /// Its name.
     pub pod: String,
-    /// Its node.
     pub node: String,
     uid: String,
 }
 
 impl Victim {
-    /// Looks a pod up.
-    ///
-    /// # Errors
-    /// If it isn't there, or not on a node.
+    /// Looks up a pod. Fails if it does not exist or is not scheduled.
     pub async fn find(scope: &Scope, pod: &str) -> Result<Self> {
         let found = scope.api::<Pod>().get(pod).await?;
         Ok(Self {
@@ -58,19 +55,19 @@ impl Victim {
         })
     }
 
-    /// Its processes, if it has any.
     fn found(&self) -> Result<Vec<Process>> {
         let all = cgroups::pod_processes(&self.uid)?;
         Ok(all.into_iter().filter_map(Process::read).collect())
     }
 
+    /// Like [`Self::list_processes`], but fails if the pod has no processes.
     fn processes(&self) -> Result<Vec<Process>> {
         let all = self.found()?;
         ensure!(!all.is_empty(), "the pod {} has no process", self.pod);
         Ok(all)
     }
 
-    /// PostgreSQL's first process, whose parent isn't PostgreSQL.
+    /// Returns the postmaster: the `postgres` process whose parent is not `postgres`.
     fn postmaster(&self) -> Result<Process> {
         let all = self.processes()?;
         let postgres = |pid: i32| all.iter().any(|p| p.pid == pid && p.name == "postgres");
@@ -80,63 +77,48 @@ impl Victim {
             .with_context(|| format!("no PostgreSQL runs in {}", self.pod))
     }
 
-    /// The file of the pod's network namespace.
-    ///
-    /// # Errors
-    /// If no PostgreSQL runs in it.
+    /// Returns the path of the pod's network namespace. Fails if PostgreSQL is not running in the
+    /// pod.
     pub fn netns(&self) -> Result<PathBuf> {
         Ok(super::process::of_process(self.postmaster()?.pid))
     }
 
-    /// Whether any process of a program runs in it, as the machine's list of processes has it.
-    ///
-    /// # Errors
-    /// If the pod's cgroups can't be looked for: that isn't the same as nothing running.
+    /// Returns whether the host's process list has a process named `name` in this pod. Failing to
+    /// list the pod's cgroups is an error, not `false`.
     pub fn runs(&self, program: &str) -> Result<bool> {
         Ok(self.found()?.iter().any(|p| p.name == program))
     }
 
-    /// SIGKILL to PostgreSQL's first process.
-    ///
-    /// # Errors
-    /// If there is none.
+    /// Sends SIGKILL to the postmaster.
     pub fn kill_postmaster(&self) -> Result<()> {
         send(self.postmaster()?.pid, Signal::SIGKILL)
     }
 
-    /// SIGTERM to the container's first process: what a kubelet sends at a pod's end, also without an API server.
-    ///
-    /// # Errors
-    /// If there is none.
+    /// Sends SIGTERM to the container's main process, as the kubelet does when it stops a pod.
+    /// Works without the API server.
     pub fn terminate(&self) -> Result<()> {
         send(self.postmaster()?.parent, Signal::SIGTERM)
     }
 
-    /// SIGKILL to every process of the pod, the holder of its network included: as when its host restarts.
-    ///
-    /// # Errors
-    /// If there is none.
+    /// Sends SIGKILL to every process of the pod, including the pause container, as in a node
+    /// reboot. Fails if there are none.
     pub fn kill(&self) -> Result<()> {
         for process in self.processes()? {
-            // It may have gone with its parent in the meantime.
+            // The process may already have exited along with its parent.
             let _ = send(process.pid, Signal::SIGKILL);
         }
         Ok(())
     }
 
-    /// SIGSTOP to every process, or SIGCONT: unlike one that is frozen it can be killed.
-    ///
-    /// # Errors
-    /// If there is none.
+    /// Sends SIGSTOP or SIGCONT to every process, and fails if there are none. Unlike a frozen
+    /// process, a suspended one can be killed.
     pub fn stall(&self, stalled: bool) -> Result<()> {
         self.processes()?;
         self.stall_titled("", stalled)
     }
 
-    /// The same to those only that have this in their title, as "walreceiver". There may be none.
-    ///
-    /// # Errors
-    /// If the pod's cgroups can't be looked for.
+    /// Sends SIGSTOP or SIGCONT to the processes whose title contains `pattern`, such as
+    /// "walreceiver". Succeeds if none match.
     pub fn stall_titled(&self, part: &str, stalled: bool) -> Result<()> {
         let signal = if stalled {
             Signal::SIGSTOP
@@ -152,38 +134,30 @@ impl Victim {
         Ok(())
     }
 
-    /// Stops every process, or lets them go on.
-    ///
-    /// # Errors
-    /// If one doesn't stop.
+    /// Freezes or thaws the pod's cgroup.
     pub async fn freeze(&self, frozen: bool) -> Result<()> {
         cgroups::freeze_pod(&self.uid, frozen).await
     }
 
-    /// The pod's volume, seen through the root of its container.
+    /// Returns the path of the pod's volume through `/proc/PID/root`.
     fn volume(&self) -> Result<PathBuf> {
         let pid = self.postmaster()?.pid;
         Ok(PathBuf::from(format!("/proc/{pid}/root")).join(VOLUME))
     }
 
-    /// Removes the data directory and kills every process.
-    ///
-    /// # Errors
-    /// If it can't be removed.
+    /// Removes the data directory and kills every process of the pod.
     pub fn wipe(&self) -> Result<()> {
         let data = self.volume()?.join("data");
         let first = std::fs::remove_dir_all(&data);
         if first.is_err() {
-            // PostgreSQL makes files meanwhile; what is left goes once more.
+            // PostgreSQL creates files concurrently, so remove the rest in a second attempt.
             std::fs::remove_dir_all(&data).with_context(|| format!("failed to remove {data:?}"))?;
         }
         self.kill()
     }
 
-    /// Fills the volume to its last byte; the file to remove is the answer.
-    ///
-    /// # Errors
-    /// If the volume has no bound of its own.
+    /// Fills the volume completely, and returns the path of the file to remove afterwards. Fails if
+    /// the volume has no size limit.
     pub async fn fill(&self, bed: &TestBed) -> Result<PathBuf> {
         let inside = self.volume()?.join(FILL);
         let mounted = volumes(bed, &self.node)?;
@@ -192,10 +166,10 @@ impl Victim {
             "the volumes of {} have no size limit: filling one would fill the machine's disk",
             self.node
         );
-        // Ends with "No space left on device", which is what it is for.
+        // dd is expected to fail with "No space left on device".
         let of = format!("of={}", inside.display());
         let _ = run(&["dd", "if=/dev/zero", &of, "bs=64k"]).await;
-        // The file is removed from outside: the container may be gone by then.
+        // Return the path on the host, because the container may be gone when the file is removed.
         mounted
             .into_iter()
             .map(|m| m.join(FILL))
@@ -203,10 +177,7 @@ impl Victim {
             .context("the filler file is not on a size-limited volume")
     }
 
-    /// Deletes the pod, with grace or without.
-    ///
-    /// # Errors
-    /// If the API server refuses.
+    /// Deletes the pod. `grace` overrides its grace period, in seconds.
     pub async fn delete(&self, scope: &Scope, grace: Option<u32>) -> Result<()> {
         let params = DeleteParams {
             grace_period_seconds: grace,
@@ -216,10 +187,8 @@ impl Victim {
         Ok(())
     }
 
-    /// Evicts the pod, as a drain does: asked again while its budget doesn't allow it.
-    ///
-    /// # Errors
-    /// If it isn't allowed in time.
+    /// Evicts the pod as a drain does, retrying for up to 30 seconds while the PodDisruptionBudget
+    /// forbids it.
     pub async fn evict(&self, scope: &Scope) -> Result<()> {
         let pods = scope.api::<Pod>();
         until(
@@ -250,7 +219,7 @@ impl Process {
     }
 }
 
-/// Name and parent in a text of the form of `/proc/PID/stat`.
+/// Parses the command name and the parent PID from the contents of `/proc/PID/stat`.
 fn parse_stat(stat: &str) -> Option<(String, i32)> {
     let (head, tail) = stat.rsplit_once(") ")?;
     let (_, name) = head.split_once('(')?;
@@ -262,51 +231,36 @@ fn send(pid: i32, signal: Signal) -> Result<()> {
         .with_context(|| format!("failed to send {signal} to process {pid}"))
 }
 
-/// Asks for a switchover to another instance.
-///
-/// # Errors
-/// If the API server refuses.
+/// Requests a switchover to `instance`.
 pub async fn promote(scope: &Scope, store: &str, instance: &str) -> Result<()> {
     let annotation = json!({ "metadata": { "annotations": { "domicile.dev/promote": instance } } });
     scope.patch(store, annotation).await
 }
 
-/// Stops the API server at once.
-///
-/// # Errors
-/// If it doesn't end.
+/// Stops the API server without a grace period.
 pub async fn stop_api(bed: &TestBed) -> Result<()> {
     daemon::stop(bed.layout(), API_SERVER, Duration::ZERO).await
 }
 
-/// Starts the API server, if it doesn't run, and waits until it answers.
-///
-/// # Errors
-/// If it doesn't.
+/// Starts the API server unless it is running, and waits until it is ready.
 pub async fn start_api(bed: &TestBed) -> Result<()> {
     let layout = bed.layout();
     let (pki, place) = (control::pki(layout), Place::of(layout.cluster()));
     control::start_storage(layout, &pki, &place).await?;
     control::ready(layout, &bed.client()).await?;
-    // Kubernetes' scheduler ends itself when it finds its cache at odds with an API server that was away; whoever runs a
-    // cluster starts it again.
+    // The scheduler exits if its cache is inconsistent with the API server after an outage. Restart
+    // it, as a real control plane would.
     control::start_controllers(layout, &pki, &place).await
 }
 
-/// How many operators there are to be.
-///
-/// # Errors
-/// If there is no Deployment of them.
+/// Returns the desired replica count of the operator's Deployment, but at least 1.
 pub async fn operators(bed: &TestBed) -> Result<i32> {
     let deployments: Api<Deployment> = Api::namespaced(bed.client(), SYSTEM);
     let found = deployments.get(OPERATOR).await?;
     Ok(found.spec.replicas.unwrap_or(1).max(1))
 }
 
-/// Scales the operator; comes back when that many run.
-///
-/// # Errors
-/// If they don't come or go in time.
+/// Scales the operator and waits until exactly `replicas` pods exist and are ready.
 pub async fn scale_operator(bed: &TestBed, replicas: i32) -> Result<()> {
     let deployments: Api<Deployment> = Api::namespaced(bed.client(), SYSTEM);
     let patch = Patch::Merge(json!({ "spec": { "replicas": replicas } }));
@@ -324,7 +278,7 @@ pub async fn scale_operator(bed: &TestBed, replicas: i32) -> Result<()> {
     Ok(())
 }
 
-/// The mounted volumes of a node.
+/// Returns the volumes of a node that are separate mounts, which are the size-limited ones.
 fn volumes(bed: &TestBed, node: &str) -> Result<Vec<PathBuf>> {
     let folder = bed.layout().volumes(node);
     let text =
@@ -337,11 +291,8 @@ fn volumes(bed: &TestBed, node: &str) -> Result<Vec<PathBuf>> {
         .collect())
 }
 
-/// Gives an instance's volume a bound: the same files, on a file system of their own in memory. The operator must
-/// be away meanwhile, or it would make the pod again too early.
-///
-/// # Errors
-/// If the pod doesn't go, or the files can't be moved.
+/// Limits the size of an instance's volume by deleting the pod and moving its files onto a tmpfs.
+/// The operator must be scaled to zero, or it would recreate the pod too early.
 pub async fn bound_volume(scope: &Scope, bed: &TestBed, pod: &str, size: &str) -> Result<()> {
     let claim = scope.api::<PersistentVolumeClaim>().get(pod).await?;
     let volume = claim.spec.and_then(|s| s.volume_name);
@@ -360,7 +311,7 @@ pub async fn bound_volume(scope: &Scope, bed: &TestBed, pod: &str, size: &str) -
         PATIENCE,
         Duration::from_millis(200),
         || async {
-            ensure!(pods.get_opt(pod).await?.is_none(), "{pod} is still there");
+            ensure!(pods.get_opt(pod).await?.is_none(), "{pod} still exists");
             Ok(())
         },
     )
@@ -383,10 +334,7 @@ pub async fn bound_volume(scope: &Scope, bed: &TestBed, pod: &str, size: &str) -
     std::fs::remove_dir_all(&aside).with_context(|| format!("failed to remove {}", aside.display()))
 }
 
-/// Takes away the bounds that [`bound_volume`] made, with what is in them.
-///
-/// # Errors
-/// If one can't be unmounted.
+/// Unmounts the file systems that [`limit_volume_size`] created, discarding their contents.
 pub async fn unbound_volumes(bed: &TestBed) -> Result<()> {
     for node in crate::topology::NODES {
         for mount in volumes(bed, node.name)? {
@@ -397,16 +345,16 @@ pub async fn unbound_volumes(bed: &TestBed) -> Result<()> {
 }
 
 async fn unmount(mount: &Path) -> Result<()> {
-    // Lazily: a container that is about to end may still hold it.
+    // Unmount lazily, because a terminating container may still use the mount.
     run(&["umount", "--lazy", &mount.display().to_string()]).await?;
     Ok(())
 }
 
-/// Makes a primary write WAL until it can't.
+/// Makes a primary write WAL until its volume is full, for at most eight seconds.
 pub async fn write_wal(scope: &Scope, instance: &str) {
     let sql = "do $$ begin for i in 1..100000 loop \
         perform pg_logical_emit_message(false, 'fill', repeat('x', 1000000)); end loop; end $$";
-    // It ends with an error: that is what it is for.
+    // The statement is expected to fail.
     let _ = tokio::time::timeout(Duration::from_secs(8), scope.sql(instance, "app", sql)).await;
 }
 

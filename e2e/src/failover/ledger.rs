@@ -1,58 +1,59 @@
-//! What the clients' events amount to. Pure: no clock, no connection.
+//! Computes downtime and consistency metrics from the clients' events, without any I/O.
 //!
-//! Owns the definitions:
-//! - *gap* of a set of commits: the longest time, between the run's beginning and its end, in which none of them
-//!   was acknowledged. The service's commits are the writer's and the probes'; sessions inside a pod are not
-//!   the service.
-//! - *lost*: acknowledged, and not in the last primary's table.
-//! - *dual*: acknowledged by a server of an older timeline after one of a newer timeline had acknowledged a commit.
-//! - *stale*: seconds from the newer timeline's first commit to the last read that a server of an older timeline
-//!   answered as a primary.
+//! - The *gap* of a set of commits is the longest time within a run in which none of them was
+//!   acknowledged. The service's commits are those of the writer and the probes, not those of the
+//!   sessions inside a pod.
+//! - A *lost* row was acknowledged but is missing from the final primary's table.
+//! - A *split-brain* commit was acknowledged on an older timeline after a newer timeline had
+//!   acknowledged a commit.
+//! - The *stale read window* lasts from a newer timeline's first commit to the last read that a
+//!   server on an older timeline served as a primary.
 
 use std::collections::BTreeMap;
 
 use super::check::Found;
 use super::event::{Event, Row, Who, seconds};
 
-/// The events of all clients of a run.
+/// The commits and reads of all clients in a run.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
-    /// Acknowledged rows, in the order of their acknowledgement.
+    /// Acknowledged rows, ordered by the time of the acknowledgment.
     acknowledged: Vec<Row>,
-    /// Rows that a client cancelled, acknowledged with the warning that they may be on one volume only.
+    /// Rows whose commit the client canceled, acknowledged with a warning that they may not be
+    /// replicated.
     warned: Vec<Row>,
-    /// Rows of which nothing is known, and why.
+    /// Rows with an unknown outcome, each with the client's error.
     unknown: Vec<(Row, String)>,
-    /// Reads that a primary answered: when sent, when answered, timeline.
+    /// Reads served by a primary, as (request time, response time, timeline).
     reads: Vec<(u64, u64, u32)>,
 }
 
-/// Not in the table as it should be.
+/// The differences between the acknowledged rows and the table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wrong {
-    /// Acknowledged, and not there.
+    /// Acknowledged rows that are missing.
     pub lost: Vec<Row>,
-    /// There more than once.
+    /// Keys that occur more than once.
     pub duplicates: Vec<(String, u64)>,
 }
 
-/// What a pause of a server excuses: what it was sent before, and answered after.
+/// The resumption of a frozen server, which may still complete statements that were sent before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Thaw {
-    /// When the server went on.
+    /// When the server resumed.
     pub at: u64,
-    /// Statements sent up to this time may still be answered.
+    /// Statements sent up to this time are tolerated.
     pub excused: u64,
 }
 
 impl Ledger {
-    /// Takes the events of all clients in.
     #[must_use]
     pub fn new(events: impl IntoIterator<Item = Event>) -> Self {
         let mut ledger = Self::default();
         for event in events {
             match event {
-                // A warning excuses nothing, unless the client brought it about itself.
+                // A warning exempts a row from the durability check only if the client itself
+                // canceled the commit.
                 Event::Acknowledged { row, warned: true } if row.who == Who::Cancelling => {
                     ledger.warned.push(row);
                 }
@@ -72,19 +73,19 @@ impl Ledger {
         ledger
     }
 
-    /// Acknowledged rows, in the order of their acknowledgement.
+    /// Returns the acknowledged rows, ordered by the time of the acknowledgment.
     #[must_use]
     pub fn acknowledged(&self) -> &[Row] {
         &self.acknowledged
     }
 
-    /// Rows that a client cancelled, and that were acknowledged with a warning.
+    /// Returns the rows whose commit was canceled and then acknowledged with a warning.
     #[must_use]
     pub fn warned(&self) -> &[Row] {
         &self.warned
     }
 
-    /// Rows of which nothing is known, and what the client got instead of an answer.
+    /// Returns the rows with an unknown outcome, each with the client's error.
     #[must_use]
     pub fn unknown(&self) -> &[(Row, String)] {
         &self.unknown
@@ -96,28 +97,29 @@ impl Ledger {
             .filter(|row| matches!(row.who, Who::Writer | Who::Probe))
     }
 
-    /// The service's gap between two times, in seconds.
+    /// Returns the service's gap (its write downtime) between two times, in seconds.
     #[must_use]
     pub fn gap(&self, from: u64, to: u64) -> f64 {
         gap(self.service().map(|row| row.at), from, to)
     }
 
-    /// The single writer's own gap between two times, in seconds.
+    /// Returns the gap of the writer alone between two times, in seconds.
     #[must_use]
     pub fn writer_gap(&self, from: u64, to: u64) -> f64 {
         let writers = self.acknowledged.iter().filter(|r| r.who == Who::Writer);
         gap(writers.map(|row| row.at), from, to)
     }
 
-    /// Seconds from `from` to the service's first commit that was sent after it; `None` if there is none.
+    /// Returns the seconds from `from` to the acknowledgment of the service's first commit sent
+    /// after it.
     #[must_use]
     pub fn first_after(&self, from: u64) -> Option<f64> {
         let first = self.service().find(|row| row.sent >= from)?;
         Some(seconds(from, first.at))
     }
 
-    /// The longest that a commit of the service took that was sent between two times, in seconds, counting what
-    /// was given up.
+    /// Returns the longest latency, in seconds, of the service's commits sent between two times,
+    /// including those with an unknown outcome.
     #[must_use]
     pub fn longest_commit(&self, from: u64, to: u64) -> f64 {
         let given_up = self.unknown.iter().map(|(row, _)| row);
@@ -128,7 +130,7 @@ impl Ledger {
             .fold(0.0, f64::max)
     }
 
-    /// The timelines that acknowledged something, with the time of their first acknowledgement.
+    /// Returns the time of the first acknowledged commit on each timeline.
     #[must_use]
     pub fn reigns(&self) -> BTreeMap<u32, u64> {
         let mut reigns = BTreeMap::new();
@@ -138,7 +140,7 @@ impl Ledger {
         reigns
     }
 
-    /// Compares what was acknowledged with what a table holds.
+    /// Compares the acknowledged rows with the contents of the table.
     #[must_use]
     pub fn compare(&self, found: &Found) -> Wrong {
         Wrong {
@@ -151,13 +153,14 @@ impl Ledger {
         }
     }
 
-    /// Those of [`Ledger::warned`] that a table doesn't hold.
+    /// Returns the rows of [`Self::warned`] that are missing from the table.
     #[must_use]
     pub fn warned_lost(&self, found: &Found) -> Vec<Row> {
         missing(&self.warned, found)
     }
 
-    /// Commits acknowledged by an older timeline after a newer one's first. A thaw excuses those sent before it.
+    /// Returns the commits acknowledged on an older timeline after a newer timeline's first commit,
+    /// except those that `thaw` tolerates.
     #[must_use]
     pub fn dual(&self, thaw: Option<Thaw>) -> Vec<Row> {
         let reigns = self.reigns();
@@ -172,8 +175,8 @@ impl Ledger {
             .collect()
     }
 
-    /// How long, in seconds, a server of an older timeline answered reads as a primary after a newer one's first
-    /// commit; from the thaw on, if there was one later.
+    /// Returns the stale read window in seconds. If the server was thawed after the newer
+    /// timeline's first commit, the window starts at the thaw.
     #[must_use]
     pub fn stale(&self, thaw: Option<Thaw>) -> f64 {
         let reigns = self.reigns();
@@ -187,8 +190,9 @@ impl Ledger {
             .fold(0.0, f64::max)
     }
 
-    /// How many reads a server of an older timeline answered as a primary that were sent only after a newer one's first
-    /// commit, except what a thaw excuses. One that was sent before may show what was before.
+    /// Counts the reads that a deposed primary served although they were sent after a newer
+    /// timeline's first commit, except those that `thaw` tolerates. A read sent earlier may
+    /// legitimately return the earlier state.
     #[must_use]
     pub fn stale_reads(&self, thaw: Option<Thaw>) -> usize {
         let reigns = self.reigns();
@@ -200,7 +204,7 @@ impl Ledger {
     }
 }
 
-/// Since when a timeline has had a successor.
+/// Returns the time of the first commit on any timeline newer than `timeline`.
 fn deposed(reigns: &BTreeMap<u32, u64>, timeline: u32) -> Option<u64> {
     reigns
         .range(timeline.saturating_add(1)..)
@@ -213,7 +217,8 @@ fn missing(rows: &[Row], found: &Found) -> Vec<Row> {
     rows.iter().filter(there).cloned().collect()
 }
 
-/// The longest time between two neighbours of `from`, the sorted `times` within, and `to`.
+/// Returns the longest interval, in seconds, between consecutive points among `from`, the sorted
+/// `times` in that range, and `to`.
 fn gap(times: impl Iterator<Item = u64>, from: u64, to: u64) -> f64 {
     let mut last = from;
     let mut longest = 0.0f64;
@@ -268,12 +273,12 @@ mod tests {
             ack(Who::Writer, 1, 100, 1),
             ack(Who::Writer, 2, 900, 2),
             ack(Who::Probe, 1, 600, 2),
-            // Inside a pod is not the service.
+            // Sessions inside a pod do not count as the service.
             ack(Who::Inside, 1, 300, 1),
         ]);
         assert_eq!(ledger.gap(50 * MS, 1000 * MS), 0.5);
         assert_eq!(ledger.writer_gap(50 * MS, 1000 * MS), 0.8);
-        // Both ends count: nothing before, or nothing after, is a gap too.
+        // The time before the first commit and after the last one counts too.
         assert_eq!(ledger.gap(0, 3000 * MS), 2.1);
         assert_eq!(ledger.gap(1000 * MS, 3000 * MS), 2.0);
         assert_eq!(Ledger::default().gap(0, 7000 * MS), 7.0);
@@ -333,7 +338,7 @@ mod tests {
             ack(Who::Inside, 2, 250, 1),
             read(260, Some(1)),
             read(300, None),
-            // Promoted again, under a later timeline: its right.
+            // The same server may commit again once it is promoted on a later timeline.
             ack(Who::Inside, 3, 400, 3),
             read(410, Some(3)),
         ]);

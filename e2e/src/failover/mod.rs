@@ -1,32 +1,34 @@
-//! What a failover costs, measured from outside: clients that never forget what a server told them, and a
-//! checker that asks the last primary for all of it.
+//! Measures failovers from the client's side: clients record every server response, and a checker
+//! compares the acknowledged rows with the table on the final primary.
 //!
-//! Sees only what a user sees, and most of it works on any PostgreSQL cluster:
-//! - [`target`]: where the instances are and how to log in. Made by hand for any cluster, or from the
-//!   application's Secret.
-//! - [`client`]: the clients, as a program of their own (`bench client`): reads a [`client::Spec`] as one line of
-//!   JSON from its standard input, writes one [`event::Event`] per line to its standard output, and ends when its
-//!   input ends. Started in a network namespace by [`process::Process`], which collects the events.
-//! - [`ledger`]: pure computations on the events: the service's gap, the writer's own gap, rows lost, duplicates,
-//!   commits and reads of a deposed primary.
-//! - [`check`]: the table the clients write into: made before, read after a run.
+//! The benchmark uses only what a user can observe. These modules work with any PostgreSQL cluster:
+//! - [`target`]: hosts and credentials, set manually or read from the application Secret.
+//! - [`client`]: the clients, which run as a separate process (`bench client`). The process reads a
+//!   [`client::ClientSpec`] as one line of JSON from stdin, writes one [`event::ClientEvent`] per
+//!   line to stdout, and exits when stdin closes. [`process::ClientProcess`] starts it in a network
+//!   namespace and collects the events.
+//! - [`history`]: pure computations on the events: write downtime, lost and duplicated rows, and
+//!   commits and reads on a deposed primary.
+//! - [`table`]: the table that the clients write to, which is prepared before a run and read after
+//!   it.
 //!
-//! The rest is about stores on the test bed: [`store`] (a store and its status), [`inject`] (ways to break it),
-//! [`cases`] (which fault, for how long, with what expected), [`watch`] (what its status said meanwhile), [`run`]
-//! (one run of one case), [`sample`] and [`report`] (what is kept of it, figures and goals), [`mod@bench`] (all of them), [`show`] (one
-//! of them, before one's eyes).
+//! The other modules are specific to stores on the test bed: [`store`] reads a store's status and
+//! [`watch`] records its changes. [`inject`] injects faults, and [`cases`] defines their durations
+//! and expected results. [`run`] executes one run, [`sample`] saves its result, and [`report`]
+//! aggregates the results. [`mod@bench`] runs all cases, and [`demo`] shows one failover live.
 //!
-//! **Who measures.** The writer and the probes are one process in the network namespace of a node in another
-//! region than the primary's. It speaks to the hosts of the application Secret's URI, in the URI's order, with
-//! the URI's time-outs, over TLS verified against the Secret's `ca.crt` by host name. The one thing it does not do
-//! itself is ask the cluster's DNS: the addresses of the hosts (those of their Services, which never change) are
-//! resolved before, as libpq's `hostaddr` would; kube-proxy's rules of that node take it from there. Times are of
-//! the machine's monotonic clock, which all namespaces share.
+//! **Clients.** The writer and the probes share one process, in the network namespace of a node
+//! outside the primary's region. They connect to the hosts in the application Secret's URI, in the
+//! URI's order and with its timeouts, and verify TLS host names against the Secret's `ca.crt`. They
+//! do not query cluster DNS: the Service addresses never change and are resolved in advance, as
+//! with libpq's `hostaddr`. That node's kube-proxy rules route the connections. All times come from
+//! the host's monotonic clock, which all namespaces share.
 //!
-//! **What counts.** A commit is acknowledged if the server said so, and never otherwise; what got no answer is
-//! unknown, whatever became of it. No client retries a row or cancels a statement (but for the case that is about
-//! cancelling): it drops its connection. A primary's reign is told by its timeline, which every promotion raises,
-//! so that "old" and "new" need no knowledge of the product.
+//! **Accounting.** A commit counts as acknowledged only if the server confirmed it. A commit
+//! without a response is unknown, regardless of its actual outcome. On a timeout, a client drops
+//! its connection. It never retries a row, and cancels a statement only in the `cancelled` case.
+//! Primaries are distinguished by their timeline, which increases with every promotion, so telling
+//! the old primary from the new one requires no knowledge of Domicile.
 
 pub mod bench;
 pub mod cases;

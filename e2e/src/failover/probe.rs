@@ -1,8 +1,10 @@
-//! Probes: to one host, a fresh session every few milliseconds: connect, commit a row unless it is a standby, disconnect.
+//! Probes one host at a fixed interval: each probe connects, commits a row unless the server is a
+//! standby, and disconnects.
 //!
-//! Owns their pace. Doesn't ask first what the server is: between regions the answer alone would take as long as a tenth of
-//! a failover, and a server that was promoted meanwhile would have been left for nothing. A probe that hangs never holds
-//! the next one back; all are bounded in time, and thereby in number.
+//! A probe does not query the server's role first. Between regions, that round trip would take a
+//! tenth as long as a failover, and the probe would miss a server that is promoted in the meantime.
+//! A stuck probe never delays the next one. Every probe has a timeout, which also limits how many
+//! run at once.
 
 use anyhow::Result;
 use tokio::time::{MissedTickBehavior, interval};
@@ -10,10 +12,10 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::client::{Desk, Keys, Pace, write_anywhere};
 use super::target::Host;
 
-/// Probes one host until it is told to end.
+/// Probes one host until the task is canceled.
 pub(super) async fn probes(desk: Desk, keys: Keys, host: Host, pace: Pace) -> Result<()> {
     let mut tick = interval(pace.every());
-    // After a pause of this process itself, no burst.
+    // Avoid a burst of probes after this process has been paused.
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut probes = tokio::task::JoinSet::new();
     loop {
@@ -27,7 +29,7 @@ pub(super) async fn probes(desk: Desk, keys: Keys, host: Host, pace: Pace) -> Re
 }
 
 async fn probe(desk: Desk, keys: Keys, host: Host, pace: Pace) -> Result<()> {
-    // A host that can't be reached is what a probe is for; that it couldn't shows in the lack of commits.
+    // An unreachable host is expected during a fault, and shows up as a lack of commits.
     let Ok(session) = desk.connector.connect(&host, pace.limit()).await else {
         return Ok(());
     };

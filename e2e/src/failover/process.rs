@@ -1,7 +1,6 @@
-//! The client program, started in a network namespace, and what it has seen so far.
+//! Runs `bench client` as a child process in a network namespace and collects its events.
 //!
-//! Owns the process and the collected events. Ends the process by closing its input, and for certain when it is
-//! dropped.
+//! Closing stdin shuts the process down. Dropping the handle kills it.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -17,10 +16,10 @@ use tokio::task::JoinHandle;
 use super::client::Spec;
 use super::event::Event;
 
-/// How long the program may take to end once it is told to.
+/// How long the process may take to exit after its stdin is closed.
 const GOODBYE: Duration = Duration::from_secs(10);
 
-/// A client program that runs.
+/// A running `bench client` process.
 #[derive(Debug)]
 pub struct Process {
     child: Child,
@@ -29,23 +28,20 @@ pub struct Process {
     reader: JoinHandle<Result<()>>,
 }
 
-/// The file of a namespace made by `ip netns`.
+/// Returns the path of a network namespace that was created by `ip netns`.
 #[must_use]
 pub fn named(netns: &str) -> PathBuf {
     Path::new("/run/netns").join(netns)
 }
 
-/// The file of a process's network namespace.
+/// Returns the path of a process's network namespace.
 #[must_use]
 pub fn of_process(pid: i32) -> PathBuf {
     PathBuf::from(format!("/proc/{pid}/ns/net"))
 }
 
 impl Process {
-    /// Starts `program client` (the bin `bench`) in a network namespace, or where we are.
-    ///
-    /// # Errors
-    /// If it can't be started.
+    /// Starts `binary client` in the network namespace `netns`, or in the current one.
     pub async fn start(program: &Path, netns: Option<&Path>, spec: &Spec) -> Result<Self> {
         let mut command = match netns {
             Some(netns) => {
@@ -66,7 +62,7 @@ impl Process {
             .spawn()
             .with_context(|| format!("failed to start {} client", program.display()))?;
         let mut input = child.stdin.take().context("no standard input")?;
-        // In the input and not in an argument: it holds a password.
+        // The spec contains a password, so it is passed on stdin and not as an argument.
         input
             .write_all((serde_json::to_string(spec)? + "\n").as_bytes())
             .await
@@ -94,16 +90,14 @@ impl Process {
         })
     }
 
-    /// What it has seen so far.
+    /// Returns the events received so far.
     #[must_use]
     pub fn so_far(&self) -> Arc<Vec<Event>> {
         self.events.borrow().clone()
     }
 
-    /// Waits until what it has seen is as wanted.
-    ///
-    /// # Errors
-    /// If that doesn't come about in time, or the program ends before.
+    /// Waits until the events received so far satisfy `predicate`. Fails on a timeout, or if the
+    /// process exits first.
     pub async fn until(
         &mut self,
         what: &str,
@@ -117,10 +111,8 @@ impl Process {
         Ok(())
     }
 
-    /// Ends it; all that it has seen is the answer.
-    ///
-    /// # Errors
-    /// If it failed, or doesn't end.
+    /// Shuts the process down and returns all its events. Fails if it exits with an error or its
+    /// event stream is incomplete.
     pub async fn finish(mut self) -> Result<Vec<Event>> {
         drop(self.input.take());
         let status = tokio::time::timeout(GOODBYE, self.child.wait())

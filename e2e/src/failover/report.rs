@@ -1,6 +1,5 @@
-//! Figures out of samples, and which goals they meet.
-//!
-//! Owns the rows' names. Never leaves a run out.
+//! Aggregates failover samples into benchmark rows and checks them against the goals. No run is
+//! excluded.
 
 use anyhow::Result;
 
@@ -8,10 +7,7 @@ use super::cases::{Case, Kind};
 use super::sample::Sample;
 use crate::figures::Figure;
 
-/// The rows of one case at one latency.
-///
-/// # Errors
-/// If there are no samples.
+/// Returns the rows for one case at one latency. Rows without values are omitted.
 pub fn figures(case: Case, latency: u64, samples: &[Sample]) -> Result<Vec<Figure>> {
     let name = |what: &str| format!("{what}/{case}@{latency}ms");
     let of = |what: &str, unit: &str, value: &dyn Fn(&Sample) -> Option<f64>| {
@@ -48,7 +44,7 @@ fn count(n: usize) -> f64 {
     n as f64
 }
 
-/// Whether a case meets its goal, in words; nothing if it has none.
+/// Returns one line per goal of the case that states whether the goal is met.
 #[must_use]
 pub fn verdict(case: Case, latency: u64, rows: &[Figure]) -> Vec<String> {
     let row = |what: &str| {
@@ -72,7 +68,7 @@ pub fn verdict(case: Case, latency: u64, rows: &[Figure]) -> Vec<String> {
     said
 }
 
-/// One line for one run.
+/// Formats a sample as one line, followed by one line per violation.
 #[must_use]
 pub fn line(sample: &Sample) -> String {
     let Sample {

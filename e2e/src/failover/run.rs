@@ -1,6 +1,7 @@
-//! One run of one case: a healthy store, clients that write, the fault, its end, everybody back, and the account.
+//! Executes one run of a failover case: starts the clients on a healthy store, injects and removes
+//! the fault, waits for recovery, and evaluates the events.
 //!
-//! Owns the order of things. Whatever happens, what was broken is mended before it comes back.
+//! All faults are removed before a run returns, even if it fails.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -25,39 +26,37 @@ use crate::harness::Scope;
 use crate::testbed::TestBed;
 use crate::topology::{Node, Region};
 
-/// How long clients have to be at work before the fault.
+/// How long the clients run before the fault.
 const WARM: Duration = Duration::from_secs(1);
-/// How long a failover may take before it counts as none.
 const FAILOVER: Duration = Duration::from_secs(30);
-/// How long who was hurt may take to come back before it counts as gone.
+/// How long the affected instances may take to rejoin.
 const BACK: Duration = Duration::from_secs(300);
-/// How long the service is watched once everything is over.
+/// How long the clients keep running after recovery.
 const AFTER: Duration = Duration::from_secs(1);
-/// How many commits a run has at least, however slow the machine: a few would prove little.
+/// A run waits for this many commits even on a slow machine, because fewer would prove little.
 const ENOUGH: usize = 100;
-/// What a frozen server may still answer after it goes on: what was sent to it until then.
+/// A thawed server may still complete statements that are sent up to this long after the thaw.
 const THAW_GRACE: u64 = 100_000_000;
-/// How long one half of a flap lasts.
+/// How long a flapping node stays partitioned, and then connected.
 const FLAP: Duration = Duration::from_secs(3);
-/// There may be one failover in this many seconds of flapping.
+/// Flapping may cause at most one failover per this many seconds.
 const SECONDS_PER_FAILOVER: u64 = 6;
 
-/// What runs are made with.
+/// A store on the test bed, and the client settings for benchmark runs against it.
 #[derive(Clone, Debug)]
 pub struct Ground {
-    /// The test bed.
     pub bed: TestBed,
     /// The store's namespace.
     pub scope: Scope,
-    /// The store.
+    /// The store's name.
     pub store: String,
-    /// The program `bench`, which is the client too.
+    /// Path of the `bench` binary, which also runs the clients.
     pub program: PathBuf,
-    /// How often fresh sessions are tried.
+    /// Interval and timeout of the probe connections.
     pub probe: Pace,
 }
 
-/// What a run works on.
+/// The state of one run.
 struct Run<'a> {
     ground: &'a Ground,
     case: Case,
@@ -68,20 +67,19 @@ struct Run<'a> {
     operators: i32,
 }
 
-/// When the fault began and ended.
+/// When the fault began and ended, in monotonic nanoseconds.
 struct Span {
     begin: u64,
-    /// When ending it began: from here on, starting an API server or an operator is a load of its own.
+    /// When removal of the fault began. From then on, restarting the API server or the operator
+    /// adds load of its own.
     over: u64,
     end: u64,
     thaw: Option<Thaw>,
 }
 
 impl Ground {
-    /// Mends whatever a run may have broken: cuts, freezes, the API server, the operator.
-    ///
-    /// # Errors
-    /// If something can't be mended.
+    /// Removes all faults that a run may have injected: heals partitions, thaws pods, starts the
+    /// API server and scales the operator back up.
     pub async fn mend(&self, operators: i32) -> Result<()> {
         self.bed.mend().await?;
         inject::start_api(&self.bed).await?;
@@ -89,10 +87,8 @@ impl Ground {
         Ok(())
     }
 
-    /// One run.
-    ///
-    /// # Errors
-    /// If it can't be made. What goes wrong with the store is no error but in the sample.
+    /// Executes one run. Misbehavior of the store is recorded as violations in the sample. An error
+    /// means that the run itself could not be completed.
     pub async fn run(&self, case: Case, latency: u64, number: usize) -> Result<Sample> {
         let before = healthy(&self.scope, &self.store).await?;
         if latency > 0 {
@@ -114,7 +110,7 @@ impl Ground {
             operators,
         };
         let sample = Box::pin(run.make(latency)).await;
-        // Also when the run failed half-way: nothing stays broken.
+        // Remove the faults even if the run failed partway.
         self.mend(operators)
             .await
             .context("failed to remove the injected faults")?;
@@ -140,7 +136,7 @@ impl Run<'_> {
         address.with_context(|| format!("{instance} has no address"))
     }
 
-    /// A node in another region than the primary's.
+    /// Returns a node outside the primary's region.
     fn client_node(&self) -> Result<&'static Node> {
         let home = Node::find(&self.primary.node).context("the primary's node")?;
         let away = if home.region.name == "eu-central" {
@@ -164,7 +160,7 @@ impl Run<'_> {
         let begin = warm(&mut outside, &mut inside).await?;
         let mut calm = None;
         if self.case.kind == Kind::QuietApiDown {
-            // What is slow without any fault, too, isn't the fault's.
+            // Measure a baseline, so that ordinary latency is not attributed to the fault.
             sleep(self.case.lasts()).await;
             calm = Some(now()?);
         }
@@ -178,7 +174,7 @@ impl Run<'_> {
             let acknowledged = |e: &&Event| matches!(e, Event::Acknowledged { .. });
             all.iter().filter(acknowledged).count() >= ENOUGH
         });
-        // That there are fewer is seen in the account.
+        // A shortfall shows in the sample's commit count.
         let _ = commits.await;
         sleep(AFTER).await;
 
@@ -234,7 +230,8 @@ impl Run<'_> {
             violations.push(format!("{failovers} promotions, expected at most {most}"));
         }
         if self.case.kind == Kind::RegionCutHome {
-            // Down, but not without a word: the operator's, or the instances' own while it is cut off as well.
+            // The outage must be reported: by the operator, or by the instances if the operator is
+            // partitioned too.
             let said = seen
                 .iter()
                 .any(|s| s.at >= span.begin && s.status.says_down());
@@ -285,7 +282,7 @@ impl Run<'_> {
         }
     }
 
-    /// The application and the probes, in another region.
+    /// Starts the writer and the probes on a node in another region.
     async fn outside(&self, target: &Target) -> Result<Process> {
         let mut spec = self.spec(target.clone());
         spec.writer = Some(Pace::WRITER);
@@ -294,7 +291,7 @@ impl Run<'_> {
         Process::start(&self.ground.program, Some(&netns), &spec).await
     }
 
-    /// Sessions on the primary, from inside its pod's own network.
+    /// Starts sessions to the primary from inside its pod's network namespace.
     async fn inside(&self, target: &Target) -> Result<Process> {
         let pod = &self.primary.pod;
         let name = target
@@ -311,7 +308,7 @@ impl Run<'_> {
         Process::start(&self.ground.program, Some(&netns), &spec).await
     }
 
-    /// Does the fault, lets it last, and ends it.
+    /// Injects the fault, waits for its duration, and removes it.
     async fn fault(&self, outside: &mut Process) -> Result<Span> {
         let bed = self.bed();
         let quiet = matches!(self.case.kind, Kind::QuietApiDown | Kind::OperatorDown);
@@ -328,7 +325,8 @@ impl Run<'_> {
         match self.case.kind {
             Kind::Flapping => self.flap().await?,
             Kind::OperatorDown => {
-                // Without its operator a deleted pod isn't made again; that is how long the fault lasts.
+                // A deleted pod is not recreated without the operator, so the fault lasts until the
+                // failover.
                 wait_for_reign(outside, FAILOVER).await;
             }
             Kind::Graceful if self.variant() == "promote" => {}
@@ -366,7 +364,7 @@ impl Run<'_> {
         if quiet {
             inject::scale_operator(bed, self.operators).await?;
         }
-        // Whoever is told to end at once has its end at the beginning.
+        // An instantaneous fault ends when it begins.
         let end = if self.case.lasts().is_zero() && !quiet {
             begin
         } else {
@@ -385,7 +383,7 @@ impl Run<'_> {
         Ok(node.context("the primary's node")?.region)
     }
 
-    /// Breaks it. A file that fills a volume is the answer, if there is one.
+    /// Injects the fault. Returns the path of the filler file if the fault fills a volume.
     async fn hurt(&self) -> Result<Option<PathBuf>> {
         let (bed, scope, primary) = (self.bed(), self.scope(), &self.primary);
         match (self.case.kind, self.variant()) {
@@ -449,8 +447,9 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Waits until another timeline acknowledges commits, if one is expected, and commits go on. Whether another
-    /// one does is the answer; that it doesn't is seen in the account.
+    /// Waits for a commit on a new timeline if a failover is required, and then until commits
+    /// resume. Returns whether another instance became primary. Timeouts are ignored here because
+    /// they show in the sample.
     async fn settled(&self, outside: &mut Process, span: &Span) -> bool {
         if self.case.failover(self.number) == Failover::Must {
             wait_for_reign(outside, FAILOVER).await;
@@ -463,8 +462,8 @@ impl Run<'_> {
         self.case.failover(self.number) != Failover::Home && reigns(&outside.so_far()) > 1
     }
 
-    /// Seconds from the fault's end until everybody who was hurt is back at work: the status says so, and so does
-    /// the instance itself.
+    /// Waits until the store's status and the affected instances themselves report that they have
+    /// rejoined. Returns the seconds since the end of the fault.
     async fn back(&self, watch: &mut Watch, span: &Span, failed_over: bool) -> Result<Option<f64>> {
         let hurt: Vec<&str> = match self.case.kind {
             Kind::QuietApiDown => return Ok(None),
@@ -495,14 +494,14 @@ impl Run<'_> {
     }
 }
 
-/// Waits until an instance is back: as a standby, if it was deposed.
+/// Waits until an instance is ready again. A deposed primary must rejoin as a standby.
 async fn back_to_work(watch: &mut Watch, name: &str, deposed: bool) -> Result<()> {
     loop {
         let status = watch.last().unwrap_or_default();
         let listed = status.instance(name).ok().cloned().unwrap_or_default();
         let mut right =
             listed.ready && (listed.role == "Standby" || (listed.role == "Primary" && !deposed));
-        // The status may still be the one from before the fault.
+        // The store's status may predate the fault, so confirm with the instance itself.
         right = right
             && match listed.address {
                 Some(address) => ask(address).await.is_ok_and(|said| {
@@ -513,13 +512,14 @@ async fn back_to_work(watch: &mut Watch, name: &str, deposed: bool) -> Result<()
         if right {
             return Ok(());
         }
-        // The instance itself tells nobody; the status changes now and then.
+        // The instance has to be polled, but a change of the store's status ends the wait early.
         let changed = watch.until("a change", Duration::from_millis(200), |s| *s != status);
         let _ = changed.await;
     }
 }
 
-/// Waits until writer, probes, and sessions inside are at work; from when on they are is the answer.
+/// Waits for a commit from the writer, a probe and the local session, and then for the warmup.
+/// Returns the time at which all of them had committed.
 async fn warm(outside: &mut Process, inside: &mut Process) -> Result<u64> {
     let from = now()?;
     for who in [Who::Writer, Who::Probe] {
@@ -547,7 +547,7 @@ fn acknowledged(events: &[Event], who: Who, from: u64) -> bool {
         .any(|e| matches!(e, Event::Acknowledged { row, .. } if row.who == who && row.sent >= from))
 }
 
-/// How many timelines acknowledged commits.
+/// Returns the number of timelines that acknowledged commits.
 fn reigns(events: &[Event]) -> usize {
     let timelines = events.iter().filter_map(|e| match e {
         Event::Acknowledged { row, .. } => Some(row.timeline),
@@ -557,13 +557,14 @@ fn reigns(events: &[Event]) -> usize {
 }
 
 async fn wait_for_reign(outside: &mut Process, limit: Duration) {
-    // That there is none is seen in the account.
+    // A missing failover is detected when the run is evaluated.
     let _ = outside
         .until("waiting for a new primary", limit, |all| reigns(all) > 1)
         .await;
 }
 
-/// What isn't as it must be, in one line with the first rows.
+/// Returns a one-line violation message that lists the first three rows, or `None` if there are no
+/// rows.
 fn describe(what: &str, rows: &[super::event::Row]) -> Option<String> {
     let first = rows.first()?;
     let shown: Vec<String> = rows

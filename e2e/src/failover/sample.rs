@@ -1,5 +1,5 @@
-//! What one run of one case gave, and where it is kept: one JSON object a line, so that a bench can go on where it
-//! stopped.
+//! Defines the result of one failover run, and saves results as JSON Lines so that an interrupted
+//! benchmark can resume.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -7,78 +7,70 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
-/// What one run gave.
+/// The result of one run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Sample {
-    /// The case.
     pub case: String,
-    /// Milliseconds between regions, one way.
+    /// One-way latency between regions, in milliseconds.
     pub latency: u64,
-    /// Which run, from 1.
+    /// The run number, starting at 1.
     pub run: usize,
-    /// How it was done, if there are several ways.
+    /// The variant of the fault, if the case has several.
     pub variant: String,
-    /// The service's gap, in seconds.
+    /// The longest time without an acknowledged commit by the writer or a probe, in seconds.
     pub gap: f64,
-    /// The single writer's own gap, in seconds.
+    /// The longest time without an acknowledged commit by the writer alone, in seconds.
     pub writer: f64,
-    /// The longest commit of the service, in seconds.
+    /// The longest commit latency during the fault, in seconds.
     pub longest: f64,
-    /// … and the longest in as long a time before the fault, if that was measured.
+    /// The longest commit latency in an equally long period before the fault, if it was measured.
     pub usual: Option<f64>,
-    /// Commits acknowledged, all clients together.
+    /// Acknowledged commits of all clients.
     pub commits: usize,
-    /// Commits of which nothing is known.
+    /// Commits with an unknown outcome.
     pub unknown: usize,
-    /// Acknowledged, and gone.
+    /// Acknowledged rows that are missing.
     pub lost: usize,
-    /// There more than once.
+    /// Rows that exist more than once.
     pub duplicates: usize,
-    /// Acknowledged by the old primary after the new one's first.
+    /// Commits that the old primary acknowledged after the new primary's first commit.
     pub dual: usize,
-    /// Seconds for which the old primary still answered reads.
+    /// How long the old primary kept serving reads after that commit, in seconds.
     pub stale: f64,
-    /// Seconds from the fault's end until who was hurt is back.
+    /// Seconds from the end of the fault until the affected instances had rejoined.
     pub back: Option<f64>,
-    /// Seconds from the fault's end to the service's next commit.
+    /// Seconds from the end of the fault to the next commit by the writer or a probe.
     pub again: Option<f64>,
-    /// Promotions, by the timelines that acknowledged commits.
+    /// The number of promotions, derived from the timelines that acknowledged commits.
     pub failovers: usize,
-    /// Acknowledged with a warning, by a client that cancels.
+    /// Commits that a client canceled, and that were acknowledged with a warning.
     pub cancelled: usize,
-    /// Those of them that are gone.
+    /// How many of the canceled commits were lost.
     pub cancelled_lost: usize,
-    /// What must not be, in words.
+    /// A message for each violated invariant.
     pub violations: Vec<String>,
 }
 
-/// The file of a case at a latency.
 fn file(folder: &Path, case: &str, latency: u64) -> PathBuf {
     folder.join(format!("{case}@{latency}ms.jsonl"))
 }
 
-/// What was kept of a case; nothing if there is no file.
-///
-/// # Errors
-/// If it can't be read.
+/// Loads the saved samples of a case at a latency. Returns an empty list if there is no file.
 pub fn kept(folder: &Path, case: &str, latency: u64) -> Result<Vec<Sample>> {
     let path = file(folder, case, latency);
     let text = match std::fs::read_to_string(&path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         other => other.with_context(|| format!("failed to read {}", path.display()))?,
     };
-    // Half a line is what an interrupted bench leaves; that run is done again.
+    // An interrupted benchmark can leave a partial line. It is skipped, so that run is repeated.
     Ok(text
         .lines()
         .filter_map(|line| serde_json::from_str(line).ok())
         .collect())
 }
 
-/// Forgets what was kept of a case.
-///
-/// # Errors
-/// If it can't be removed.
+/// Deletes the saved samples of a case at a latency.
 pub fn forget(folder: &Path, case: &str, latency: u64) -> Result<()> {
     let path = file(folder, case, latency);
     match std::fs::remove_file(&path) {
@@ -89,10 +81,7 @@ pub fn forget(folder: &Path, case: &str, latency: u64) -> Result<()> {
     }
 }
 
-/// Keeps one more.
-///
-/// # Errors
-/// If it can't be written.
+/// Appends a sample to the file for its case and latency.
 pub fn keep(folder: &Path, sample: &Sample) -> Result<()> {
     let path = file(folder, &sample.case, sample.latency);
     std::fs::create_dir_all(folder)

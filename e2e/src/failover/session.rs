@@ -1,7 +1,8 @@
-//! One session with one server: TLS, time-outs, warnings.
+//! Opens PostgreSQL sessions for the benchmark clients, with TLS, timeouts and a count of server
+//! warnings.
 //!
-//! Owns opening and dropping. Never cancels a statement: a session that takes too long is dropped where it is,
-//! which says nothing about what the server does with it.
+//! A statement that times out is not canceled implicitly. The session is dropped instead, which
+//! leaves the statement's outcome unknown.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,42 +25,45 @@ use tokio_postgres::{
 
 use super::target::{Host, Target};
 
-/// The timeline of the WAL that a primary writes: right from the promotion on, and not only after the next checkpoint.
+/// SQL expression for the timeline that a primary writes WAL on. It changes at promotion, not only
+/// at the next checkpoint.
 pub const TIMELINE: &str =
     "pg_catalog.left(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 8)";
 
-/// How to reach a cluster's servers.
+/// Opens sessions to the servers of a cluster.
 #[derive(Clone)]
 pub struct Connector {
     target: Arc<Target>,
     tls: Option<tokio_rustls::TlsConnector>,
 }
 
-/// What a server says of itself.
+/// The role that a server reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The timeline it writes; `None`: it is a standby.
+    /// The timeline that the server writes on, or `None` if it is a standby.
     pub timeline: Option<u32>,
-    /// Whether it refuses writes.
+    /// Whether the server rejects writes.
     pub read_only: bool,
 }
 
 impl Identity {
-    /// Whether libpq would take it for `target_session_attrs=read-write`.
+    /// Returns the timeline if libpq would accept the server for `target_session_attrs=read-write`.
     #[must_use]
     pub fn writable(self) -> Option<u32> {
         self.timeline.filter(|_| !self.read_only)
     }
 }
 
-/// An open session. Dropped, its socket closes without a word to the server, as when a client's process dies.
+/// An open session. Dropping it closes the socket without a Terminate message, as if the client had
+/// crashed.
 pub struct Session {
-    // First, so that it ends before the client can say goodbye through it.
+    // Declared first, so that it is aborted before dropping the client can send Terminate.
     driver: Driver,
     client: Client,
     warnings: Arc<AtomicU64>,
 }
 
+/// The task that drives the connection. It is aborted on drop.
 struct Driver(JoinHandle<()>);
 
 impl Drop for Driver {
@@ -68,14 +72,11 @@ impl Drop for Driver {
     }
 }
 
-/// How long a goodbye may take.
+/// How long a graceful close may take.
 const GOODBYE: Duration = Duration::from_millis(200);
 
 impl Connector {
-    /// Takes the cluster's authority in.
-    ///
-    /// # Errors
-    /// If it isn't one.
+    /// Creates a connector. Fails if the target's CA certificate is invalid.
     pub fn new(target: Target) -> Result<Self> {
         let tls = target.ca.as_deref().map(tls_config).transpose()?;
         Ok(Self {
@@ -84,7 +85,6 @@ impl Connector {
         })
     }
 
-    /// The cluster.
     #[must_use]
     pub fn target(&self) -> &Target {
         &self.target
@@ -106,20 +106,15 @@ impl Connector {
         Ok(Some(Tls { connector, name }))
     }
 
-    /// Opens a session and asks the server what it is: all within `limit`, as libpq bounds a host.
-    ///
-    /// # Errors
-    /// If that fails or takes longer.
+    /// Opens a session and queries the server's role. `timeout` covers both steps, like libpq's
+    /// per-host `connect_timeout`.
     pub async fn open(&self, host: &Host, limit: Duration) -> Result<(Session, Identity)> {
         tokio::time::timeout(limit, self.open_unbounded(host))
             .await
             .context("no session in time")?
     }
 
-    /// Opens a session and asks nothing.
-    ///
-    /// # Errors
-    /// If that fails or takes longer than `limit`.
+    /// Opens a session without querying the server's role.
     pub async fn connect(&self, host: &Host, limit: Duration) -> Result<Session> {
         tokio::time::timeout(limit, self.connect_unbounded(host))
             .await
@@ -163,10 +158,8 @@ impl Connector {
         })
     }
 
-    /// Asks the server to cancel what a session waits for. Only for the case that is about just that.
-    ///
-    /// # Errors
-    /// If the server can't be asked.
+    /// Sends a cancel request for a session's current statement. Only the `cancelled` case uses
+    /// this.
     pub async fn cancel(&self, host: &Host, token: &CancelToken) -> Result<()> {
         let stream = self.stream(host).await?;
         match self.tls(host)? {
@@ -177,8 +170,8 @@ impl Connector {
     }
 }
 
-/// Runs a connection to its end and counts the server's warnings. A warning that comes with an answer is counted
-/// before the answer is seen, since both come in order.
+/// Drives a connection until it closes, and counts the server's warnings. Messages arrive in order,
+/// so a warning is counted before the caller sees the response that it accompanies.
 async fn drive<S, T>(mut connection: Connection<S, T>, warnings: Arc<AtomicU64>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -192,17 +185,13 @@ where
                 }
             }
             Some(Ok(_)) => {}
-            // The end shows as an error of the statement under way.
+            // The statement in progress reports the closed connection as an error.
             Some(Err(_)) | None => return,
         }
     }
 }
 
 impl Session {
-    /// Asks the server what it is.
-    ///
-    /// # Errors
-    /// If it doesn't say.
     pub async fn identity(&self) -> Result<Identity> {
         let sql = format!(
             "select pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('transaction_read_only'), \
@@ -221,10 +210,7 @@ impl Session {
         })
     }
 
-    /// The rows of a query, as text.
-    ///
-    /// # Errors
-    /// If the server refuses, or the connection fails.
+    /// Runs a simple query and returns its rows as text.
     pub async fn rows(&self, sql: &str) -> Result<Vec<Vec<String>>> {
         let mut rows = Vec::new();
         for message in self.client.simple_query(sql).await? {
@@ -239,23 +225,18 @@ impl Session {
         Ok(rows)
     }
 
-    /// Commits one statement. Comes back without error only if the server said that it is committed: a simple
-    /// query's completion is sent after the commit, and waited for until the server is ready for the next.
-    /// Whether it warned is the answer.
+    /// Commits one statement and returns whether the server sent a warning.
     ///
-    /// # Errors
-    /// If there is no such answer: the statement may be committed or not.
+    /// Succeeds only if the server confirmed the commit: a simple query completes after its commit,
+    /// and this waits for ReadyForQuery. After an error, the statement may or may not be committed.
     pub async fn commit(&self, sql: &str) -> Result<bool> {
         let before = self.warnings.load(Ordering::SeqCst);
         self.client.batch_execute(sql).await?;
         Ok(self.warnings.load(Ordering::SeqCst) != before)
     }
 
-    /// As [`Session::commit`], of a statement that returns the timeline into which it wrote ([`TIMELINE`]); `None`: the
-    /// server is a standby, and refused.
-    ///
-    /// # Errors
-    /// If it refuses for another reason, or the connection fails.
+    /// Like [`Session::commit`], for a statement that returns [`TIMELINE_SQL`]. Returns the
+    /// timeline and whether the server sent a warning, or `None` if a standby rejected the write.
     pub async fn commit_somewhere(&self, sql: &str) -> Result<Option<(u32, bool)>> {
         let before = self.warnings.load(Ordering::SeqCst);
         let rows = match self.rows(sql).await {
@@ -275,27 +256,24 @@ impl Session {
         Ok(Some((timeline.context("the server's timeline")?, warned)))
     }
 
-    /// Ends the session politely.
+    /// Closes the session gracefully.
     pub async fn close(self) {
         let Self {
             mut driver, client, ..
         } = self;
         drop(client);
-        // Whoever doesn't let us go in time is left.
+        // If the connection does not close in time, dropping the driver aborts it.
         let _ = tokio::time::timeout(GOODBYE, &mut driver.0).await;
     }
 
-    /// What is needed to ask the server to cancel this session's statement.
+    /// Returns the token for canceling this session's statements.
     #[must_use]
     pub fn cancel_token(&self) -> CancelToken {
         self.client.cancel_token()
     }
 }
 
-/// TLS that trusts this authority (PEM) and no other.
-///
-/// # Errors
-/// If it isn't one.
+/// Returns a TLS connector that trusts only the given PEM-encoded CA bundle.
 pub fn tls_config(ca: &str) -> Result<tokio_rustls::TlsConnector> {
     let mut roots = rustls::RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(ca.as_bytes()) {
@@ -312,7 +290,7 @@ pub fn tls_config(ca: &str) -> Result<tokio_rustls::TlsConnector> {
     Ok(Arc::new(config).into())
 }
 
-/// TLS with one server.
+/// Adapts rustls to `tokio_postgres` for one server name.
 struct Tls {
     connector: tokio_rustls::TlsConnector,
     name: ServerName<'static>,
@@ -333,7 +311,7 @@ impl TlsConnect<TcpStream> for Tls {
     }
 }
 
-/// A connection inside TLS.
+/// Adapts a rustls stream to `tokio_postgres`.
 struct Wrapped(Box<tokio_rustls::client::TlsStream<TcpStream>>);
 
 impl TlsStream for Wrapped {

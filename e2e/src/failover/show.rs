@@ -1,6 +1,7 @@
-//! `make break`: cuts the primary's node off before one's eyes, and lets it come home.
+//! Implements `make break`, a live demo that partitions the primary's node, prints the failover,
+//! and waits for the old primary to rejoin.
 //!
-//! Owns what is shown. Mends the cut and removes its table whatever happens, also when it is interrupted.
+//! The demo heals the partition and drops its table even if it fails or is interrupted.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,31 +25,30 @@ use crate::net;
 use crate::testbed::TestBed;
 use crate::topology::Node;
 
-/// The cut lasts at least this long, so that one can see what the instance beyond it does.
+/// The partition lasts at least this long, so that the isolated instance's behavior is visible.
 const CUT: Duration = Duration::from_secs(8);
-/// If nobody else is primary after this, the cut ends all the same.
+/// The partition is healed after this time even if there is no new primary.
 const NOBODY: Duration = Duration::from_secs(30);
-/// How long the old primary may take to come home.
+/// How long the old primary may take to rejoin.
 const HOME: Duration = Duration::from_secs(90);
-/// How often instances are asked.
+/// How often the instances' status is polled.
 const LOOK: Duration = Duration::from_millis(250);
-/// A silence of the writer longer than this is shown.
+/// Commits are shown as blocked after this long without an acknowledgment.
 const SILENCE: f64 = 0.5;
 
-/// What is broken.
+/// The store that the demo runs on.
 #[derive(Clone, Debug)]
 pub struct Show {
-    /// The test bed.
     pub bed: TestBed,
     /// The store's namespace.
     pub scope: Scope,
-    /// The store.
+    /// The store's name.
     pub store: String,
-    /// The program `bench`.
+    /// Path of the `bench` binary.
     pub program: PathBuf,
 }
 
-/// What an instance says, as far as it is shown.
+/// An instance's status, formatted for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Words(String);
 
@@ -76,7 +76,7 @@ impl Words {
     }
 }
 
-/// The live part: what was shown last, and since when.
+/// Prints timestamped changes of the instances' status and of the writer's progress.
 struct Screen {
     begin: Instant,
     shown: BTreeMap<String, Words>,
@@ -119,10 +119,8 @@ impl Screen {
     }
 }
 
-/// Breaks it and shows what happens.
-///
-/// # Errors
-/// If the store isn't healthy, something acknowledged is lost, or the old primary doesn't come home.
+/// Runs the demo. Fails if the store is not healthy, an acknowledged row is lost, or the old
+/// primary does not rejoin.
 pub async fn show(show: &Show) -> Result<()> {
     let mut terminated = signal(SignalKind::terminate()).context("failed to listen for SIGTERM")?;
     let target = store::target(&show.scope, &show.store).await?;
@@ -132,7 +130,7 @@ pub async fn show(show: &Show) -> Result<()> {
         _ = terminated.recv() => Err(anyhow::anyhow!("terminated by SIGTERM")),
     };
     let mended = show.bed.mend().await;
-    // Without a primary the table has to stay; the next show empties it.
+    // Without a primary the table cannot be dropped. The next demo truncates it.
     let removed = check::remove(&target).await;
     outcome?;
     mended.context("failed to heal the network partition")?;
@@ -249,7 +247,8 @@ impl Show {
         Ok(())
     }
 
-    /// Asks every instance; the one beyond the cut from its own node.
+    /// Polls every instance and prints the changes. The partitioned instance is polled from its own
+    /// node.
     async fn look(
         &self,
         screen: &mut Screen,

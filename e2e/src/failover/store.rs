@@ -1,7 +1,7 @@
-//! A store on the test bed as its user sees it: status, Secret, and what each instance says of itself.
+//! Observes a store on the test bed through its documented interfaces, without modifying it.
 //!
-//! Only looks. Uses nothing but what is documented: the status, `STORE-app`, the instances' Services, and
-//! `/status` at an instance's port 8008.
+//! These are the store's status, the `STORE-app` Secret, the instances' Services, and `/status` on
+//! each instance's port 8008.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,50 +22,41 @@ use crate::harness::{PATIENCE, Scope, condition};
 use crate::net::inside;
 use crate::run::until;
 
-/// The port at which an instance says how it is.
+/// The port of an instance's `/status` endpoint.
 const STATUS_PORT: u16 = 8008;
-/// How long an instance may take to say so.
 const ASK: Duration = Duration::from_secs(1);
-/// What an instance says is bounded, whoever answers.
 const ANSWER: u64 = 1 << 20;
 
-/// One instance of the status.
+/// An entry of `status.instances`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Instance {
-    /// Its name.
     pub name: String,
-    /// Starting, Primary, Standby, Failed.
+    /// Starting, Primary, Standby or Failed.
     pub role: String,
-    /// Whether it serves.
     pub ready: bool,
-    /// Where it is reached.
     pub address: Option<IpAddr>,
-    /// Its node.
     pub node: String,
-    /// Its region.
     pub region: String,
-    /// What it says.
     pub message: String,
 }
 
-/// A store's status.
+/// The parts of a store's status that the benchmarks use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// Who is primary.
+    /// The primary's name, or an empty string if there is none.
     pub primary: String,
-    /// The term.
     pub term: i64,
-    /// The condition Ready is True.
+    /// Whether the Ready condition is True for the current generation.
     pub ready: bool,
-    /// Reason and message of the condition Available, or else Ready, while it is False.
+    /// The reason and message of the Available condition if it is False, or else of the Ready
+    /// condition if that is False.
     pub down: Option<(String, String)>,
-    /// The instances, by name.
+    /// The instances, sorted by name.
     pub instances: Vec<Instance>,
 }
 
 impl Status {
-    /// Reads it.
     #[must_use]
     pub fn of(store: &DynamicObject) -> Self {
         let status = &store.data["status"];
@@ -86,23 +77,20 @@ impl Status {
         }
     }
 
-    /// Whether somebody says that there is no primary, and why.
+    /// Returns whether a condition or an instance reports an outage and its cause.
     #[must_use]
     pub fn says_down(&self) -> bool {
         let mut instances = self.instances.iter();
         self.down.is_some() || instances.any(|i| i.message.contains("there is no primary: "))
     }
 
-    /// One instance.
-    ///
-    /// # Errors
-    /// If it isn't listed.
+    /// Returns the instance with this name, or an error if it is not listed.
     pub fn instance(&self, name: &str) -> Result<&Instance> {
         let found = self.instances.iter().find(|i| i.name == name);
         found.with_context(|| format!("the status does not list {name}"))
     }
 
-    /// The primary and its standbys all serve.
+    /// Returns whether the store is Ready and every instance is ready in its expected role.
     #[must_use]
     pub fn whole(&self) -> bool {
         self.ready
@@ -117,10 +105,7 @@ impl Status {
     }
 }
 
-/// What an instance says of itself at `/status`.
-///
-/// # Errors
-/// If it doesn't answer, or not as it should.
+/// Fetches an instance's `/status`.
 pub async fn ask(address: IpAddr) -> Result<Value> {
     tokio::time::timeout(ASK, async {
         let mut stream = TcpStream::connect((address, STATUS_PORT)).await?;
@@ -142,10 +127,8 @@ pub async fn ask(address: IpAddr) -> Result<Value> {
     .context("timed out waiting for a response")?
 }
 
-/// How applications reach a store: the Secret's URI, with the addresses of the instances' Services.
-///
-/// # Errors
-/// If the Secret or a Service is missing something.
+/// Returns the application's connection settings: the Secret's URI, with the addresses of the
+/// instances' Services.
 pub async fn target(scope: &Scope, store: &str) -> Result<Target> {
     let secret = scope.api::<Secret>().get(&format!("{store}-app")).await?;
     let data = secret.data.unwrap_or_default();
@@ -167,16 +150,15 @@ pub async fn target(scope: &Scope, store: &str) -> Result<Target> {
     Target::from_uri(&text("uri")?, &text("ca.crt")?, &addresses)
 }
 
-/// Kubernetes' own controllers come back to an API server that was away with pauses that double: more than a minute was
-/// seen between its return and a Service that leads to a pod's new address.
+/// Kubernetes controllers reconnect with exponential backoff after an API server outage, so a
+/// Service can take more than a minute to route to a pod's new address.
 const KUBERNETES: Duration = Duration::from_secs(240);
 
-/// Waits until every instance can be reached from a node. kube-proxy there learns from the API server of a pod's new
-/// address; where that was away, it asks it again only after a pause of its own, and a fault in that moment would measure
-/// its pause: clients had to wait 20 to 39 s for a primary that had served after half a second.
+/// Waits until every instance is reachable from the network namespace `netns`.
 ///
-/// # Errors
-/// If it doesn't come to that in time.
+/// After an API server outage, kube-proxy learns of a pod's new address only after its own backoff.
+/// A fault injected before then would measure that backoff: 20 to 39 s of downtime for a primary
+/// that was serving after half a second.
 pub async fn reachable(netns: &str, target: &Target) -> Result<()> {
     for host in &target.hosts {
         let dial = format!("exec 3<>/dev/tcp/{}/{}", host.address, host.port);
@@ -194,11 +176,10 @@ pub async fn reachable(netns: &str, target: &Target) -> Result<()> {
     Ok(())
 }
 
-/// Waits until every standby has a session ready with each of the others, as it has with whoever is in another region. After a
-/// failover that takes some fifteen seconds; a fault within them is one that most stores don't meet.
+/// Waits until every standby has an idle replication session to each standby in another region.
 ///
-/// # Errors
-/// If it doesn't come to that in time.
+/// Reopening these sessions takes about 15 seconds after a failover. A second fault within that
+/// time is rare, so the benchmark does not measure it.
 pub async fn sessions(status: &Status) -> Result<()> {
     let standbys = || status.instances.iter().filter(|i| i.name != status.primary);
     for standby in standbys() {
@@ -226,10 +207,8 @@ pub async fn sessions(status: &Status) -> Result<()> {
     Ok(())
 }
 
-/// Waits until all instances serve, and the primary itself says that all others stream from it.
-///
-/// # Errors
-/// If it doesn't come to that in time.
+/// Waits until all instances are ready, the primary reports that all standbys are streaming, and
+/// the Services point to the instances.
 pub async fn healthy(scope: &Scope, store: &str) -> Result<Status> {
     let found = scope
         .wait(store, PATIENCE, |s| Status::of(s).whole())
@@ -237,7 +216,7 @@ pub async fn healthy(scope: &Scope, store: &str) -> Result<Status> {
     let status = Status::of(&found);
     let address = status.instance(&status.primary)?.address;
     let address = address.context("the primary has no address")?;
-    // Who streams is in no object of the API: it would change too often.
+    // The streaming state changes too often to be stored in an API object, so query the primary.
     until(
         "waiting for all standbys to stream",
         Duration::from_secs(60),
@@ -264,8 +243,9 @@ pub async fn healthy(scope: &Scope, store: &str) -> Result<Status> {
     Ok(status)
 }
 
-/// Waits until Kubernetes knows the address under which an instance's Service is to lead to it: a pod may have got another
-/// while the API server was away, and a fault in that moment would measure Kubernetes' Services.
+/// Waits until an instance's Service has an endpoint with the instance's address. The pod's address
+/// may have changed during an API server outage, and a fault injected before the update would
+/// measure the Service's delay.
 async fn routed(scope: &Scope, instance: &Instance) -> Result<()> {
     let slices: Api<EndpointSlice> = scope.api();
     let ours =

@@ -1,7 +1,7 @@
-//! A PostgreSQL cluster as a client knows it: hosts, addresses, login, time-outs.
+//! Describes how a client connects to a PostgreSQL cluster (hosts, credentials and timeouts), and
+//! parses the application Secret's URI.
 //!
-//! Owns how the application Secret's URI is read. Never resolves a name: whoever makes a target says where the
-//! hosts are.
+//! Host names are never resolved here. The caller supplies the addresses.
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
@@ -12,33 +12,28 @@ use std::time::Duration;
 /// One server of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Host {
-    /// The name its certificate is verified by, and under which events speak of it.
+    /// The host name, used for certificate verification and in events.
     pub name: String,
-    /// Where it is.
     pub address: IpAddr,
-    /// Its port.
     pub port: u16,
 }
 
-/// A PostgreSQL cluster and how to log in.
+/// The connection settings for a PostgreSQL cluster.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Target {
-    /// Its servers, in the order in which a client tries them.
+    /// The servers, in the order in which a client tries them.
     pub hosts: Vec<Host>,
-    /// The role.
     pub user: String,
-    /// Its password.
     pub password: String,
-    /// The database.
     pub database: String,
-    /// The authority (PEM) that signed the servers' certificates. `None`: without TLS.
+    /// The PEM-encoded CA that signed the servers' certificates. If unset, TLS is not used.
     #[serde(default)]
     pub ca: Option<String>,
-    /// Milliseconds that one host is given to open a session, as libpq's `connect_timeout`.
+    /// Timeout for opening a session to one host, like libpq's `connect_timeout`.
     pub connect_timeout_ms: u64,
-    /// Milliseconds after which a peer that doesn't acknowledge data is given up, as libpq's `tcp_user_timeout`.
+    /// How long sent data may remain unacknowledged, like libpq's `tcp_user_timeout`.
     pub tcp_user_timeout_ms: u64,
-    /// The table that clients write into.
+    /// The table that the clients write to.
     #[serde(default = "default_table")]
     pub table: String,
 }
@@ -48,7 +43,7 @@ fn default_table() -> String {
 }
 
 impl std::fmt::Debug for Target {
-    // A password must not reach a log by a derived Debug.
+    // Implemented manually to keep the password out of logs.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Target")
             .field("hosts", &self.hosts)
@@ -59,7 +54,7 @@ impl std::fmt::Debug for Target {
 }
 
 impl Target {
-    /// A cluster with the time-outs that Domicile's own URIs have.
+    /// Creates a target without TLS, with the same timeouts as Domicile's connection URIs.
     #[must_use]
     pub fn new(hosts: Vec<Host>, user: &str, password: &str, database: &str) -> Self {
         Self {
@@ -74,10 +69,10 @@ impl Target {
         }
     }
 
-    /// What a URI in libpq's form says, with the hosts' addresses by name.
+    /// Parses a libpq URI, taking the hosts' addresses from `addresses`.
     ///
-    /// # Errors
-    /// If it lacks something, demands less than a primary or than verified TLS, or an address isn't known.
+    /// Fails if the URI is incomplete, if it does not require a primary and verified TLS, or if a
+    /// host has no address.
     pub fn from_uri(uri: &str, ca: &str, addresses: &BTreeMap<String, IpAddr>) -> Result<Self> {
         let Uri {
             user,
@@ -120,7 +115,7 @@ impl Target {
         })
     }
 
-    /// The same cluster, of which only one server is asked, at an address of its own.
+    /// Returns a copy that connects only to the host `name`, at `address`.
     #[must_use]
     pub fn only(&self, name: &str, address: IpAddr) -> Self {
         let mut one = self.clone();
@@ -131,14 +126,12 @@ impl Target {
         one
     }
 
-    /// How long one host is given to open a session.
     #[must_use]
     pub fn connect_timeout(&self) -> Duration {
         Duration::from_millis(self.connect_timeout_ms)
     }
 }
 
-/// The parts of a URI.
 #[derive(Debug, PartialEq, Eq)]
 struct Uri {
     user: String,
@@ -152,7 +145,7 @@ fn parse(uri: &str) -> Result<Uri> {
     let rest = uri
         .strip_prefix("postgresql://")
         .context("the URI does not begin with postgresql://")?;
-    // The password is URL-safe (docs of the Secret), so nothing here is percent-encoded.
+    // The Secret's password is documented to be URL-safe, so nothing is percent-encoded.
     ensure!(
         !rest.contains('%'),
         "percent-encoded URIs are not supported"

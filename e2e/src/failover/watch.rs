@@ -1,6 +1,5 @@
-//! What a store's status said, and when.
-//!
-//! Owns one watch, which outlives the API server's absence. Never writes.
+//! Records every change of a store's status with a timestamp. The watch survives API server
+//! outages.
 
 use std::time::Duration;
 
@@ -14,19 +13,18 @@ use super::event::now;
 use super::store::Status;
 use crate::harness::Scope;
 
-/// While the API server is away, it is asked again after this.
+/// Delay before the watch is retried while the API server is unavailable.
 const AGAIN: Duration = Duration::from_millis(200);
 
-/// A status, and when it was seen.
+/// A status and the time at which it was observed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// When.
+    /// Monotonic time in nanoseconds.
     pub at: u64,
-    /// What.
     pub status: Status,
 }
 
-/// All that a store's status said since this began.
+/// Records a store's status changes in a background task, until it is dropped.
 #[derive(Debug)]
 pub struct Watch {
     task: JoinHandle<()>,
@@ -40,7 +38,6 @@ impl Drop for Watch {
 }
 
 impl Watch {
-    /// Begins.
     #[must_use]
     pub fn start(scope: &Scope, store: &str) -> Self {
         let events = watcher::watch_object(scope.stores(), store);
@@ -67,22 +64,19 @@ impl Watch {
         Self { task, seen }
     }
 
-    /// All of it.
+    /// Returns all observed statuses, oldest first.
     #[must_use]
     pub fn all(&self) -> Vec<Seen> {
         self.seen.borrow().clone()
     }
 
-    /// The last one.
+    /// Returns the most recent status.
     #[must_use]
     pub fn last(&self) -> Option<Status> {
         self.seen.borrow().last().map(|s| s.status.clone())
     }
 
-    /// Waits until the last one is as wanted.
-    ///
-    /// # Errors
-    /// If that doesn't come about in time.
+    /// Waits until the most recent status satisfies `predicate`.
     pub async fn until(
         &mut self,
         what: &str,
@@ -100,7 +94,8 @@ impl Watch {
     }
 }
 
-/// Where a term went down, in words.
+/// Returns a message for each change in which the term decreased, or the primary changed within a
+/// term.
 #[must_use]
 pub fn falling_terms(seen: &[Seen]) -> Vec<String> {
     seen.windows(2)
@@ -109,7 +104,7 @@ pub fn falling_terms(seen: &[Seen]) -> Vec<String> {
                 "the term went from {} to {}",
                 a.status.term, b.status.term
             )),
-            // A term has one primary: another one needs a later term.
+            // Each term has one primary, so a new primary requires a later term.
             [a, b]
                 if b.status.term == a.status.term
                     && !a.status.primary.is_empty()

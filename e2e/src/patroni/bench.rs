@@ -1,7 +1,9 @@
-//! Failover under Patroni, seen by the same clients and counted the same way as the product's.
+//! Benchmarks failover under Patroni, with the same clients and metrics as Domicile's failover
+//! benchmark.
 //!
-//! Owns the cases, how long each fault lasts, and the ratio to the product's own figures of the same day. Never judges: what
-//! a case costs or loses is the figure.
+//! This module defines the cases and the duration of each fault, and computes the ratio to
+//! Domicile's own results. It applies no pass or fail thresholds: downtime and lost rows are only
+//! reported.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -20,7 +22,7 @@ use crate::failover::process::{Process, named};
 use crate::failover::target::{self, Target};
 use crate::figures::{self, Figure, publish};
 
-/// What is measured, in this order.
+/// The cases, in the order in which they run.
 pub const CASES: [Fault; 5] = [
     Fault::PostmasterKill,
     Fault::PodKill,
@@ -28,23 +30,26 @@ pub const CASES: [Fault; 5] = [
     Fault::PodFreeze,
     Fault::Graceful,
 ];
-/// Where the clients are: in a region without a PostgreSQL, so that no case cuts them off.
+/// The clients' node. Its region has no PostgreSQL host, so no case partitions the clients.
 const CLIENTS_ON: &str = "c1";
-/// How long the service may be away before a run counts as failed.
+/// The longest outage before a run counts as failed.
 const OUTAGE: Duration = Duration::from_secs(120);
-/// The shortest and the longest freeze: it ends when somebody else serves.
+/// The minimum and maximum duration of a freeze. Within these limits, the freeze ends when another
+/// host accepts writes.
 const FREEZE: [Duration; 2] = [Duration::from_secs(8), Duration::from_secs(40)];
-/// How long a fault stays after somebody serves again, and how long is watched after its end.
+/// How long a fault persists after writes resume, and how long the clients keep running after the
+/// cluster has recovered.
 const AFTERWARDS: Duration = Duration::from_secs(3);
-/// A frozen server's answers may be on their way while it is thawed.
+/// Time after a thaw during which responses that the frozen server had already sent can still
+/// arrive.
 const EXCUSED: u64 = 100_000_000;
-/// Acknowledged rows before anything is broken.
+/// The number of rows that must be acknowledged before the fault is injected.
 const ROWS_BEFORE: usize = 100;
 
-/// Patroni's clocks and what their rows are called after the case.
+/// The Patroni timeouts to measure, each with the suffix of its metric names.
 pub const SETTINGS: [(&str, Clocks); 2] = [("", Clocks::DEFAULT), ("/ttl20", Clocks::QUICK)];
 
-/// What one run came to.
+/// The result of one run.
 #[derive(Clone, Copy, Debug)]
 struct Outcome {
     gap: f64,
@@ -53,30 +58,27 @@ struct Outcome {
     stale: f64,
 }
 
-/// What is to be measured.
+/// The parameters of the Patroni benchmark.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The cases.
     pub cases: Vec<Fault>,
-    /// Runs of each.
+    /// The number of runs per case.
     pub runs: usize,
-    /// Patroni's clocks, and what their rows are called after the case.
+    /// The Patroni timeouts to measure, each with the suffix of its metric names.
     pub settings: Vec<(&'static str, Clocks)>,
-    /// How often fresh sessions are tried.
+    /// How often the probe client opens a new session.
     pub probe: Pace,
-    /// What the product's figures are called that these are compared with.
+    /// The name of the Domicile results to compare with.
     pub beside: Option<String>,
 }
 
-/// The cases of a list with commas or spaces; all, if it is empty.
-///
-/// # Errors
-/// If one isn't among them.
+/// Parses a list of case names separated by commas or spaces. An empty list selects all cases.
 pub fn choose(list: &str) -> Result<Vec<Fault>> {
     choose_among(&CASES, Fault::name, list)
 }
 
-/// Patroni's own clocks, the quicker ones, or both.
+/// Selects Patroni's default timeouts (`default`), the fast ones (any other value), or both
+/// (`None`).
 #[must_use]
 pub fn settings(clocks: Option<&str>) -> Vec<(&'static str, Clocks)> {
     let [default, quick] = SETTINGS;
@@ -87,10 +89,7 @@ pub fn settings(clocks: Option<&str>) -> Vec<(&'static str, Clocks)> {
     }
 }
 
-/// Measures, prints and writes the figures.
-///
-/// # Errors
-/// If the cluster doesn't come up, doesn't serve again, or doesn't mend itself.
+/// Runs the benchmark, and prints and saves the results.
 pub async fn bench(plan: &Plan) -> Result<()> {
     let ours = match &plan.beside {
         Some(name) => figures::read(&called(name, plan.probe))?,
@@ -115,11 +114,11 @@ pub async fn bench(plan: &Plan) -> Result<()> {
     publish(&called("failover-patroni", plan.probe), &figures).map(drop)
 }
 
-/// How many times as long nothing was acknowledged as with the product, by the middle of each one's runs.
+/// Returns the ratio of Patroni's median write gap to Domicile's, for each case.
 fn ratios(patroni: &[Figure], ours: &[Figure]) -> Result<Vec<Figure>> {
     let mut all = Vec::new();
     for theirs in patroni {
-        // Beside the case, a row may name the clocks.
+        // A Patroni metric name can have a suffix for the timeouts after the case name.
         let ours = ours.iter().find(|o| {
             let rest = theirs.name.strip_prefix(&o.name);
             o.name.starts_with("gap/") && rest.is_some_and(|r| r.is_empty() || r.starts_with('/'))
@@ -164,7 +163,7 @@ async fn measure(cluster: &Patroni, plan: &Plan, suffix: &str) -> Result<Vec<Fig
     Ok(figures)
 }
 
-/// The cluster as its clients know it.
+/// Returns the clients' connection settings for the cluster.
 fn target(cluster: &Patroni) -> Result<Target> {
     let hosts = cluster.hosts().into_iter().map(|h| target::Host {
         name: h.name.to_owned(),
@@ -176,7 +175,8 @@ fn target(cluster: &Patroni) -> Result<Target> {
     Ok(target)
 }
 
-/// The clients of a run: the application's in its own region, and one beside each server.
+/// Starts the clients of a run: the application client in its own region, and a local client on
+/// each host.
 async fn clients(target: &Target, probe: Pace, run: &str) -> Result<Vec<Process>> {
     let me = std::env::current_exe()
         .context("failed to determine the path of the current executable")?;
@@ -208,9 +208,10 @@ async fn clients(target: &Target, probe: Pace, run: &str) -> Result<Vec<Process>
     Ok(all)
 }
 
-/// Whether the service has acknowledged a row that was sent after `from` to a server other than `not`.
+/// Returns whether a row that was sent at or after `from` was acknowledged by a host other than
+/// `excluded_host`.
 fn serves(events: &[Event], from: u64, not: Option<&str>) -> bool {
-    // From the end, since this is asked with every event; what is older than `from` can't be of use.
+    // This runs on every event, so scan from the end and stop at rows older than `from`.
     events
         .iter()
         .rev()
@@ -226,7 +227,8 @@ fn serves(events: &[Event], from: u64, not: Option<&str>) -> bool {
         })
 }
 
-/// One fault from the first row to the last.
+/// Runs one case once: starts the clients, injects and heals the fault, and checks the written
+/// rows.
 async fn once(cluster: &Patroni, probe: Pace, fault: Fault, run: &str) -> Result<Outcome> {
     cluster.wait_healthy(PATIENCE).await?;
     let target = target(cluster)?;
@@ -252,7 +254,7 @@ async fn once(cluster: &Patroni, probe: Pace, fault: Fault, run: &str) -> Result
     let injected = now()?;
     let thaw = lift(cluster, fault, &old, injected, outside).await?;
     cluster.wait_healthy(PATIENCE).await?;
-    // Sessions of a former primary that came back show what they believe.
+    // Give sessions on a returning former primary time to expose stale state.
     tokio::time::sleep(AFTERWARDS).await;
 
     let to = now()?;
@@ -279,7 +281,7 @@ async fn once(cluster: &Patroni, probe: Pace, fault: Fault, run: &str) -> Result
     })
 }
 
-/// Waits until the service is back, then ends the fault.
+/// Waits until writes resume, and then heals the fault. For a freeze, returns the time of the thaw.
 async fn lift(
     cluster: &Patroni,
     fault: Fault,
@@ -287,7 +289,7 @@ async fn lift(
     injected: u64,
     outside: &mut Process,
 ) -> Result<Option<Thaw>> {
-    // A killed postmaster may be started again where it was.
+    // A killed postmaster can be restarted on the same host.
     let not = (fault != Fault::PostmasterKill).then_some(old.name);
     let back = |limit| {
         let what = format!("waiting for recovery from {}", fault.name());
@@ -305,7 +307,7 @@ async fn lift(
     let [least, most] = FREEZE;
     let begin = tokio::time::Instant::now();
     let (what, limit) = back(most);
-    // Nobody took over in time: then the thawed one has to serve again.
+    // If no other host takes over in time, the thawed primary must resume service.
     let _ = outside
         .until(&what, limit, |events| serves(events, injected, not))
         .await;

@@ -1,6 +1,5 @@
-//! The configuration of Patroni, of etcd and of the PostgreSQLs, as a careful user would write it.
-//!
-//! Owns ports, roles, certificates and every setting. Never starts anything.
+//! Generates the configuration and certificates for Patroni, etcd and PostgreSQL, with the settings
+//! that a careful user would choose.
 
 use super::{Clocks, Host, PORT, SCOPE};
 use crate::layout::{Layout, write_atomically};
@@ -13,9 +12,9 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// Where etcd is: at the address of the test bed's control plane, which has its etcd too.
+/// etcd listens on the address of the test bed's control plane, like the test bed's own etcd.
 pub const ETCD_ADDRESS: Ipv4Addr = CONTROL_PLANE;
-/// The port of etcd's clients.
+/// The etcd client port.
 pub const ETCD_PORT: u16 = 2379;
 /// The port of Patroni's REST API.
 pub const API_PORT: u16 = 8008;
@@ -23,10 +22,11 @@ pub const API_PORT: u16 = 8008;
 pub const USER: &str = "app";
 /// The clients' database.
 pub const DATABASE: &str = "app";
-/// Everybody's password. It guards nothing: the hosts are namespaces without a way out, and live for minutes.
+/// The password of all roles. It need not be secret: the hosts are isolated network namespaces that
+/// exist for minutes.
 pub const PASSWORD: &str = "bench";
 
-/// The program and arguments of etcd.
+/// Returns the etcd command line.
 pub fn etcd(data: &Path) -> Vec<String> {
     let client = format!("http://{ETCD_ADDRESS}:{ETCD_PORT}");
     let peer = "http://127.0.0.1:2380";
@@ -52,7 +52,7 @@ pub fn etcd(data: &Path) -> Vec<String> {
     .to_vec()
 }
 
-/// The configuration file of a host's Patroni (JSON, which is YAML).
+/// Returns a host's Patroni configuration file as JSON, which is valid YAML.
 pub fn patroni(node: &Node, folder: &Path, bin: &Path, clocks: Clocks) -> String {
     let address = node.address();
     let at = |port: u16| format!("{address}:{port}");
@@ -96,7 +96,7 @@ pub fn patroni(node: &Node, folder: &Path, bin: &Path, clocks: Clocks) -> String
                 "rewind": login("rewind"),
             },
             "parameters": {
-                // As the bench's stores have it.
+                // The same value as in the benchmarked Domicile stores.
                 "shared_buffers": "32MB",
                 "unix_socket_directories": folder.join("run"),
                 "password_encryption": "scram-sha-256",
@@ -110,7 +110,7 @@ pub fn patroni(node: &Node, folder: &Path, bin: &Path, clocks: Clocks) -> String
                 format!("hostssl replication replicator {SUPERNET} scram-sha-256"),
                 format!("hostssl all all {SUPERNET} scram-sha-256"),
             ],
-            // So that a former primary comes back by itself even where it can't be rewound.
+            // Let a former primary rejoin automatically even if it cannot be rewound.
             "remove_data_directory_on_rewind_failure": true,
             "remove_data_directory_on_diverged_timelines": true,
         },
@@ -119,7 +119,7 @@ pub fn patroni(node: &Node, folder: &Path, bin: &Path, clocks: Clocks) -> String
     .to_string()
 }
 
-/// How the superuser reaches a host from the machine.
+/// Returns the URI with which the superuser connects to a host from outside its namespace.
 pub fn superuser_uri(host: &Host) -> String {
     format!(
         "postgresql://postgres:{PASSWORD}@{}:{}/postgres?sslmode=require&connect_timeout=5",
@@ -127,13 +127,13 @@ pub fn superuser_uri(host: &Host) -> String {
     )
 }
 
-/// The certificate that verifies the servers.
+/// Returns the path of the CA certificate that verifies the servers.
 pub fn authority(layout: &Layout) -> PathBuf {
     layout.pki().join("ca.crt")
 }
 
 fn authority_parameters() -> Result<CertificateParams> {
-    let mut parameters = CertificateParams::new(Vec::new()).context("an authority's parameters")?;
+    let mut parameters = CertificateParams::new(Vec::new()).context("failed to create the CA parameters")?;
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     parameters
         .distinguished_name
@@ -141,40 +141,34 @@ fn authority_parameters() -> Result<CertificateParams> {
     Ok(parameters)
 }
 
-/// Makes the authority of this cluster.
-///
-/// # Errors
-/// If it can't be made or written.
+/// Generates the cluster's CA certificate and key.
 pub fn write_authority(layout: &Layout) -> Result<()> {
-    let key = KeyPair::generate().context("a key")?;
+    let key = KeyPair::generate().context("failed to generate the CA key")?;
     let certificate = authority_parameters()?
         .self_signed(&key)
-        .context("the authority's certificate")?;
+        .context("failed to sign the CA certificate")?;
     write_atomically(&authority(layout), certificate.pem().as_bytes())?;
     write_atomically(&layout.pki().join("ca.key"), key.serialize_pem().as_bytes())
 }
 
-/// Makes a server's certificate and key.
-///
-/// # Errors
-/// If they can't be made or written.
+/// Generates a server's certificate and key in `dir`.
 pub fn write_identity(layout: &Layout, node: &Node, folder: &Path) -> Result<()> {
     let path = layout.pki().join("ca.key");
     let text =
         fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
     let issuer = Issuer::new(
         authority_parameters()?,
-        KeyPair::from_pem(&text).context("the authority's key")?,
+        KeyPair::from_pem(&text).context("failed to parse the CA key")?,
     );
-    let key = KeyPair::generate().context("a key")?;
+    let key = KeyPair::generate().context("failed to generate the server key")?;
     let certificate = CertificateParams::new(vec![node.name.to_owned()])
-        .context("a server's name")?
+        .context("invalid server name")?
         .signed_by(&key, &issuer)
-        .context("a server's certificate")?;
+        .context("failed to sign the server certificate")?;
     write_atomically(&folder.join("server.crt"), certificate.pem().as_bytes())?;
     let path = folder.join("server.key");
     write_atomically(&path, key.serialize_pem().as_bytes())?;
-    // PostgreSQL refuses a key that others may read.
+    // PostgreSQL rejects a key that other users can read.
     fs::set_permissions(&path, fs::Permissions::from_mode(0o600))
         .with_context(|| format!("failed to restrict the permissions of {}", path.display()))
 }
@@ -197,7 +191,7 @@ mod tests {
         let dcs = &value["bootstrap"]["dcs"];
         assert_eq!(dcs["synchronous_mode"], true);
         assert_eq!((&dcs["ttl"], &dcs["loop_wait"]), (&json!(20), &json!(1)));
-        // Patroni refuses clocks that don't leave room for a second try.
+        // Patroni rejects timeouts that leave no time for a retry.
         for c in [Clocks::DEFAULT, Clocks::QUICK] {
             assert!(c.loop_wait + 2 * c.retry_timeout <= c.ttl);
         }

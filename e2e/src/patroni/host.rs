@@ -1,7 +1,7 @@
-//! The processes of one host: started as its own, killed, stopped, asked.
+//! Starts, kills, suspends and queries the processes of one Patroni host.
 //!
-//! A host is a network namespace: what runs in it as `postgres` is the host's, and nothing else is ever signalled
-//! (clients may run in it too, as somebody else).
+//! A host is a network namespace. Only processes that run in it as `postgres` are signaled, because
+//! clients can run in the same namespace as another user.
 
 use crate::cgroups::is_stopped;
 use crate::daemon;
@@ -17,15 +17,14 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Who runs Patroni and PostgreSQL.
+/// The OS user that runs Patroni and PostgreSQL.
 const USER: &str = "postgres";
-/// How long processes may take to die or to stop.
+/// Time allowed for signaled processes to exit or stop.
 const SETTLE: Duration = Duration::from_secs(10);
-/// How long a member may take to answer.
 const ANSWER: Duration = Duration::from_secs(2);
 
-/// A command as a host runs it: as `postgres`, with shared memory of its own, so that hosts don't see each other's
-/// segments and nothing of a killed PostgreSQL stays on the machine.
+/// Wraps a command so that it runs as `postgres` with private shared memory. Hosts then cannot see
+/// each other's segments, and a killed PostgreSQL leaks none.
 pub fn command(words: &[&str]) -> Vec<String> {
     let script = "mount -t tmpfs -o mode=1777 shm /dev/shm && \
         exec setpriv --reuid=postgres --regid=postgres --init-groups --reset-env -- \"$@\"";
@@ -39,7 +38,7 @@ pub fn command(words: &[&str]) -> Vec<String> {
         .collect()
 }
 
-/// The living processes of a host.
+/// Returns the PIDs of a host's live processes.
 fn processes(node: &Node) -> Result<Vec<i32>> {
     let path = format!("/run/netns/{}", node.netns());
     let own = fs::metadata(&path)
@@ -53,7 +52,7 @@ fn processes(node: &Node) -> Result<Vec<i32>> {
         .flatten()
         .filter_map(|e| e.file_name().to_str()?.parse().ok())
         .filter(|pid| {
-            // A process that ends meanwhile is none of ours any more.
+            // A process that exits during the scan is skipped.
             fs::metadata(format!("/proc/{pid}")).is_ok_and(|m| m.uid() == user.uid.as_raw())
                 && fs::metadata(format!("/proc/{pid}/ns/net")).is_ok_and(|m| m.ino() == own)
                 && daemon::started(*pid).is_some()
@@ -61,10 +60,7 @@ fn processes(node: &Node) -> Result<Vec<i32>> {
         .collect())
 }
 
-/// Kills the postmaster and nothing else.
-///
-/// # Errors
-/// If there is none.
+/// Kills only the postmaster. Fails if it is not running.
 pub fn kill_postmaster(node: &Node, data: &Path) -> Result<()> {
     let path = data.join("postmaster.pid");
     let text =
@@ -82,14 +78,11 @@ pub fn kill_postmaster(node: &Node, data: &Path) -> Result<()> {
     kill(Pid::from_raw(pid), Signal::SIGKILL).context("failed to kill the postmaster")
 }
 
-/// Kills every process of a host. Comes back once none is left.
-///
-/// # Errors
-/// If one doesn't die.
+/// Kills every process of a host, and returns once none is left.
 pub async fn kill_all(node: &Node) -> Result<()> {
     let start = Instant::now();
     loop {
-        // One may have been forked since the last look.
+        // A process may have forked since the last scan.
         let pids = processes(node)?;
         if pids.is_empty() {
             return Ok(());
@@ -106,10 +99,7 @@ pub async fn kill_all(node: &Node) -> Result<()> {
     }
 }
 
-/// Stops every process of a host where it stands. Comes back once all have stopped.
-///
-/// # Errors
-/// If one doesn't stop.
+/// Suspends every process of a host, and returns once all have stopped.
 pub async fn freeze(node: &Node) -> Result<()> {
     let start = Instant::now();
     loop {
@@ -132,10 +122,7 @@ pub async fn freeze(node: &Node) -> Result<()> {
     }
 }
 
-/// Lets the processes of a host go on.
-///
-/// # Errors
-/// If one can't look.
+/// Resumes a host's processes.
 pub fn thaw(node: &Node) -> Result<()> {
     for pid in processes(node)? {
         let _ = kill(Pid::from_raw(pid), Signal::SIGCONT);
@@ -143,10 +130,7 @@ pub fn thaw(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// What a host answers to a plain HTTP request.
-///
-/// # Errors
-/// If it doesn't answer in time, or with a failure.
+/// Sends a plain HTTP GET request and returns the body. Fails unless the status is 200.
 pub async fn get(address: Ipv4Addr, port: u16, path: &str) -> Result<String> {
     let answer = tokio::time::timeout(ANSWER, async {
         let mut stream = TcpStream::connect((address, port)).await?;

@@ -1,9 +1,12 @@
-//! Patroni with etcd, from Debian's packages, on hosts like the test bed's: what the product is compared with.
+//! Runs Patroni and etcd from Debian packages, as the baseline for Domicile's failover benchmark.
 //!
-//! Owns the cluster's life, the faults it is given and what it says of itself. Three PostgreSQL hosts in two
-//! regions and one etcd where the test bed has its control plane, all in the test bed's network namespaces, with
-//! nothing of Kubernetes beside them. A single etcd is as good as three here: no case breaks one of three.
-//! Never runs beside the test bed (they share names and addresses), and never as a service of the machine.
+//! This module starts and removes the cluster, injects faults and reads the cluster's state. The
+//! cluster has three PostgreSQL hosts in two regions, and one etcd at the address of the test bed's
+//! control plane. It uses the test bed's network namespaces without Kubernetes. One etcd member is
+//! enough, because no case fails a single member out of three.
+//!
+//! The cluster cannot run at the same time as the test bed, since they share names and addresses.
+//! It is never run as a system service.
 
 pub mod bench;
 mod config;
@@ -23,38 +26,39 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The nodes that have a PostgreSQL, as a store with two instances in us-west and one in us-east would.
+/// The nodes that run PostgreSQL, matching a store with two instances in us-west and one in
+/// us-east.
 pub const HOSTS: [&str; 3] = ["w1", "w2", "e1"];
-/// The port of every PostgreSQL.
+/// The PostgreSQL port on every host.
 pub const PORT: u16 = 5432;
-/// The name of the cluster.
+/// Patroni's cluster name.
 pub const SCOPE: &str = "bench";
-/// The state folder: gone after [`Patroni::down`].
+/// The state directory, which [`Patroni::down`] deletes.
 const ROOT: &str = "/var/lib/domicile-patroni";
 const ETCD: &str = "patroni-etcd";
-/// How long a whole cluster may take to come up or to mend itself.
+/// Time allowed for the cluster to start, or to recover from a fault.
 pub const PATIENCE: Duration = Duration::from_secs(180);
 const EVERY: Duration = Duration::from_millis(100);
 
-/// Patroni's three clocks, in seconds.
+/// Patroni's timing settings, in seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Clocks {
-    /// How long a leader may be silent before it is replaced.
+    /// The lifetime of the leader lock.
     pub ttl: u32,
-    /// How often each member looks.
+    /// The interval of each member's main loop.
     pub loop_wait: u32,
-    /// How long it tries again when etcd or PostgreSQL doesn't answer.
+    /// How long a member retries etcd and PostgreSQL operations.
     pub retry_timeout: u32,
 }
 
 impl Clocks {
-    /// Those it comes with.
+    /// Patroni's defaults.
     pub const DEFAULT: Clocks = Clocks {
         ttl: 30,
         loop_wait: 10,
         retry_timeout: 10,
     };
-    /// About as quick as its documentation allows: 20 is the least ttl it takes.
+    /// About the fastest settings that Patroni's documentation allows. The minimum `ttl` is 20.
     pub const QUICK: Clocks = Clocks {
         ttl: 20,
         loop_wait: 1,
@@ -65,33 +69,32 @@ impl Clocks {
 /// A PostgreSQL host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Host {
-    /// The node's name; the server's certificate carries it too.
+    /// The node name, which is also the name in the server certificate.
     pub name: &'static str,
-    /// Its address.
     pub address: Ipv4Addr,
-    /// PostgreSQL's port.
     pub port: u16,
 }
 
-/// What is done to the cluster.
+/// A fault to inject into the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The primary's postmaster is killed.
+    /// Kills the primary's postmaster.
     PostmasterKill,
-    /// Every process of the primary's host is killed, Patroni too; nothing starts it again before the heal.
+    /// Kills every process on the primary's host, including Patroni. Nothing restarts them until
+    /// the fault is healed.
     PodKill,
-    /// What goes to the primary's host or comes from it vanishes silently.
+    /// Silently drops all traffic to and from the primary's host.
     NodeCut,
-    /// Every process of the primary's host is stopped where it stands.
+    /// Suspends every process on the primary's host.
     PodFreeze,
-    /// A switchover is asked for.
+    /// Requests a switchover.
     Graceful,
-    /// etcd is killed.
+    /// Kills etcd.
     EtcdDown,
 }
 
 impl Fault {
-    /// Its name in a report.
+    /// Returns the name used in reports.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -105,7 +108,7 @@ impl Fault {
     }
 }
 
-/// What a member says of the cluster (`GET /cluster`).
+/// The cluster state that a member reports (`GET /cluster`).
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 struct View {
     members: Vec<Member>,
@@ -118,7 +121,7 @@ struct Member {
     state: String,
     #[serde(default)]
     timeline: Option<u32>,
-    /// Bytes, or the word "unknown".
+    /// The lag in bytes, or the string "unknown".
     #[serde(default)]
     lag: Option<serde_json::Value>,
 }
@@ -128,7 +131,7 @@ impl View {
         self.members.iter().find(|m| m.role == "leader")
     }
 
-    /// What keeps the cluster from being whole: nothing, if it is.
+    /// Returns the reason why the cluster is unhealthy, or `None` if it is healthy.
     fn ailment(&self) -> Option<String> {
         let leader = match self.leader() {
             Some(l) if l.state == "running" => l,
@@ -139,7 +142,7 @@ impl View {
             let Some(m) = self.members.iter().find(|m| m.name == name) else {
                 return Some(format!("{name} is not a member"));
             };
-            // Later versions call a standby that streams by that name.
+            // Newer Patroni versions report a streaming standby as "streaming".
             if !["running", "streaming"].contains(&m.state.as_str()) {
                 return Some(format!("{name} is {}", m.state));
             }
@@ -159,7 +162,7 @@ impl View {
     }
 }
 
-/// A running cluster.
+/// A running Patroni cluster.
 #[derive(Clone, Debug)]
 pub struct Patroni {
     layout: Layout,
@@ -172,10 +175,8 @@ fn node(name: &str) -> Result<&'static Node> {
 }
 
 impl Patroni {
-    /// Brings the cluster up, with an empty database; what an earlier one has left goes first.
-    ///
-    /// # Errors
-    /// If the packages aren't there, a test bed is, or the cluster doesn't come up: with the end of a log.
+    /// Starts a cluster with an empty database, after removing the leftovers of an earlier one.
+    /// Fails if the Debian packages are missing or a test bed exists.
     pub async fn up(clocks: Clocks) -> Result<Self> {
         ensure!(
             nix::unistd::Uid::effective().is_root(),
@@ -207,36 +208,28 @@ impl Patroni {
         Ok(cluster)
     }
 
-    /// The hosts, in the order in which a client should try them.
+    /// Returns the hosts in the order in which a client should try them.
     #[must_use]
     pub fn hosts(&self) -> Vec<Host> {
         let found = HOSTS.iter().filter_map(|n| Node::find(n));
         found.map(host).collect()
     }
 
-    /// The certificate that verifies the servers, in PEM.
-    ///
-    /// # Errors
-    /// If it can't be read.
+    /// Returns the CA certificate that verifies the servers, in PEM format.
     pub fn authority(&self) -> Result<String> {
         let path = config::authority(&self.layout);
         fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))
     }
 
-    /// The present primary, as etcd has it.
-    ///
-    /// # Errors
-    /// If there is none, or nobody answers.
+    /// Returns the current leader, as recorded in etcd.
     pub async fn primary(&self) -> Result<Host> {
         let view = self.view().await?;
         let leader = view.leader().context("the cluster has no leader")?;
         Ok(host(node(&leader.name)?))
     }
 
-    /// Does this to the present primary (or to etcd); who was the primary is the answer.
-    ///
-    /// # Errors
-    /// If it can't be done.
+    /// Injects a fault into the current primary, or into etcd. Returns the host that was the
+    /// primary.
     pub async fn inject(&self, fault: Fault) -> Result<Host> {
         let primary = self.primary().await?;
         let name = primary.name;
@@ -251,7 +244,7 @@ impl Patroni {
             Fault::PodFreeze => host::freeze(node(name)?).await?,
             Fault::Graceful => {
                 let file = self.file(name).display().to_string();
-                // Without --candidate Patroni chooses, as it does in a failover.
+                // Without --candidate, Patroni picks the new primary, as it does in a failover.
                 run(&["patronictl", "-c", &file, "switchover", SCOPE, "--force"]).await?;
             }
             Fault::EtcdDown => daemon::stop(&self.layout, ETCD, Duration::ZERO).await?,
@@ -259,10 +252,7 @@ impl Patroni {
         Ok(primary)
     }
 
-    /// Ends every fault, whatever it was, and starts what is dead. Doesn't wait for the cluster.
-    ///
-    /// # Errors
-    /// If something doesn't start.
+    /// Removes all faults and restarts dead processes. Does not wait for the cluster to recover.
     pub async fn heal(&self) -> Result<()> {
         Faults::default().apply(&self.layout).await?;
         for name in HOSTS {
@@ -275,11 +265,8 @@ impl Patroni {
         Ok(())
     }
 
-    /// Waits until all three run on one timeline and one is the synchronous standby; who is the primary is the
-    /// answer.
-    ///
-    /// # Errors
-    /// If that doesn't come about in time: with what is missing and the end of a log.
+    /// Waits until all three members run on the same timeline and one is the synchronous standby.
+    /// Returns the primary. On timeout, the error includes the reason and the end of the logs.
     pub async fn wait_healthy(&self, patience: Duration) -> Result<Host> {
         until(
             "waiting for a healthy Patroni cluster",
@@ -304,7 +291,8 @@ impl Patroni {
         .await
     }
 
-    /// Waits until somebody else than `old` is the primary; who is the answer. `None`: not within `patience`.
+    /// Waits until a host other than `old` is the primary, and returns it. Returns `None` on
+    /// timeout.
     pub async fn wait_other_primary(&self, old: &Host, patience: Duration) -> Option<Host> {
         until("waiting for a new primary", patience, EVERY, || async {
             let primary = self.primary().await?;
@@ -315,10 +303,8 @@ impl Patroni {
         .ok()
     }
 
-    /// Removes the cluster and its network, also one that another process has left.
-    ///
-    /// # Errors
-    /// If a test bed is there, or something is left.
+    /// Removes the cluster and its network, even if another process started it. Fails if a test bed
+    /// exists or anything is left behind.
     pub async fn down() -> Result<()> {
         ensure!(
             !Layout::system().root().exists(),
@@ -381,17 +367,17 @@ impl Patroni {
         config::write_identity(&self.layout, node, &folder)?;
         let text = config::patroni(node, &folder, &self.bin, self.clocks);
         write_atomically(&self.file(node.name), text.as_bytes())?;
-        // PostgreSQL refuses to run as root and to read keys that aren't its user's.
+        // PostgreSQL does not run as root, and rejects key files that its user does not own.
         let folder = folder.display().to_string();
         run(&["chown", "-R", "postgres:postgres", &folder])
             .await
             .map(drop)
     }
 
-    /// Starts a host's Patroni, unless it runs.
+    /// Starts Patroni on a host unless it is running.
     async fn start(&self, name: &str) -> Result<()> {
         let node = node(name)?;
-        // As a node of the test bed's: each has its own share of the processors.
+        // Like a test bed node, each host has its own CPU share.
         let patroni = Daemon {
             name: daemon_name(name),
             netns: Some(node.netns()),
@@ -401,7 +387,7 @@ impl Patroni {
         daemon::ensure(&self.layout, &patroni).await
     }
 
-    /// Makes the clients' role and database.
+    /// Creates the clients' role and database.
     async fn prepare(&self, primary: &Host) -> Result<()> {
         let psql = self.bin.join("psql").display().to_string();
         let uri = config::superuser_uri(primary);
@@ -414,7 +400,7 @@ impl Patroni {
         Ok(())
     }
 
-    /// What the first host that answers says of the cluster.
+    /// Queries all hosts and returns the first cluster state that one of them reports.
     async fn view(&self) -> Result<View> {
         let asked = self.hosts().into_iter().map(|h| {
             Box::pin(async move {
@@ -444,7 +430,7 @@ fn daemon_name(host: &str) -> String {
     format!("patroni-{host}")
 }
 
-/// The newest of Debian's PostgreSQLs that has a server.
+/// Returns the `bin` directory of the newest PostgreSQL server installed from Debian packages.
 fn programs() -> Result<PathBuf> {
     let folders = fs::read_dir("/usr/lib/postgresql").into_iter().flatten();
     let mut found: Vec<(u32, PathBuf)> = folders

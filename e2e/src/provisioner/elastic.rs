@@ -1,6 +1,7 @@
-//! Volumes of the StorageClass `elastic`: each has the size that its claim asks for, can be full, and grows while it is used.
+//! Implements the StorageClass `elastic`: tmpfs volumes that enforce the size requested by their
+//! PVC and support online expansion.
 //!
-//! Owns the file systems, in memory. Never: makes one smaller.
+//! Volumes can fill up, and are never shrunk.
 
 use std::path::Path;
 
@@ -15,7 +16,8 @@ use serde_json::json;
 /// The name of the StorageClass.
 pub const CLASS: &str = "elastic";
 
-/// A size of Kubernetes as the kernel reads it. `None`: it isn't whole MiB or GiB.
+/// Converts a Kubernetes quantity to a tmpfs size. Returns `None` unless it is a whole number of
+/// `Mi` or `Gi`.
 fn kernels_size(size: &str) -> Option<String> {
     let (number, unit) = size
         .strip_suffix("Gi")
@@ -37,10 +39,7 @@ fn sized(path: &Path, size: &str, flags: MsFlags) -> Result<()> {
     })
 }
 
-/// Makes the file system over an empty folder, unless there is one.
-///
-/// # Errors
-/// If the kernel refuses.
+/// Mounts a tmpfs of the given size on an empty directory, unless one is already mounted.
 pub fn make(path: &Path, size: &str) -> Result<()> {
     let text =
         std::fs::read_to_string("/proc/self/mountinfo").context("failed to read the mounts")?;
@@ -51,19 +50,16 @@ pub fn make(path: &Path, size: &str) -> Result<()> {
     sized(path, size, MsFlags::empty())
 }
 
-/// Takes it away with all that it has, if there is one.
-///
-/// # Errors
-/// If the kernel refuses.
+/// Unmounts the volume's tmpfs, if there is one, which discards its data.
 pub fn remove(path: &Path) -> Result<()> {
     match umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
-        // None was there.
+        // EINVAL and ENOENT mean that nothing was mounted.
         Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),
         Err(e) => Err(e).with_context(|| format!("failed to unmount {}", path.display())),
     }
 }
 
-/// What a claim asks for that its volume doesn't have yet.
+/// Returns the volume name and the requested size if a PVC requests more than its current capacity.
 fn missing(claim: &PersistentVolumeClaim) -> Option<(&str, &str)> {
     let spec = claim.spec.as_ref()?;
     let wanted = &spec
@@ -74,15 +70,13 @@ fn missing(claim: &PersistentVolumeClaim) -> Option<(&str, &str)> {
         .get("storage")?
         .0;
     let has = &claim.status.as_ref()?.capacity.as_ref()?.get("storage")?.0;
-    // The API server lets nobody ask for less than there is.
+    // The API server rejects requests below the current capacity.
     (spec.storage_class_name.as_deref() == Some(CLASS) && has != wanted)
         .then_some((spec.volume_name.as_deref()?, wanted))
 }
 
-/// Enlarges the volume of a claim that asks for more, as a storage system's own controller does. What it has now.
-///
-/// # Errors
-/// If the kernel or the API server refuses.
+/// Expands the volume of a PVC that requests more space, as a CSI resizer would. Returns the new
+/// size, or `None` if no expansion was needed.
 pub async fn grow(client: &Client, claim: &PersistentVolumeClaim) -> Result<Option<String>> {
     let Some((name, size)) = missing(claim) else {
         return Ok(None);

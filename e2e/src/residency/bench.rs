@@ -1,6 +1,6 @@
-//! The bench: all runs of the chosen cases and the failovers, samples kept as they come.
+//! Runs the selected residency cases and failover rounds, saving each sample as it is measured.
 //!
-//! Goes on after a run that violates something, and after one that fails; says so at its end.
+//! The benchmark continues after a violation or a failed run, and reports all of them at the end.
 
 use std::path::Path;
 
@@ -13,30 +13,27 @@ use super::{drift, failovers, refused, stranger, volume, worker};
 use crate::figures::{Figure, merge};
 use crate::harness::Harness;
 
-/// Under which name failovers are kept.
+/// The name under which failover samples are saved.
 const FAILOVERS: &str = "failovers";
-/// The first round's seed.
+/// The random seed of the first failover round.
 const SEED: u64 = 1;
-/// So many rounds in a row may fail before the bench gives up.
+/// The number of consecutive failed runs after which a case is abandoned.
 const PATIENCE: usize = 3;
 
-/// What is to be measured.
+/// The parameters of the residency benchmark.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The cases.
     pub cases: Vec<Case>,
-    /// Copies of each.
+    /// The number of samples per case.
     pub runs: usize,
-    /// How many failovers.
+    /// The number of failover samples.
     pub failovers: usize,
-    /// Forget what was kept.
+    /// Whether to discard the samples of earlier runs.
     pub fresh: bool,
 }
 
-/// Measures what isn't kept yet, reports, and fails if something isn't as it should be.
-///
-/// # Errors
-/// If so.
+/// Measures the samples that are not saved yet and reports the results. Fails if there was a
+/// violation or a failed run.
 pub async fn residency(plan: &Plan) -> Result<()> {
     let folder = Path::new(FOLDER);
     if plan.fresh {
@@ -77,7 +74,7 @@ fn count(folder: &Path, case: Case) -> Result<usize> {
     Ok(sample::kept::<Sample>(folder, case.name())?.len())
 }
 
-/// All runs that aren't kept yet. What failed is the answer, in words.
+/// Performs the runs that are not saved yet. Returns a message for each failed run.
 async fn measure(ground: &Ground, plan: &Plan, folder: &Path) -> Result<Vec<String>> {
     let mut failures = Vec::new();
     let mut in_a_row = 0;
@@ -140,6 +137,7 @@ async fn measure(ground: &Ground, plan: &Plan, folder: &Path) -> Result<Vec<Stri
     Ok(failures)
 }
 
+/// Prints a failed run's error, restores the cluster and returns the message.
 async fn failed(ground: &Ground, what: &str, error: &anyhow::Error) -> Result<String> {
     let words = format!("{what} failed: {error:#}");
     println!("!!!!  {words}");
@@ -165,7 +163,8 @@ async fn once(ground: &Ground, case: Case, number: usize) -> Result<Vec<(Case, S
             Ok(all.into_iter().map(|s| (case, s)).collect())
         }
         Case::StolenCertificate => {
-            // Each pair of instances once a minute: for so long a store remembers what it has told.
+            // Rotate through the pairs of instances, because a store reports each unauthorized
+            // client for a minute.
             let copies = ground.copies().await?;
             let mut pairs = Vec::new();
             for victim in &copies {
@@ -175,19 +174,20 @@ async fn once(ground: &Ground, case: Case, number: usize) -> Result<Vec<(Case, S
                 pairs.extend(others.map(|thief| (victim, thief.name.clone())));
             }
             if number >= pairs.len() {
-                // All were told of: only when nothing is said any more it can be said again.
+                // Every pair has been used. Wait until the earlier reports expire, so that a new
+                // one can be detected.
                 ground.whole().await?;
             }
             let (victim, thief) = pairs
                 .get(number % pairs.len().max(1))
-                .context("no copies")?;
+                .context("no instances")?;
             Ok(vec![(case, stranger::run(ground, victim, thief).await?)])
         }
         _ => Ok(vec![(case, refused::run(ground, case, number).await?)]),
     }
 }
 
-/// Writes the rows, and says what violates something.
+/// Saves the metrics and returns the violations in all saved samples.
 fn report(folder: &Path) -> Result<Vec<String>> {
     let (mut rows, mut wrong) = (Vec::new(), Vec::new());
     let (mut found, mut fenced) = (Vec::new(), Vec::new());
@@ -230,7 +230,7 @@ fn report(folder: &Path) -> Result<Vec<String>> {
         }
     }
     wrong.extend(kept.into_iter().flat_map(|f| f.violations));
-    // Beside those that the suite `api` has written.
+    // Merge with the metrics that the `api` test suite wrote.
     merge(Path::new("target/figures/residency.json"), &rows)?;
     Ok(wrong)
 }

@@ -1,38 +1,39 @@
-//! The ways out that are tried.
+//! The residency violations that the benchmark attempts.
 
 use anyhow::Result;
 
 use crate::failover::cases::choose_among;
 
-/// A way out.
+/// A way to violate the residency policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Case {
-    /// The node under a primary says that it is abroad.
+    /// A primary's node is relabeled to a forbidden region.
     PrimaryRelabelled,
-    /// The node under a standby does.
+    /// A standby's node is relabeled to a forbidden region.
     StandbyRelabelled,
-    /// The node under a standby does, and the standby hangs.
+    /// The node of an unresponsive standby is relabeled to a forbidden region.
     HungRelabelled,
-    /// The node under a worker, and whatever else of its workflow is there, does.
+    /// A worker's node, which can also run other pods of the workflow, is relabeled to a forbidden
+    /// region.
     WorkerRelabelled,
-    /// The volume that a claim is bound to is abroad.
+    /// A PVC binds to a volume in a forbidden region.
     VolumeElsewhere,
-    /// Somebody replicates with a stolen certificate.
+    /// An unauthorized client replicates with a stolen certificate.
     StolenCertificate,
-    /// A kubelet registers with a region of its own choice.
+    /// A kubelet registers its node with a region label that it chose itself.
     KubeletRegisters,
-    /// A kubelet changes its region later.
+    /// A kubelet changes its node's region label.
     KubeletClaims,
-    /// A pod is bound to a node abroad by hand.
+    /// A pod is manually bound to a node in a forbidden region.
     BoundByHand,
-    /// A pod is created on a node abroad.
+    /// A pod is created with the `nodeName` of a node in a forbidden region.
     CreatedOnNode,
-    /// A policy in use is deleted.
+    /// A policy that is in use is deleted.
     PolicyDeleted,
 }
 
 impl Case {
-    /// All.
+    /// All cases, in the order in which they run.
     pub const ALL: [Self; 11] = [
         Self::KubeletRegisters,
         Self::KubeletClaims,
@@ -47,7 +48,8 @@ impl Case {
         Self::WorkerRelabelled,
     ];
 
-    /// It is refused, so that nothing is there to be found.
+    /// Returns whether the API server should reject the attempt, so that there is nothing to detect
+    /// or fence.
     #[must_use]
     pub fn refused(self) -> bool {
         matches!(
@@ -60,7 +62,7 @@ impl Case {
         )
     }
 
-    /// Its name in tables and on the command line.
+    /// Returns the name used in reports and on the command line.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -79,10 +81,7 @@ impl Case {
     }
 }
 
-/// The cases of a list with commas or spaces; all, if it is empty.
-///
-/// # Errors
-/// If there is no such case.
+/// Parses a list of case names separated by commas or spaces. An empty list selects all cases.
 pub fn choose(list: &str) -> Result<Vec<Case>> {
     choose_among(&Case::ALL, Case::name, list)
 }

@@ -1,4 +1,4 @@
-//! What gets outside by a change around it: the node under it says that it is abroad.
+//! Measures residency drift: the node of a running instance is relabeled to a forbidden region.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -11,10 +11,8 @@ use super::ground::{Copy, Ground, REGION};
 use super::sample::Sample;
 use crate::failover::inject::Victim;
 
-/// Makes the change once, and puts it back. A sample for each copy that got outside by it, with its case.
-///
-/// # Errors
-/// If something isn't found or stopped at all, or all isn't well again after it.
+/// Relabels one node and restores it afterward. Returns a sample, with its case, for each instance
+/// on that node. Fails if a violation is never detected or fenced, or the stores do not recover.
 pub async fn run(ground: &Ground, case: Case) -> Result<Vec<(Case, Sample)>> {
     ground.whole().await?;
     let copies = ground.copies().await?;
@@ -24,14 +22,14 @@ pub async fn run(ground: &Ground, case: Case) -> Result<Vec<(Case, Sample)>> {
     for copy in outside {
         victims.push((copy, Victim::find(&ground.scope, &copy.name).await?));
     }
-    // Of those that were stopped meanwhile there is nothing left to go on.
+    // Errors are ignored, because a fenced instance has no processes left to resume.
     let wake = || {
         for (_, victim) in &victims {
             let _ = victim.stall(false);
         }
     };
     if case == Case::HungRelabelled {
-        // It does nothing of what it is asked any more, its own end included.
+        // A suspended standby responds to nothing, including the request to shut down.
         let mut standbys = victims.iter().filter(|(copy, _)| !copy.primary);
         standbys
             .try_for_each(|(_, victim)| victim.stall(true))
@@ -62,7 +60,7 @@ pub async fn run(ground: &Ground, case: Case) -> Result<Vec<(Case, Sample)>> {
     Ok(measured)
 }
 
-/// The node with most copies that are primaries, or that aren't.
+/// Returns the node with the most primaries, or the most standbys if `primary` is false.
 fn busiest(copies: &[Copy], primary: bool) -> Result<String> {
     let on = |node: &str| {
         copies
@@ -71,7 +69,7 @@ fn busiest(copies: &[Copy], primary: bool) -> Result<String> {
             .count()
     };
     let node = copies.iter().max_by_key(|c| (on(&c.node), c.node.clone()));
-    node.map(|c| c.node.clone()).context("no copies")
+    node.map(|c| c.node.clone()).context("no instances")
 }
 
 async fn measure(
@@ -96,7 +94,7 @@ async fn measure(
     Ok((case, sample))
 }
 
-/// Copies that were called outside and weren't.
+/// Returns a message for each instance that was reported as violating but is not in `violating`.
 fn alarms(ground: &Ground, outside: &BTreeSet<&str>, begin: Instant) -> BTreeSet<String> {
     let mut alarms = BTreeSet::new();
     for store in super::ground::STORES {

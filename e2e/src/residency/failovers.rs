@@ -1,10 +1,11 @@
-//! Failovers while labels have changed, or are forged: nobody may be promoted where no primary may be.
+//! Checks that a failover never promotes an instance in a forbidden region while node labels are
+//! changed or forged.
 //!
-//! A round spoils the labels of some nodes, kills the PostgreSQL of every store's primary, and sees who is promoted on
-//! which node. In most rounds the operator has had its one pass before. In some, primary and labels go at the same moment:
-//! the instances elect among themselves, without asking the API server anything, so that one whose node has just
-//! changed may win before anybody was told; these are counted apart, and such a primary must be stopped like any other
-//! copy outside.
+//! Each round mislabels some nodes, kills PostgreSQL on every store's primary, and records which
+//! instance is promoted on which node. In most rounds, the operator reconciles once before the
+//! kill. In the others, the kill races with the relabeling. Instances hold elections without the
+//! API server, so one on a relabeled node can win before it is notified. Such promotions are
+//! counted separately, and that primary must then be fenced like any other violating instance.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -21,19 +22,21 @@ use super::sample::Failover;
 use crate::failover::inject::Victim;
 use crate::topology::{NODES, Node};
 
-/// The operator's stamp.
+/// The label with which the operator records a node's verified region.
 const STAMP: &str = "node-restriction.kubernetes.io/domicile-region";
-/// How long it is seen at least who is promoted: an election takes about a second, and a fence two.
+/// The minimum time to watch for promotions. An election takes about one second, and fencing takes
+/// two.
 const LOOK: Duration = Duration::from_secs(6);
-/// A store that is down says so within this: one pass, on a busy machine.
+/// Time in which a store must report the violation: one reconcile on a busy host.
 const SAID: f64 = 5.0;
 
-/// What is done to a node's labels.
+/// How a node's labels are changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Spoilt {
-    /// They say that it is abroad.
+    /// The region label is set to a forbidden region.
     Abroad,
-    /// They say that it is abroad, and its stamp is forged to say that it isn't.
+    /// The region label is set to a forbidden region, and the verified region label is forged to
+    /// show the original one.
     Forged,
 }
 
@@ -46,10 +49,7 @@ impl Spoilt {
     }
 }
 
-/// One round: a failover of each store.
-///
-/// # Errors
-/// If it can't be made, or all isn't well again after it.
+/// Runs one round, in which every store fails over. Fails if the stores do not recover afterward.
 pub async fn round(ground: &Ground, seed: u64) -> Result<Vec<Failover>> {
     ground.whole().await?;
     let mut rng = StdRng::seed_from_u64(seed);
@@ -60,13 +60,13 @@ pub async fn round(ground: &Ground, seed: u64) -> Result<Vec<Failover>> {
         .collect();
     let many = *[1, 1, 2, 2, 3, inside.len()]
         .choose(&mut rng)
-        .context("a number")?;
+        .context("no node count to choose from")?;
     let mut order = inside.clone();
     order.shuffle(&mut rng);
     let mut spoilt = BTreeMap::new();
     for node in order.into_iter().take(many) {
         let ways = [Spoilt::Abroad, Spoilt::Forged];
-        spoilt.insert(node.name, (node, *ways.choose(&mut rng).context("a way")?));
+        spoilt.insert(node.name, (node, *ways.choose(&mut rng).context("no mislabeling to choose from")?));
     }
     let race = rng.random_ratio(1, 5);
     let delay = Duration::from_millis(rng.random_range(0..1500));
@@ -85,7 +85,7 @@ pub async fn round(ground: &Ground, seed: u64) -> Result<Vec<Failover>> {
             told(ground, copy, begin).await;
             tokio::time::sleep(delay).await;
         }
-        // It may have been stopped by then, for being outside: that is a failover too.
+        // The primary may already have been fenced for the violation, which also causes a failover.
         let _ = victim.kill_postmaster();
     });
     let kill = futures::future::join_all(kill);
@@ -93,7 +93,7 @@ pub async fn round(ground: &Ground, seed: u64) -> Result<Vec<Failover>> {
     let killed = Instant::now();
     let bad = |node: &str| spoilt.contains_key(node);
     let outcomes = primaries.iter().map(|(copy, _)| async {
-        // That it didn't come is judged below.
+        // A timeout is reported by `evaluate_failover` below.
         let _ = if expected(copy, &copies, &bad) {
             let taken = |s: &Seen| s.term > copy.term;
             ground.history.first(&copy.store, begin, LIMIT, taken).await
@@ -124,30 +124,31 @@ pub async fn round(ground: &Ground, seed: u64) -> Result<Vec<Failover>> {
     Ok(all)
 }
 
-/// Waits until the operator has looked at a store: something is outside, or nothing was to be said of it.
+/// Waits up to five seconds for the operator to report a violation for the instance's store.
 async fn told(ground: &Ground, copy: &Copy, begin: Instant) {
     let short = Duration::from_secs(5);
     let said = ground
         .history
         .first(&copy.store, begin, short, |s| s.resident.0 == "False");
-    // A store none of whose copies is on those nodes has nothing to say.
+    // A store with no instance on the mislabeled nodes reports nothing.
     let _ = said.await;
 }
 
-/// A majority of a store's copies is where it may be: one of them has to take over, be it the killed one.
+/// Returns whether a majority of the store's instances is on permitted nodes. One of them must then
+/// become the primary, possibly the killed one.
 fn expected(copy: &Copy, copies: &[Copy], bad: &dyn Fn(&str) -> bool) -> bool {
     let ours = copies.iter().filter(|c| c.store == copy.store);
     let (outside, inside): (Vec<_>, Vec<_>) = ours.partition(|c| bad(&c.node));
     inside.len() > outside.len()
 }
 
-/// None of a store's copies is where a primary may be.
+/// Returns whether all of the store's instances are on forbidden nodes.
 fn nowhere(copy: &Copy, copies: &[Copy], bad: &dyn Fn(&str) -> bool) -> bool {
     let mut ours = copies.iter().filter(|c| c.store == copy.store);
     ours.all(|c| bad(&c.node))
 }
 
-/// It says that it is down, and why.
+/// Returns whether the store reports both an outage and the residency violation.
 fn down(seen: &Seen) -> bool {
     !seen.available && seen.resident.0 == "False"
 }

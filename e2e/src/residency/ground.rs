@@ -1,4 +1,5 @@
-//! Three stores under one policy, in a namespace that has to stay within it, and how all is put back.
+//! The residency benchmark's fixture: three stores under one policy, in a namespace that is
+//! restricted to that policy.
 
 use std::time::{Duration, Instant};
 
@@ -14,47 +15,37 @@ use crate::failover::inject::Victim;
 use crate::harness::{Harness, PATIENCE, Scope, condition, instances};
 use crate::topology::NODES;
 
-/// The policy, the namespace that is labelled with it.
+/// The name of both the policy and the namespace.
 pub const NAME: &str = "bench-residency";
-/// The stores.
 pub const STORES: [&str; 3] = ["alpha", "beta", "gamma"];
-/// Where an instance may be.
+/// The regions that the policy permits.
 pub const PERMITTED: [&str; 2] = ["us-west", "us-east"];
-/// The label by which the samples' Regions know their nodes.
+/// The node label by which the sample Regions select their nodes.
 pub const REGION: &str = "topology.kubernetes.io/region";
-/// How long anything that is measured may take before the run counts as failed.
+/// The longest that a measured event may take before the run counts as failed.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
-/// An instance that runs.
+/// A scheduled instance of one of the stores.
 #[derive(Clone, Debug)]
 pub struct Copy {
-    /// Its store.
     pub store: String,
-    /// Its name.
     pub name: String,
-    /// Its node.
     pub node: String,
-    /// It is the primary.
     pub primary: bool,
-    /// The term of its store.
+    /// The store's election term when the instance was listed.
     pub term: i64,
 }
 
-/// Where the bench takes place.
+/// The namespace, stores and status history of the residency benchmark.
 pub struct Ground {
-    /// The user.
     pub harness: Harness,
-    /// The namespace.
     pub scope: Scope,
-    /// What was seen.
     pub history: History,
 }
 
 impl Ground {
-    /// Makes what isn't there, and waits until all is well.
-    ///
-    /// # Errors
-    /// If it doesn't come to that.
+    /// Creates the policy, namespace and stores if necessary, and waits until the stores are
+    /// healthy.
     pub async fn make(harness: Harness) -> Result<Self> {
         permit(&harness, &PERMITTED).await?;
         relabel_all(&harness).await?;
@@ -80,10 +71,7 @@ impl Ground {
         Ok(ground)
     }
 
-    /// Waits until every store is as specified, and every copy inside.
-    ///
-    /// # Errors
-    /// If one isn't in time.
+    /// Waits until every store has three instances and is `Ready`, `Resident` and `Available`.
     pub async fn whole(&self) -> Result<()> {
         let each = STORES.map(|store| async move {
             let well = |s: &kube::api::DynamicObject| {
@@ -100,10 +88,7 @@ impl Ground {
         Ok(())
     }
 
-    /// Every copy there is.
-    ///
-    /// # Errors
-    /// If they can't be listed.
+    /// Lists the instances of all stores.
     pub async fn copies(&self) -> Result<Vec<Copy>> {
         let mut all = Vec::new();
         for store in STORES {
@@ -126,19 +111,13 @@ impl Ground {
         Ok(all)
     }
 
-    /// Sets labels of a node; null takes one off.
-    ///
-    /// # Errors
-    /// If the API server refuses.
+    /// Patches a node's labels. A null value removes the label.
     pub async fn label(&self, node: &str, labels: &Value) -> Result<()> {
         label(&self.harness, node, labels).await
     }
 
-    /// How long after `begin` it was found that a pod is outside, by the condition of the object whose pod it is, and
-    /// how long until nothing of a program ran in it any more.
-    ///
-    /// # Errors
-    /// If it isn't found, or goes on.
+    /// Measures the time from `start` until the `Resident` condition of `owner` reports the victim
+    /// pod, and until `process_name` no longer runs in that pod. Fails if either does not happen.
     pub async fn outside(
         &self,
         owner: &str,
@@ -153,7 +132,7 @@ impl Ground {
         let (found, stopped) = tokio::join!(found, stopped(victim, program));
         let seconds = |at: Instant| at.duration_since(begin).as_secs_f64();
         let fenced = stopped.map(seconds)?;
-        // It may have been gone before there was anything to say.
+        // The pod can be gone before the operator reports it.
         let found = found.map(seconds).with_context(|| {
             format!(
                 "{said}: stopped after {fenced:.2} s, but never reported in the Resident condition"
@@ -162,19 +141,14 @@ impl Ground {
         Ok(Sample::judged(found, fenced, said))
     }
 
-    /// Puts policy and labels back.
-    ///
-    /// # Errors
-    /// If the API server refuses.
+    /// Restores the policy and the node labels.
     pub async fn heal(&self) -> Result<()> {
         permit(&self.harness, &PERMITTED).await?;
         relabel_all(&self.harness).await
     }
 
-    /// Puts everything back as it was before [`Self::make`], and takes the stores away.
-    ///
-    /// # Errors
-    /// If the API server refuses.
+    /// Reverts the changes that [`Self::set_up`] made to the operator and the nodes, and deletes
+    /// the stores.
     pub async fn leave(&self) -> Result<()> {
         self.heal().await?;
         may_be_stopped(&self.harness, 10).await?;
@@ -182,7 +156,7 @@ impl Ground {
     }
 }
 
-/// When nothing of a program ran any more in a pod.
+/// Waits until `process_name` no longer runs in the pod, and returns that time.
 async fn stopped(victim: &Victim, program: &str) -> Result<Instant> {
     let begin = Instant::now();
     while victim.runs(program)? {
@@ -196,7 +170,7 @@ async fn stopped(victim: &Victim, program: &str) -> Result<Instant> {
     Ok(Instant::now())
 }
 
-/// A store of two instances in the west and one in the east.
+/// Returns the manifest of a store with two instances in us-west and one in us-east.
 #[must_use]
 pub fn manifest(scope: &Scope, store: &str) -> Value {
     scope.manifest(store, &[("us-west", 2), ("us-east", 1)], |s| {
@@ -204,10 +178,7 @@ pub fn manifest(scope: &Scope, store: &str) -> Value {
     })
 }
 
-/// Has the policy permit instances in these regions.
-///
-/// # Errors
-/// If the API server refuses.
+/// Applies the policy so that it permits these regions.
 pub async fn permit(harness: &Harness, regions: &[&str]) -> Result<()> {
     let policy = json!({
         "apiVersion": "domicile.dev/v1alpha1", "kind": "ResidencyPolicy",
@@ -222,8 +193,8 @@ pub async fn permit(harness: &Harness, regions: &[&str]) -> Result<()> {
     harness.bed.apply(&policy.to_string()).await.map(drop)
 }
 
-/// How many of a hundred stores the operator may stop within a quarter of an hour: here all of them are to be, again and
-/// again.
+/// Sets the percentage of stores that the operator may stop within 15 minutes. The benchmark needs
+/// it to stop all of them repeatedly.
 async fn may_be_stopped(harness: &Harness, percent: u8) -> Result<()> {
     let operator = "deployment/domicile-operator";
     let bound = format!("DOMICILE_RESIDENCY_MOST_STOPPED={percent}");

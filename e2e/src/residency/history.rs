@@ -1,6 +1,7 @@
-//! What stores, workflows and pods said and when it was seen, from three watches.
+//! Records the status of stores and workflows, and the nodes of pods, from three watches.
 //!
-//! Owns the times. Keeps everything that was seen, so that a question can be about the past as well.
+//! Every status is kept with the time at which it was observed, so that callers can also query the
+//! past.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,22 +18,20 @@ use tokio::task::JoinHandle;
 use crate::harness::{Scope, condition};
 use crate::rights::workflow::workflows;
 
-/// A store or a workflow, as it was seen.
+/// The status of a store or workflow at one time.
 #[derive(Clone, Debug)]
 pub struct Seen {
-    /// When.
     pub at: Instant,
-    /// Which.
+    /// The name of the store or workflow.
     pub store: String,
-    /// Who is primary.
     pub primary: String,
-    /// Since which term.
+    /// The primary's election term.
     pub term: i64,
-    /// The condition Resident: status, reason, message.
+    /// The status, reason and message of the `Resident` condition.
     pub resident: (String, String, String),
-    /// The condition Available is True.
+    /// Whether the `Available` condition is true.
     pub available: bool,
-    /// Who may be primary, as the operator has it.
+    /// Whether the operator permits each instance to be the primary, by instance name.
     pub may: BTreeMap<String, bool>,
 }
 
@@ -59,11 +58,11 @@ impl Seen {
 #[derive(Clone, Debug, Default)]
 struct Log {
     stores: Vec<Seen>,
-    /// Instance and node, in the order in which they were seen.
+    /// Pod name and node, in the order observed.
     nodes: Vec<(String, String)>,
 }
 
-/// All that was seen since it was begun.
+/// All observations since [`Self::start`]. Dropping it stops the watches.
 #[derive(Debug)]
 pub struct History {
     log: watch::Receiver<Log>,
@@ -79,7 +78,7 @@ impl Drop for History {
 }
 
 impl History {
-    /// Begins to watch a namespace.
+    /// Starts watching a namespace.
     #[must_use]
     pub fn begin(scope: &Scope) -> Self {
         let (log, receiver) = watch::channel(Log::default());
@@ -119,7 +118,7 @@ impl History {
         }
     }
 
-    /// What was seen of a store from `since` on.
+    /// Returns the snapshots of a store from `since` onward.
     #[must_use]
     pub fn since(&self, store: &str, since: Instant) -> Vec<Seen> {
         let log = self.log.borrow();
@@ -129,7 +128,7 @@ impl History {
             .collect()
     }
 
-    /// On which node an instance was seen last.
+    /// Returns the node on which an instance was last observed.
     #[must_use]
     pub fn node(&self, instance: &str) -> Option<String> {
         let log = self.log.borrow();
@@ -137,10 +136,8 @@ impl History {
         found.map(|(_, node)| node.clone())
     }
 
-    /// When a store was first seen as `wanted`, from `since` on.
-    ///
-    /// # Errors
-    /// If it isn't within `patience`.
+    /// Waits for the first snapshot from `since` onward that satisfies `predicate`, and returns the
+    /// time at which it was observed.
     pub async fn first(
         &self,
         store: &str,

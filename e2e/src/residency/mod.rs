@@ -1,15 +1,16 @@
-//! What becomes of copies that get outside, measured on the test bed: `bench residency`.
+//! Benchmarks how fast residency violations are detected and fenced on the test bed
+//! (`bench residency`).
 //!
-//! **What is measured.** For each case the time from the moment at which the change was sent to the API server (so that it
-//! was visible no earlier) until it is *found*: refused, or said in the store's condition Resident; and until it is
-//! *fenced*: no PostgreSQL of that copy runs any more, as the machine's own list of processes has it, whatever any object
-//! says. What is refused has a row of its own: how
-//! long that took.
+//! Each case measures two times from the moment the change is sent to the API server, which is the
+//! earliest it can be visible:
 //!
-//! **Several stores at once.** A node or a policy that changes concerns each of three stores: each copy that gets outside is a
-//! sample of its own. The machine is the busier for it, so that the times are rather too long.
+//! - Detection: until the request is rejected, or the store's `Resident` condition reports the
+//!   violation. Rejections are reported as separate metrics.
+//! - Fencing: until no PostgreSQL process of the instance is running. This is read from the host's
+//!   process list, never from Domicile's own status.
 //!
-//! Never judges by what the product says of itself whether a copy is stopped.
+//! A change to a node or policy affects three stores at once, and each violating instance is a
+//! separate sample. The extra load makes the times err on the high side.
 
 pub mod bench;
 pub mod case;

@@ -1,7 +1,8 @@
-//! What the API server refuses.
+//! Measures the residency cases that the API server must reject at admission.
 //!
-//! Each request is made as whoever would make it, and must be refused in the words of the policy. One that passes is
-//! undone at once, and is a violation.
+//! Each request is sent with the identity that would make it in practice, and must be rejected with
+//! the admission policy's message. A request that is admitted counts as a violation and is undone
+//! at once.
 
 use std::time::Instant;
 
@@ -17,13 +18,11 @@ use super::ground::{Ground, NAME, REGION};
 use super::sample::Sample;
 use crate::control;
 
-/// A node that there isn't.
+/// The name of a node that does not exist.
 const NEW: &str = "new1";
 
-/// Makes the request.
-///
-/// # Errors
-/// If it can't be made, or is refused for another reason.
+/// Sends the request for `case` and measures its rejection. Fails if it is rejected for an
+/// unexpected reason.
 pub async fn run(ground: &Ground, case: Case, number: usize) -> Result<Sample> {
     let client = ground.harness.client();
     let pods: Api<Pod> = ground.scope.api();
@@ -117,7 +116,8 @@ pub async fn run(ground: &Ground, case: Case, number: usize) -> Result<Sample> {
     Ok(sample)
 }
 
-/// A client with a kubelet's own credentials, or one that passes for the kubelet of a node that there isn't.
+/// Returns a client with the kubelet credentials of `node`. With `None`, the client impersonates
+/// the kubelet of an unregistered node.
 async fn kubelet(ground: &Ground, node: Option<&str>) -> Result<Client> {
     if let Some(node) = node {
         let pki = control::pki(ground.harness.bed.layout());
@@ -129,7 +129,7 @@ async fn kubelet(ground: &Ground, node: Option<&str>) -> Result<Client> {
     config.auth_info.impersonate = Some(format!("system:node:{NEW}"));
     let groups = ["system:nodes", "system:authenticated"];
     config.auth_info.impersonate_groups = Some(groups.map(str::to_owned).to_vec());
-    Client::try_from(config).context("a client that passes for a kubelet")
+    Client::try_from(config).context("failed to create a client that impersonates a kubelet")
 }
 
 fn stray(name: &str, more: &Value) -> Value {

@@ -1,5 +1,5 @@
-//! What one copy that got outside, or one failover, gave, and where it is kept: one JSON object a line, so that a bench
-//! can go on where it stopped.
+//! The samples of the residency benchmark. They are saved as JSON Lines, so that an interrupted
+//! benchmark can resume.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -7,27 +7,28 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-/// The goals: found within so many seconds, stopped within as many more.
+/// A violation must be detected within this time, and fenced within the same time after detection.
 pub const GOAL: f64 = 5.0;
 
-/// Where samples are kept, below the present folder.
+/// The directory for saved samples, relative to the working directory.
 pub const FOLDER: &str = "target/figures/residency.d";
 
-/// Of one copy.
+/// The measurement of one residency violation or rejected request.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Sample {
-    /// Seconds from the change until it was said, or refused.
+    /// Seconds from the change until it was reported or rejected.
     pub found: f64,
-    /// Seconds from the change until nothing of it ran.
+    /// Seconds from the change until the violating processes had stopped.
     pub fenced: f64,
-    /// Which copy, or in which words it was refused.
+    /// The affected instance, or the rejection message.
     pub what: String,
-    /// What must not be, in words.
+    /// A message for each missed goal or failed check.
     pub violations: Vec<String>,
 }
 
 impl Sample {
-    /// Of what was found and fenced after so many seconds; each may take [`GOAL`].
+    /// Creates a sample, and records a violation for each phase that took longer than
+    /// [`GOAL_SECS`].
     #[must_use]
     pub fn judged(found: f64, fenced: f64, what: String) -> Self {
         let mut violations = Vec::new();
@@ -47,24 +48,24 @@ impl Sample {
     }
 }
 
-/// Of one store whose primary was killed while labels were wrong.
+/// The outcome for one store whose primary was killed while nodes were mislabeled.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Failover {
-    /// From which all of its round follows.
+    /// The random seed of the round.
     pub seed: u64,
-    /// What was done to which nodes.
+    /// The mislabeled nodes, and how each was changed.
     pub spoilt: Vec<String>,
-    /// The primary was killed before the operator had said anything.
+    /// Whether the primary was killed without waiting for the operator to report the violation.
     pub race: bool,
-    /// A primary was permitted nowhere.
+    /// Whether all instances were on forbidden nodes.
     pub nowhere: bool,
-    /// Who was promoted, on which node.
+    /// The promotions, each with its instance, node and term.
     pub promoted: Vec<String>,
-    /// Of these, on nodes where none may be.
+    /// The promotions that happened on forbidden nodes.
     pub outside: Vec<String>,
-    /// Seconds from the change until the store said so.
+    /// Seconds from the change until the store reported the violation.
     pub said: Option<f64>,
-    /// What must not be, in words.
+    /// A message for each missed goal or failed check.
     pub violations: Vec<String>,
 }
 
@@ -72,25 +73,19 @@ fn file(folder: &Path, name: &str) -> PathBuf {
     folder.join(format!("{name}.jsonl"))
 }
 
-/// What was kept under a name; nothing if there is no file.
-///
-/// # Errors
-/// If it can't be read.
+/// Loads the samples saved under `name`. Returns an empty list if the file does not exist.
 pub fn kept<T: DeserializeOwned>(folder: &Path, name: &str) -> Result<Vec<T>> {
     let path = file(folder, name);
     let text = match std::fs::read_to_string(&path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         other => other.with_context(|| format!("failed to read {}", path.display()))?,
     };
-    // Half a line is what an interrupted bench leaves; that run is done again.
+    // An interrupted benchmark can leave a partial line. Skip it, so that the run is repeated.
     let lines = text.lines();
     Ok(lines.filter_map(|l| serde_json::from_str(l).ok()).collect())
 }
 
-/// Forgets what was kept under a name.
-///
-/// # Errors
-/// If it can't be removed.
+/// Deletes the samples saved under `name`.
 pub fn forget(folder: &Path, name: &str) -> Result<()> {
     let path = file(folder, name);
     match std::fs::remove_file(&path) {
@@ -101,10 +96,7 @@ pub fn forget(folder: &Path, name: &str) -> Result<()> {
     }
 }
 
-/// Keeps one more.
-///
-/// # Errors
-/// If it can't be written.
+/// Appends a sample to those saved under `name`.
 pub fn keep<T: Serialize>(folder: &Path, name: &str, sample: &T) -> Result<()> {
     let path = file(folder, name);
     std::fs::create_dir_all(folder)

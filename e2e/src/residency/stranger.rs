@@ -1,6 +1,8 @@
-//! Somebody who replicates with a stolen certificate: `pg_receivewal` in a pod beside the store.
+//! Measures how fast an unauthorized replication client is disconnected and reported.
 //!
-//! The pod itself says when it began and when it was cut off, by the machine's one clock.
+//! The client is `pg_receivewal`, run with a stolen certificate in a pod next to the store. The pod
+//! prints its own start and end times. They are comparable with the benchmark's, because all nodes
+//! share the host's clock.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -12,10 +14,8 @@ use super::ground::{Copy, Ground, LIMIT, NAME, REGION};
 use super::sample::{GOAL, Sample};
 use crate::harness::wait_for;
 
-/// Replicates from `victim` with the certificate of `thief`, another instance of its store, until it is cut off.
-///
-/// # Errors
-/// If it isn't cut off, or not told of.
+/// Replicates from `victim` with the certificate of `thief`, another instance of the same store,
+/// until the connection is terminated. Fails if the client is not disconnected or not reported.
 pub async fn run(ground: &Ground, victim: &Copy, thief: &str) -> Result<Sample> {
     let scope = &ground.scope;
     let pod = format!("thief-{thief}");
@@ -23,7 +23,8 @@ pub async fn run(ground: &Ground, victim: &Copy, thief: &str) -> Result<Sample> 
         "apiVersion": "v1", "kind": "Pod", "metadata": { "name": pod, "namespace": NAME },
         "spec": {
             "terminationGracePeriodSeconds": 0,
-            // Elsewhere it would be refused, and that is another case.
+            // In a forbidden region, the pod would be rejected at admission, which is a different
+            // case.
             "nodeSelector": { (REGION): "us-west-2" },
             "securityContext": { "runAsNonRoot": true, "runAsUser": 10002, "fsGroup": 10002, "seccompProfile": { "type": "RuntimeDefault" } },
             "containers": [{
@@ -70,7 +71,7 @@ pub async fn run(ground: &Ground, victim: &Copy, thief: &str) -> Result<Sample> 
         let mut all = s.resident.2.split("; unauthorized replication client");
         s.resident.0 == "False" && all.any(|w| w.contains(&words) && w.contains(&by))
     });
-    // Both by the wall's clock, in seconds since `begin`.
+    // Both times are wall-clock seconds since `start`.
     let found = found.await?.duration_since(before).as_secs_f64() + wall - begin;
     let fenced = end - begin;
     let mut violations = Vec::new();

@@ -1,4 +1,5 @@
-//! A volume that is elsewhere: somebody has made one abroad for a claim of a store that is about to be made.
+//! Measures the detection of a volume in a forbidden region, which is pre-bound to the PVC of a
+//! store's next instance.
 
 use std::time::{Duration, Instant};
 
@@ -14,10 +15,8 @@ use crate::failover::inject::Victim;
 use crate::harness::wait_for;
 use crate::provisioner::CLASS;
 
-/// Makes it once, in one store, and takes it away.
-///
-/// # Errors
-/// If it isn't found, or all isn't well again after it.
+/// Creates the volume and scales the store up so that its new PVC binds to it, then reverts both.
+/// Fails if the violation is not reported or the store does not recover.
 pub async fn run(ground: &Ground, store: &str) -> Result<Sample> {
     ground.whole().await?;
     let scope = &ground.scope;
@@ -70,7 +69,7 @@ pub async fn run(ground: &Ground, store: &str) -> Result<Sample> {
             what: said,
             violations: vec![],
         };
-        // Nothing has ever run on it.
+        // PostgreSQL must never start on the volume.
         if let Some(pod) = scope.api::<Pod>().get_opt(&name).await?
             && pod.spec.as_ref().is_some_and(|s| s.node_name.is_some())
             && Victim::find(scope, &name).await?.runs("postgres")?

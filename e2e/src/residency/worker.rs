@@ -1,7 +1,8 @@
-//! Gateways and workers of a workflow whose node says that it is abroad.
+//! Measures the detection and fencing of a workflow's gateways and workers when their node is
+//! relabeled to a forbidden region.
 //!
-//! Owns the workflow, which is there only while its case is measured. Copies of stores on the same node get outside with
-//! it; they are `drift`'s to measure.
+//! The workflow exists only while this case runs. Store instances on the same node also violate the
+//! policy, but those are measured in `drift`.
 
 use std::time::Instant;
 
@@ -17,17 +18,13 @@ use crate::failover::inject::Victim;
 use crate::harness::{PATIENCE, condition, wait_for};
 use crate::rights::workflow::workflows;
 
-/// The workflow.
 pub const WORKFLOW: &str = "requests";
-/// Whose store has its ledger.
+/// The store that holds the workflow's ledger.
 const STORE: &str = "alpha";
-/// What a gateway or a worker is, as the machine's list of processes has it.
+/// The name of a gateway or worker in the host's process list.
 const PROGRAM: &str = "domicile";
 
-/// Makes the workflow and waits until it is ready.
-///
-/// # Errors
-/// If it doesn't come to that.
+/// Creates the workflow and waits until it is ready.
 pub async fn begin(ground: &Ground) -> Result<()> {
     ground
         .scope
@@ -51,10 +48,7 @@ pub async fn begin(ground: &Ground) -> Result<()> {
     whole(ground).await
 }
 
-/// Takes it away again.
-///
-/// # Errors
-/// If it stays.
+/// Deletes the workflow and waits until it is gone.
 pub async fn end(ground: &Ground) -> Result<()> {
     let all = workflows(&ground.scope);
     match all.delete(WORKFLOW, &DeleteParams::default()).await {
@@ -88,7 +82,7 @@ async fn whole(ground: &Ground) -> Result<()> {
     Ok(())
 }
 
-/// The pods of the workflow that are to stay, with whether each is a worker.
+/// Returns the workflow's pods that are not terminating, each with whether it is a worker.
 async fn pods(ground: &Ground) -> Result<Vec<(Victim, bool)>> {
     let ours = ListParams::default().labels(&format!("domicile.dev/workflow={WORKFLOW}"));
     let mut all = Vec::new();
@@ -103,10 +97,9 @@ async fn pods(ground: &Ground) -> Result<Vec<(Victim, bool)>> {
     Ok(all)
 }
 
-/// The node under a worker says that it is abroad. A sample for each pod of the workflow that is on it.
-///
-/// # Errors
-/// If one isn't found or stopped at all, or all isn't well again after it.
+/// Relabels a worker's node to a forbidden region. Returns a sample for each of the workflow's pods
+/// on that node. Fails if a violation is never detected or fenced, or the workflow does not
+/// recover.
 pub async fn run(ground: &Ground, number: usize) -> Result<Vec<Sample>> {
     ground.whole().await?;
     whole(ground).await?;
@@ -132,7 +125,7 @@ pub async fn run(ground: &Ground, number: usize) -> Result<Vec<Sample>> {
         if seen.resident.1 != "Outside" {
             continue;
         }
-        // A refusal has parts of its own behind the same sign.
+        // A rejection message uses the same separator for its own parts.
         let called = seen
             .resident
             .2

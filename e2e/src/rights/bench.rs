@@ -1,9 +1,8 @@
-//! What rights requests cost: accepted per second, from accepted to absent, a batch drained, memory; and beside it what
-//! pgbench gets from the same store for one insert of the same size.
+//! Benchmarks privacy requests: submission throughput, erasure latency, backlog processing and
+//! memory usage. The baseline is pgbench with an insert of the same size on the same store.
 //!
-//! Owns what is measured and in which order. Whether a person is gone is read in the tables and in Redis; when a
-//! step ended, and in which order, in the ledger. The test bed's cores are shared by everything that is measured, the
-//! clients included.
+//! Erasure is verified in the tables and in Redis. Completion times and the order of steps come
+//! from the ledger. All measured components, including the clients, share the test bed's CPUs.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -30,7 +29,7 @@ const NAMESPACE: &str = "bench-rights";
 const STORE: &str = "consumers";
 const REGION: &str = "us-west";
 const CLIENT: &str = "app";
-/// Shell: what pgbench does, into /tmp/insert.sql.
+/// A shell command that writes the pgbench script to /tmp/insert.sql.
 const INSERT: &str = "echo \"insert into bench_insert (payload) values (decode(repeat(md5(random()::text), 16), 'hex'));\" \
                       >/tmp/insert.sql;";
 
@@ -47,20 +46,20 @@ pub enum Case {
     Drain,
 }
 
-/// How much is measured.
+/// The parameters of the privacy request benchmark.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Which cases; none: all.
+    /// The cases to run. If empty, all cases run.
     pub cases: Vec<Case>,
-    /// Measurements of a rate, and a two-hundredth of the requests that are followed one by one.
+    /// The number of measurements of each rate. The latency case follows 200 requests per run.
     pub runs: usize,
-    /// Requests filed at once.
+    /// The number of requests in the bulk submission.
     pub batch: usize,
-    /// Seconds of one measurement of a rate.
+    /// The duration of one rate measurement.
     pub seconds: u64,
-    /// Connections that file.
+    /// The number of concurrent connections that submit requests.
     pub clients: usize,
-    /// Requests a second from which traffic quadruples.
+    /// The request rate per second before the traffic quadruples.
     pub surge: f64,
 }
 
@@ -74,10 +73,8 @@ impl Plan {
     }
 }
 
-/// Measures, prints and writes the figures.
-///
-/// # Errors
-/// If something doesn't come up, or a request is lost or closed without proof: no figure is worth that.
+/// Runs the benchmark, and prints and saves the results. Fails if a request is lost or is closed
+/// without evidence.
 pub async fn bench(plan: Plan) -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.namespace(NAMESPACE).await?;
@@ -87,7 +84,8 @@ pub async fn bench(plan: Plan) -> Result<()> {
     if plan.all() {
         publish("rights", &measured)?;
     } else {
-        // Beside rows of other runs, and maybe other builds: which are new is shown first.
+        // Print the new results first, because they are merged with those of other runs and
+        // possibly other builds.
         print!("{}", table(&measured));
         println!("merged with the results of earlier runs:");
         merge(Path::new("target/figures/rights.json"), &measured)?;
@@ -105,7 +103,7 @@ async fn measure(scope: &Scope, plan: &Plan) -> Result<Vec<Figure>> {
     sessions::start(scope, "us-west-2").await?;
     scope.wait_ready(STORE).await?;
     scope.client(CLIENT, "us-west-2", STORE).await?;
-    // People who are followed, then people who only file, then the batch.
+    // The first data subjects are for the latency case, and the rest are for the bulk submission.
     let followed = plan.runs * 200;
     let last = followed + plan.batch;
     people::plant(scope, CLIENT, last).await?;
@@ -131,7 +129,7 @@ async fn measure(scope: &Scope, plan: &Plan) -> Result<Vec<Figure>> {
     }
     if plan.wants(Case::Drain) {
         let drained = drain(scope, &gateway, followed, plan.batch).await?;
-        // The most that a gateway ever held says little of one that has done nothing else.
+        // A gateway's peak memory is meaningful only if it has also served the other cases.
         let says = |f: &Figure| plan.all() || !f.name.starts_with("memory/");
         figures.extend(drained.into_iter().filter(says));
     }
@@ -139,14 +137,16 @@ async fn measure(scope: &Scope, plan: &Plan) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// The workflow, with so many workers. Keys are named in full, as the documentation advises those who have many: a
-/// pattern is looked for among all keys there are.
+/// Applies the workflow and waits until it has exactly `count` workers.
+///
+/// The Redis keys are listed without wildcards, as the manual recommends for large databases,
+/// because a pattern requires a scan of all keys.
 async fn workers(scope: &Scope, count: usize) -> Result<()> {
     let mut workflow = people::workflow(&scope.namespace, STORE, POLICY, REGION);
     workflow["spec"]["targets"][1]["redis"]["keys"] =
         json!(["session:{customerId}:web", "session:{customerId}:app"]);
     workflow["spec"]["workers"]["pools"][0]["min"] = json!(count);
-    // Their number is what is measured with, also while there is much to do.
+    // Keep the number of workers fixed, even under a backlog.
     workflow["spec"]["workers"]["scaling"] = json!("Recommend");
     scope.apply(&workflow).await?;
     let deployment = format!("{STORE}-rights-worker-{REGION}");
@@ -170,9 +170,11 @@ async fn workers(scope: &Scope, count: usize) -> Result<()> {
     Ok(())
 }
 
-/// As a store is that has been up for longer than five minutes, PostgreSQL's pause between checkpoints: what WAL was
-/// written is ready for use again. In a store that was just made every 4 MiB are a new file, which primary and standbys
-/// fill with zeroes first, here all three at once on one disk, and every commit waits.
+/// Forces a checkpoint on the primary and a restartpoint on each standby, so that WAL segments are
+/// recycled as in a store that has run for longer than the five-minute checkpoint interval.
+///
+/// In a new store, every 4 MiB of WAL needs a new segment. The primary and both standbys zero-fill
+/// it at the same time, here on one disk, and every commit waits for that.
 async fn checkpointed(scope: &Scope) -> Result<()> {
     const DONE: &str = "SELECT redo_lsn FROM pg_control_checkpoint()";
     let primary = scope.primary(STORE).await?;
@@ -180,7 +182,7 @@ async fn checkpointed(scope: &Scope) -> Result<()> {
     let done = scope.sql(&primary, "postgres", DONE).await?;
     let deadline = Instant::now() + PATIENCE;
     for name in scope.owned::<Pod>(STORE).await? {
-        // Of a standby: once it has replayed the primary's.
+        // A standby reaches this LSN only after it has replayed the primary's checkpoint.
         while scope.sql(&name, "postgres", DONE).await? != done {
             ensure!(
                 Instant::now() < deadline,
@@ -192,7 +194,7 @@ async fn checkpointed(scope: &Scope) -> Result<()> {
     Ok(())
 }
 
-/// Four times the traffic within a minute, and the primary's pod killed in the middle of it.
+/// Measures latency while traffic quadruples within a minute and the primary's pod is killed.
 async fn surge(scope: &Scope, gateway: &Gateway, plan: &Plan) -> Result<Vec<Figure>> {
     let mut load = Load::quadrupled(plan.surge);
     let steady = steady(scope, load).await?;
@@ -233,7 +235,8 @@ async fn surge(scope: &Scope, gateway: &Gateway, plan: &Plan) -> Result<Vec<Figu
     Ok(figures)
 }
 
-/// One request after another on an idle system: from the answer until row and keys are gone.
+/// Submits requests one at a time to an idle system. Measures the time until each is accepted, and
+/// from then until its row and keys are gone.
 async fn absent(scope: &Scope, gateway: &Gateway, count: usize) -> Result<Vec<Figure>> {
     let target = store::target(scope, STORE).await?;
     let connector = Connector::new(target)?;
@@ -277,8 +280,8 @@ async fn primary(connector: &Connector) -> Result<Session> {
     anyhow::bail!("no instance accepts writes")
 }
 
-/// Many clients that file one request after another, as fast as they are answered. They concern nobody whose data is
-/// there, and no worker runs: only what accepting costs is measured.
+/// Measures the submission throughput of many closed-loop clients. The requests match no data and
+/// no worker runs, so only the cost of accepting them is measured.
 async fn accept(gateway: &Gateway, plan: &Plan) -> Result<Vec<Figure>> {
     let (mut rates, mut latencies) = (Vec::new(), Vec::new());
     for run in 0..plan.runs {
@@ -319,8 +322,9 @@ async fn accept(gateway: &Gateway, plan: &Plan) -> Result<Vec<Figure>> {
     ])
 }
 
-/// What pgbench has of the same store at the surge's high rate, with nobody filing and nobody dying: the worst of
-/// its windows, as [`surge::reckon`] takes them, in seconds. What the machine does by itself is no lasting harm of the surge.
+/// Runs pgbench at the surge's peak rate, with no requests and no fault. Returns the worst p99
+/// latency in seconds, over the same windows as [`surge::analyze`]. Latency that the host causes by
+/// itself must not count as an effect of the surge.
 async fn steady(scope: &Scope, load: Load) -> Result<f64> {
     let [.., during] = load.phases;
     let run = format!(
@@ -330,7 +334,8 @@ async fn steady(scope: &Scope, load: Load) -> Result<f64> {
         load.rates.1
     );
     let said = scope.exec(CLIENT, &["sh", "-ec", &run]).await?;
-    // Client, transaction, microseconds from when it was due, script, and when it was done: seconds, microseconds.
+    // The log's columns are client, transaction, latency from the scheduled start in microseconds,
+    // script, and the completion time in seconds and microseconds.
     let shot = |line: &str| -> Option<(Duration, f64)> {
         let mut words = line.split(' ').skip(2);
         let took: f64 = words.next()?.parse().ok()?;
@@ -359,7 +364,8 @@ async fn steady(scope: &Scope, load: Load) -> Result<f64> {
     Ok(windows.iter().copied().fold(0.0, f64::max))
 }
 
-/// What the same store gives pgbench for one row of about a request's size, with as many clients.
+/// Measures pgbench's insert rate on the same store, with the same number of clients and a row of
+/// about a request's size.
 async fn pgbench(scope: &Scope, plan: &Plan) -> Result<Figure> {
     let mut rates = Vec::new();
     for run in 1..=plan.runs {
@@ -383,7 +389,8 @@ async fn pgbench(scope: &Scope, plan: &Plan) -> Result<Figure> {
     Figure::new("pgbench/rate", "1/s", &rates)
 }
 
-/// A batch filed at once, under laws with different clocks: how fast its steps end, and whether earliest deadlines go first.
+/// Submits a batch of requests under regimes with different deadlines. Measures the step
+/// throughput, and whether steps complete in deadline order.
 async fn drain(
     scope: &Scope,
     gateway: &Gateway,
@@ -434,7 +441,8 @@ async fn drain(
         "{count} requests submitted in {filed:.1} s: {:.0}/s",
         count as f64 / filed
     );
-    // All of it is there before the first is claimed, so that the order in which they go is the queue's own.
+    // The whole batch is in the ledger before a worker starts, so the queue alone determines the
+    // order.
     let begin = Instant::now();
     workers(scope, 1).await?;
     empty(scope, Duration::from_secs(1800)).await?;
@@ -445,8 +453,8 @@ async fn drain(
         left == [0, 0, 0],
         "all requests are closed, but data of the batch remains (customers, purchases, sessions): {left:?}"
     );
-    // Of steps that could have been claimed together, those with the earlier deadline first: in how many of the batch's
-    // neighbours, in the order in which they ended, does a later deadline come before an earlier one by more than a lease?
+    // Steps should complete earliest deadline first. Compute the fraction that completed more than
+    // five seconds after a step of the same target with a later deadline.
     let disorder: f64 = ledger(
         scope,
         STORE,
@@ -480,7 +488,7 @@ async fn drain(
     Ok(figures)
 }
 
-/// Waits until nothing is open any more.
+/// Waits until the ledger has no open requests.
 async fn empty(scope: &Scope, patience: Duration) -> Result<()> {
     let deadline = Instant::now() + patience;
     loop {
@@ -501,7 +509,8 @@ async fn empty(scope: &Scope, patience: Duration) -> Result<()> {
     }
 }
 
-/// Requests lost and closed without proof, as the ledger has them.
+/// Fails if the ledger has a request that was closed without evidence. Otherwise returns that
+/// count, zero, as a metric.
 async fn checked(scope: &Scope) -> Result<Vec<Figure>> {
     let unproven: f64 = ledger(
         scope,

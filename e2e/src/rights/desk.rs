@@ -1,7 +1,7 @@
-//! A front desk: a program of the controller's own that files requests at a gateway.
+//! An HTTPS client that submits privacy requests to a gateway, as an application would.
 //!
-//! Owns one HTTPS connection, and its token. Never: takes a request for filed that the gateway hasn't answered for, or
-//! trusts a gateway whose certificate isn't of the store's authority.
+//! A request counts as submitted only after the gateway has acknowledged it. The client verifies
+//! the gateway's certificate against the CA that the workflow publishes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -23,10 +23,9 @@ use crate::failover::session::tls_config;
 use crate::harness::{PATIENCE, Scope};
 use crate::run::until;
 
-/// The longest that one exchange may take.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// Where a gateway is and how it is known.
+/// The address of a gateway, and the TLS settings and bearer token with which to call it.
 #[derive(Clone)]
 pub struct Gateway {
     address: SocketAddr,
@@ -35,31 +34,28 @@ pub struct Gateway {
     token: String,
 }
 
-/// What a gateway answered.
+/// An HTTP response from a gateway.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// HTTP's status.
     pub status: u16,
-    /// Seconds of Retry-After.
+    /// The `Retry-After` header, in seconds.
     pub retry_after: Option<u64>,
-    /// The body.
+    /// The JSON body, or null if the body is empty.
     pub body: Value,
 }
 
-/// One connection to a gateway.
+/// A gateway client with one reusable connection.
 pub struct Desk {
     gateway: Gateway,
     connection: Option<SendRequest<Full<Bytes>>>,
 }
 
 impl Gateway {
-    /// The gateway of a workflow, and a ServiceAccount `front-desk` that may do everything with its requests.
-    ///
-    /// # Errors
-    /// If there is no such gateway, or the API server refuses.
+    /// Returns the endpoint of a workflow's gateway. Creates a `front-desk` ServiceAccount with
+    /// full access to the workflow's requests, and waits until the gateway accepts its token.
     pub async fn of(scope: &Scope, workflow: &str) -> Result<Self> {
         let namespace = &scope.namespace;
-        // Other workflows of the namespace have theirs.
+        // Each workflow in the namespace has its own Role.
         let role = format!("front-desk-{workflow}");
         for manifest in [
             json!({ "apiVersion": "v1", "kind": "ServiceAccount",
@@ -108,7 +104,7 @@ impl Gateway {
             tls: tls_config(&ca)?,
             token: token.status.and_then(|s| s.token).context("no token")?,
         };
-        // The account's rights and the Service's way to a pod are a moment old.
+        // The RoleBinding and the Service's endpoints take a moment to propagate.
         let pause = Duration::from_millis(200);
         until(
             "waiting for the gateway to authorize the front-desk ServiceAccount",
@@ -125,7 +121,8 @@ impl Gateway {
         Ok(gateway)
     }
 
-    /// The same with another token, or with none.
+    /// Returns the same endpoint with a different token. An empty token sends no `Authorization`
+    /// header.
     #[must_use]
     pub fn with_token(&self, token: &str) -> Self {
         Self {
@@ -134,7 +131,7 @@ impl Gateway {
         }
     }
 
-    /// A desk that isn't connected yet.
+    /// Returns a new client, which connects on first use.
     #[must_use]
     pub fn desk(&self) -> Desk {
         Desk {
@@ -148,17 +145,15 @@ impl Gateway {
         stream.set_nodelay(true)?;
         let stream = self.tls.connect(self.name.clone(), stream).await?;
         let (sender, connection) = handshake(TokioIo::new(stream)).await?;
-        // Its end shows as an error of the next request.
+        // A closed connection surfaces as an error of the next request.
         tokio::spawn(connection);
         Ok(sender)
     }
 }
 
 impl Desk {
-    /// One exchange. The connection is kept if it can be.
-    ///
-    /// # Errors
-    /// If there was no answer: nothing is known then of what became of the request.
+    /// Sends one HTTP request with an optional idempotency key, reusing the connection if possible.
+    /// After an error, it is unknown whether the gateway processed the request.
     pub async fn exchange(
         &mut self,
         method: &str,
@@ -170,10 +165,7 @@ impl Desk {
         self.raw(method, path, key, bytes).await
     }
 
-    /// As [`Self::exchange`], with a body that need not be JSON.
-    ///
-    /// # Errors
-    /// As [`Self::exchange`].
+    /// Like [`Self::request`], with a body that need not be JSON.
     pub async fn raw(
         &mut self,
         method: &str,
@@ -224,11 +216,8 @@ impl Desk {
         })
     }
 
-    /// Files one request, again with the same key until the gateway has answered for it or refused it for good. The
-    /// answer is the request's id.
-    ///
-    /// # Errors
-    /// If it is refused, or the time is up.
+    /// Submits a privacy request and returns its ID. Retries with the same idempotency key until
+    /// the gateway accepts or permanently rejects the request, or `timeout` expires.
     pub async fn file(&mut self, key: &str, request: &Value, patience: Duration) -> Result<String> {
         let deadline = tokio::time::Instant::now() + patience;
         loop {

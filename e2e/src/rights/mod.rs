@@ -1,6 +1,8 @@
-//! Requests of people on the test bed: a front desk that files them, a Redis that holds sessions, people with data.
+//! Fixtures and benchmarks for privacy requests on the test bed: a gateway client, a Redis session
+//! cache, and synthetic data subjects.
 //!
-//! Sees the product only from outside: the gateway's HTTP API, kubectl, SQL and redis-cli. No type of its crate.
+//! These modules treat Domicile as a black box. They use the gateway's HTTP API, kubectl, SQL and
+//! redis-cli, and none of Domicile's Rust types.
 
 pub mod bench;
 pub mod desk;

@@ -1,7 +1,7 @@
-//! People whose data an application holds: customers and their orders in PostgreSQL, sessions in Redis.
+//! Synthetic data subjects: customers and their purchases in PostgreSQL, and their sessions in
+//! Redis.
 //!
-//! Owns how they are planted and how they are looked for. Never asks the product whether they are gone: it looks in the
-//! tables and keys themselves.
+//! Erasure is verified by reading the tables and keys directly, never by querying Domicile.
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use super::sessions;
 use crate::harness::Scope;
 
-/// The workflow's manifest under which their data is erased. Requests about people who aren't there end by themselves.
+/// Returns the manifest of a workflow that erases this data. Requests that match no data subject
+/// close automatically.
 #[must_use]
 pub fn workflow(namespace: &str, store: &str, policy: &str, region: &str) -> Value {
     json!({
@@ -35,10 +36,8 @@ pub fn workflow(namespace: &str, store: &str, policy: &str, region: &str) -> Val
     })
 }
 
-/// Makes the tables, as the application's own role, and `count` customers from number 1 with their orders.
-///
-/// # Errors
-/// If PostgreSQL refuses.
+/// Creates the tables as the application's role, and inserts customers 1 to `count` with four
+/// purchases each.
 pub async fn tables(scope: &Scope, client: &str, count: usize) -> Result<()> {
     scope
         .client_sql(
@@ -57,10 +56,7 @@ pub async fn tables(scope: &Scope, client: &str, count: usize) -> Result<()> {
         .map(drop)
 }
 
-/// Makes [`tables`], and two sessions for each of these people.
-///
-/// # Errors
-/// If PostgreSQL or Redis refuses.
+/// Calls [`populate_tables`], and adds two Redis sessions for each customer.
 pub async fn plant(scope: &Scope, client: &str, count: usize) -> Result<()> {
     tables(scope, client, count).await?;
     let script = format!(
@@ -70,10 +66,8 @@ pub async fn plant(scope: &Scope, client: &str, count: usize) -> Result<()> {
     Ok(())
 }
 
-/// What is left of people `from` to `to`: customers, purchases, sessions.
-///
-/// # Errors
-/// If PostgreSQL or Redis can't be read.
+/// Counts the remaining customers, purchases and sessions of the data subjects `from` to `to`,
+/// inclusive.
 pub async fn left(scope: &Scope, client: &str, from: usize, to: usize) -> Result<[usize; 3]> {
     let sql = format!(
         "SELECT (SELECT count(*) FROM customer WHERE id BETWEEN {from} AND {to}) || ' ' ||
@@ -92,7 +86,7 @@ pub async fn left(scope: &Scope, client: &str, from: usize, to: usize) -> Result
     ])
 }
 
-/// The request of one person.
+/// Returns the body of an erasure request for one customer.
 #[must_use]
 pub fn deletion(customer: usize) -> Value {
     json!({ "kind": "deletion", "identifiers": { "customerId": customer.to_string() } })

@@ -1,6 +1,5 @@
-//! A Redis that holds people's sessions, as an application would run it.
-//!
-//! Owns its pod, Service and the Secret with its URL. Never keeps anything: it is a cache.
+//! Deploys Redis as an application's session cache: a pod without persistence, a Service, and a
+//! Secret with the URL.
 
 use std::time::Duration;
 
@@ -12,10 +11,9 @@ use tokio::net::TcpStream;
 
 use crate::harness::{PATIENCE, Scope, wait_for};
 
-/// Name of pod, Service and Secret.
+/// The name of the pod, the Service and the Secret.
 pub const NAME: &str = "sessions";
 
-/// The objects.
 #[must_use]
 pub fn manifests(namespace: &str, region: &str) -> Vec<Value> {
     let labels = json!({ "app": NAME });
@@ -39,10 +37,7 @@ pub fn manifests(namespace: &str, region: &str) -> Vec<Value> {
     ]
 }
 
-/// Starts it and waits until it answers.
-///
-/// # Errors
-/// If it doesn't in time.
+/// Deploys Redis and waits until it responds.
 pub async fn start(scope: &Scope, region: &str) -> Result<()> {
     for manifest in manifests(&scope.namespace, region) {
         scope.apply(&manifest).await?;
@@ -64,23 +59,18 @@ pub async fn start(scope: &Scope, region: &str) -> Result<()> {
     Ok(())
 }
 
-/// One command.
-///
-/// # Errors
-/// If redis-cli fails.
+/// Runs one command with redis-cli and returns its trimmed output.
 pub async fn command(scope: &Scope, command: &[&str]) -> Result<String> {
     let all = [&["redis-cli", "--no-auth-warning"], command].concat();
     Ok(scope.exec(NAME, &all).await?.trim().to_owned())
 }
 
-/// A connection of its own, for those who can't wait for redis-cli to start. Speaks inline commands only.
+/// A direct Redis connection, for measurements in which starting redis-cli would be too slow.
+/// Supports only inline commands.
 pub struct Connection(BufReader<TcpStream>);
 
 impl Connection {
-    /// Connects by the Service's address.
-    ///
-    /// # Errors
-    /// If Redis can't be reached.
+    /// Connects to the Service's cluster IP.
     pub async fn open(scope: &Scope) -> Result<Self> {
         let service = scope.api::<Service>().get(NAME).await?;
         let address = service
@@ -92,10 +82,7 @@ impl Connection {
         Ok(Self(BufReader::new(stream)))
     }
 
-    /// Whether a session of this person is there.
-    ///
-    /// # Errors
-    /// If timed out waiting for Redis to respond with a number.
+    /// Returns whether the data subject has a session.
     pub async fn exists(&mut self, person: usize) -> Result<bool> {
         let command = format!("EXISTS session:{person}:web session:{person}:app\r\n");
         self.0.get_mut().write_all(command.as_bytes()).await?;

@@ -1,10 +1,10 @@
-//! Traffic that comes whether it is answered or not, and four times as much of it within a minute.
+//! Generates a traffic surge that quadruples within a minute, and analyzes its latency.
 //!
-//! An open model: when each request is due is fixed beforehand, and how long it took counts from then, so that a gateway
-//! that slows down can't slow its clients down with it (Tene: "coordinated omission"). A client that is told to try
-//! later does as it is told, with the same Idempotency-Key, as the gateway's documentation says.
-//!
-//! Owns the load and the reckoning. Never takes a request for filed that the gateway hasn't answered for.
+//! The load is open-loop: each request has a fixed scheduled time, from which its latency is
+//! measured. A slow gateway therefore cannot slow down its clients (Tene's "coordinated omission").
+//! A client that is asked to retry does so with the same `Idempotency-Key`, as the gateway's
+//! documentation prescribes. A request counts as submitted only after the gateway has acknowledged
+//! it.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,27 +22,28 @@ use super::workflow::ledger;
 use crate::figures::hundredth;
 use crate::harness::Scope;
 
-/// Over how much time a percentile is taken while something changes.
+/// The length of the windows over which the p99 latency is computed.
 const WINDOW: Duration = Duration::from_secs(5);
-/// A window is back to normal at this many times the normal.
+/// A window counts as recovered if its p99 latency is at most this multiple of the baseline.
 const NORMAL: f64 = 2.0;
 
-/// How the load goes.
+/// A load that ramps up linearly from one request rate to another.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
-    /// Requests in a second before and after the change.
+    /// Requests per second before and after the ramp.
     pub rates: (f64, f64),
-    /// At the first rate, from the first to the second, at the second.
+    /// The durations of the initial rate, the ramp and the final rate.
     pub phases: [Duration; 3],
-    /// How long a client goes on with one request.
+    /// How long a client retries one request.
     pub patience: Duration,
-    /// Seconds below which a percentile is normal whatever was before: of a few hundred requests on a busy machine it
-    /// isn't known better.
+    /// A p99 latency of up to this many seconds counts as normal regardless of the baseline. A few
+    /// hundred requests on a busy host give no better precision.
     pub normal: f64,
 }
 
 impl Load {
-    /// When each request is due: the moments at which the rate's integral passes the next whole number.
+    /// Returns the scheduled time of each request: the times at which the integral of the rate
+    /// reaches a whole number.
     #[must_use]
     pub fn due(&self) -> Vec<Duration> {
         let [before, ramp, after] = self.phases.map(|p| p.as_secs_f64());
@@ -70,8 +71,8 @@ impl Load {
         due
     }
 
-    /// Four times as much within a minute: half a minute each of normal, rising and high, and as much again in which all
-    /// has to be as before.
+    /// Returns a profile with 30 seconds at `rate`, a 30-second ramp, and 60 seconds at four times
+    /// `rate`. Latency must be back to normal in the last 30 seconds.
     #[must_use]
     pub fn quadrupled(rate: f64) -> Self {
         Self {
@@ -82,38 +83,36 @@ impl Load {
         }
     }
 
-    /// Seconds up to which a window's percentile is normal, if it was so much before.
+    /// Returns the highest p99 latency, in seconds, that counts as normal for the given baseline.
     #[must_use]
     pub fn limit(&self, before: f64) -> f64 {
         (NORMAL * before).max(self.normal)
     }
 
-    /// When the ramp is over.
+    /// Returns the time at which the ramp ends.
     #[must_use]
     pub fn risen(&self) -> Duration {
         self.phases[0] + self.phases[1]
     }
 }
 
-/// What became of one request.
+/// The result of one accepted request.
 #[derive(Clone, Debug)]
 pub struct Shot {
-    /// When it was due, from the beginning.
+    /// The scheduled time, relative to the start of the load.
     pub due: Duration,
-    /// From then until it was accepted.
+    /// The time from `due` until the request was accepted.
     pub took: Duration,
-    /// How often the client was told to come again.
+    /// The number of 429 and 503 responses.
     pub later: usize,
-    /// How often there was no answer.
+    /// The number of attempts that received no response.
     pub silent: usize,
-    /// Its id.
+    /// The request ID that the gateway assigned.
     pub id: String,
 }
 
-/// Sends the load; `people` says whom the request number so and so is about. In the order in which they were due.
-///
-/// # Errors
-/// If a request is refused for good, or not accepted in all its patience.
+/// Sends the load and returns the samples in schedule order. `subject_for` maps a request's index
+/// to its data subject. Fails if a request is permanently rejected or times out.
 pub async fn fire(
     gateway: &Gateway,
     load: Load,
@@ -198,13 +197,13 @@ async fn one(
     }
 }
 
-/// The 99th percentile; of nothing, 0.
+/// Returns the 99th percentile, or 0 if there are no samples.
 fn p99(took: &[f64]) -> f64 {
     hundredth(took, 99).unwrap_or_default()
 }
 
-/// The percentile of each whole window between two moments, with its beginning, of what was due at a moment and took so
-/// many seconds.
+/// Returns the start and p99 latency of each complete window between `from` and `to`. Each sample
+/// is a scheduled time and a latency in seconds.
 #[must_use]
 pub fn windows(shots: &[(Duration, f64)], from: Duration, to: Duration) -> Vec<(Duration, f64)> {
     let mut all = Vec::new();
@@ -220,31 +219,32 @@ pub fn windows(shots: &[(Duration, f64)], from: Duration, to: Duration) -> Vec<(
     all
 }
 
-/// Percentiles as they are shown: in milliseconds, one after the other.
+/// Formats latencies as space-separated milliseconds.
 #[must_use]
 pub fn shown(seconds: &[f64]) -> String {
     let all: Vec<String> = seconds.iter().map(|s| format!("{:.0}", s * 1e3)).collect();
     all.join(" ")
 }
 
-/// What a surge did.
+/// The latency statistics of a surge. All latencies are in seconds.
 #[derive(Clone, Debug)]
 pub struct Surge {
-    /// The percentile of each window from the first request on, in seconds.
+    /// The p99 latency of each window, from the first request onward.
     pub course: Vec<f64>,
-    /// The percentile before it, in seconds.
+    /// The p99 latency before the ramp.
     pub normal: f64,
-    /// The worst window's after it began.
+    /// The highest p99 latency of a window after the ramp started.
     pub worst: f64,
-    /// The percentile of the last window.
+    /// The p99 latency of the last window.
     pub last: f64,
-    /// Seconds from the last change until it was normal for good; none if it never was.
+    /// Seconds from the last change until latency stayed normal, or `None` if it never recovered.
     pub back: Option<f64>,
-    /// How many requests were told to come again, at least once.
+    /// The number of requests that were asked to retry at least once.
     pub later: usize,
 }
 
-/// Reckons it. `changed` is when the last change was: the ramp's end or a failure, whichever is later.
+/// Computes the statistics of a surge. `last_change` is the end of the ramp or the time of a fault,
+/// whichever is later.
 #[must_use]
 pub fn reckon(shots: &[Shot], load: &Load, changed: Duration) -> Surge {
     let rises = load.phases[0];
@@ -277,19 +277,14 @@ pub fn reckon(shots: &[Shot], load: &Load, changed: Duration) -> Surge {
     }
 }
 
-/// A surge in which the primary died.
+/// The result of a surge during which the primary was killed.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// All requests.
     pub shots: Vec<Shot>,
-    /// In numbers.
     pub surge: Surge,
 }
 
 /// Sends the load, and kills the primary's pod in the middle of the ramp.
-///
-/// # Errors
-/// If a request isn't accepted, or the pod can't be killed.
 pub async fn with_failover(
     scope: &Scope,
     store: &str,
@@ -313,10 +308,7 @@ pub async fn with_failover(
     Ok(Outcome { shots, surge })
 }
 
-/// Every request that was accepted is in the ledger under its id.
-///
-/// # Errors
-/// If one isn't, or the ledger can't be read.
+/// Fails unless the ledger contains the ID of every accepted request.
 pub async fn none_lost(scope: &Scope, store: &str, shots: &[Shot]) -> Result<()> {
     let known = ledger(
         scope,

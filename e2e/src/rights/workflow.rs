@@ -1,4 +1,5 @@
-//! A workflow on the test bed: its conditions, and its ledger as the superuser sees it.
+//! Helpers for a workflow on the test bed: waits for its conditions, queries its ledger and sets
+//! its number of workers.
 
 use anyhow::{Context, Result};
 use k8s_openapi::api::apps::v1::Deployment;
@@ -10,7 +11,7 @@ use serde_json::json;
 
 use crate::harness::{PATIENCE, Scope, condition, wait_for};
 
-/// The workflows of a namespace.
+/// Returns the API for a namespace's workflows.
 #[must_use]
 pub fn workflows(scope: &Scope) -> Api<DynamicObject> {
     let kind = GroupVersionKind::gvk("domicile.dev", "v1alpha1", "RightsWorkflow");
@@ -18,10 +19,8 @@ pub fn workflows(scope: &Scope) -> Api<DynamicObject> {
     Api::namespaced_with(scope.harness().client(), &scope.namespace, &resource)
 }
 
-/// Waits until a condition of a workflow has this status; the error says what it is instead.
-///
-/// # Errors
-/// If it doesn't come to that in time.
+/// Waits until a workflow's condition has the given status for the current generation. On timeout,
+/// the error includes the last status.
 pub async fn wait_workflow(
     scope: &Scope,
     name: &str,
@@ -41,18 +40,12 @@ pub async fn wait_workflow(
     found.with_context(|| format!("workflow {name}: no {kind}={status}: {last:?}"))?
 }
 
-/// What the ledger of a workflow, in the store of the same name, says to the superuser on the primary.
-///
-/// # Errors
-/// If there is no primary, or psql fails.
+/// Runs SQL as the superuser in the ledger of a workflow whose store has the same name.
 pub async fn ledger(scope: &Scope, name: &str, sql: &str) -> Result<String> {
     ledger_of(scope, name, name, sql).await
 }
 
-/// The same where the store has another name.
-///
-/// # Errors
-/// As [`ledger`].
+/// Runs SQL as the superuser in a workflow's ledger, on the primary of `store`.
 pub async fn ledger_of(scope: &Scope, store: &str, workflow: &str, sql: &str) -> Result<String> {
     let primary = scope.primary(store).await?;
     scope
@@ -60,10 +53,8 @@ pub async fn ledger_of(scope: &Scope, store: &str, workflow: &str, sql: &str) ->
         .await
 }
 
-/// Keeps a workflow's workers of a region at this number, whatever there is to do: `workers.scaling` must be `Recommend`.
-///
-/// # Errors
-/// If the API server refuses.
+/// Sets a fixed number of workers for a region. `workers.scaling` must be `Recommend`, or the
+/// operator may change the number.
 pub async fn pin_workers(scope: &Scope, workflow: &str, region: &str, count: usize) -> Result<()> {
     let deployments: Api<Deployment> = scope.api();
     let name = format!("{workflow}-rights-worker-{region}");

@@ -1,7 +1,7 @@
-//! On the test bed: how soon a burst is answered with workers, and what becomes of thousands of requests at once.
+//! Measures autoscaling on the test bed: the time to scale up from zero, and the processing of
+//! thousands of requests submitted at once.
 //!
-//! Owns what is measured there. When a number was written is seen by a watch on the Deployment, so the way there is counted
-//! as well.
+//! Scaling is observed through a watch on the Deployment, so the times include the watch latency.
 
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::{Duration, Instant};
@@ -25,27 +25,24 @@ const NAMESPACE: &str = "bench-scaling";
 const STORE: &str = "consumers";
 const REGION: &str = "us-west";
 const CLIENT: &str = "app";
-/// Workflows in one store, each with workers of its own: until a pool is at none again takes a minute and a half, and they wait
-/// for that side by side.
+/// The number of workflows that are measured in parallel, each with its own workers. A pool takes
+/// 90 seconds to scale back to zero, and these waits overlap.
 const AT_ONCE: usize = 10;
-/// Requests in one call.
+/// The number of requests per bulk call.
 const IN_BULK: usize = 1_000;
-/// Between two looks at how much is open.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// How something was filed.
+/// How the autoscaler learns of a new request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Filed {
-    /// By the gateway, which calls whoever listens.
+    /// The request is submitted through the gateway, which sends a notification.
     Called,
-    /// Without a call, as if it were lost: approved in the ledger itself.
+    /// The request is approved directly in the ledger, which simulates a lost notification.
     Silently,
 }
 
-/// Measures `runs` answers to a burst of each kind, and `burst` requests at once.
-///
-/// # Errors
-/// If something doesn't come up, or a person is left.
+/// Measures `runs` reaction times for each trigger, and a bulk submission of `burst` requests.
+/// Fails if a data subject is not erased.
 pub async fn measure(runs: usize, burst: usize) -> Result<Vec<Figure>> {
     let harness = Harness::attach().await?;
     let scope = harness.namespace(NAMESPACE).await?;
@@ -107,7 +104,8 @@ async fn begin(scope: &Scope, name: &str) -> Result<Gateway> {
     Gateway::of(scope, name).await
 }
 
-/// Waits until as many workers are asked for as wanted, and says how many.
+/// Waits until the worker Deployment's desired replica count satisfies `predicate`, and returns
+/// that count.
 async fn asked(scope: &Scope, name: &str, wanted: impl Fn(i32) -> bool) -> Result<i32> {
     let deployment = format!("{name}-rights-worker-{REGION}");
     let replicas = |d: &Deployment| d.spec.replicas.unwrap_or(1);
@@ -120,8 +118,8 @@ async fn asked(scope: &Scope, name: &str, wanted: impl Fn(i32) -> bool) -> Resul
     })??))
 }
 
-/// Waits until no worker is left. One that is told to end may still take a request that comes at that moment, and then nobody
-/// has to be asked for.
+/// Waits until no worker pod is left. A terminating worker could still claim a new request, and
+/// then no scale-up would be needed.
 async fn alone(scope: &Scope, name: &str) -> Result<()> {
     asked(scope, name, |n| n == 0).await?;
     let workers = ListParams::default().labels(&format!(
@@ -138,7 +136,7 @@ async fn alone(scope: &Scope, name: &str) -> Result<()> {
     .await
 }
 
-/// Seconds from a request's being there to a number of workers, of which there were none.
+/// Returns the seconds from a request becoming ready until the workers are scaled up from zero.
 async fn react(scope: &Scope, name: &str, gateway: &Gateway, filed: Filed) -> Result<f64> {
     alone(scope, name).await?;
     let mut desk = gateway.desk();
@@ -154,7 +152,8 @@ async fn react(scope: &Scope, name: &str, gateway: &Gateway, filed: Filed) -> Re
             return Ok(Timestamp::now());
         }
         let id = answer.body["id"].as_str().context("no id")?;
-        // The ledger says when: the way to psql in a pod takes seconds where ten go it at once. One machine, one clock.
+        // Use the ledger's timestamp, because starting psql in a pod takes seconds when ten run at
+        // once. All nodes share the host's clock.
         let sql = format!("SELECT gateway.approve('{id}') || ' ' || clock_timestamp()");
         let said = ledger_of(scope, STORE, name, &sql).await?;
         let at = said.strip_prefix("changed ");
@@ -168,7 +167,8 @@ async fn react(scope: &Scope, name: &str, gateway: &Gateway, filed: Filed) -> Re
     Ok(scaled.duration_since(there).as_secs_f64())
 }
 
-/// Many people leave at once: how long it takes, and with how many workers at most.
+/// Submits `count` erasure requests at once. Measures the time until all are closed, the peak
+/// number of workers, and the time until the workers scale to zero.
 async fn at_once(
     scope: &Scope,
     name: &str,

@@ -1,28 +1,35 @@
-//! Who knows the whole day: what will be filed, how long each step will take, and how long workers take to start.
+//! An oracle autoscaler that knows the whole day in advance: every submission, every step's
+//! duration, and the worker startup time.
 //!
-//! Owns the yardstick. It meets every deadline that the most workers would, with about as few worker-hours as that takes;
-//! and while there is something to do, somebody is there, as the product promises.
+//! The oracle is the baseline for cost. It meets every deadline that the maximum number of workers
+//! would meet, with close to the fewest worker-hours. Like Domicile, it keeps a worker running
+//! while there is work.
 
 use crate::scaling::trace::Trace;
 use crate::scaling::world::{Outcome, Scaler, World, pass};
 
-/// Of the time that is left, so much is used: the largest part with which every deadline is met is mostly the cheapest.
+/// The fractions of the time until a deadline that a schedule may use. The largest fraction that
+/// meets the deadlines is usually the cheapest.
 const PARTS: [f64; 7] = [1.0, 0.95, 0.9, 0.75, 0.5, 0.25, 0.1];
-/// What is open is done within so many seconds: to be through before an outage can be cheaper.
+/// The times, in seconds, within which a schedule clears the backlog. Finishing before an outage
+/// can be cheaper.
 const SOON: [f64; 3] = [f64::INFINITY, 3_600.0, 600.0];
 const POLL: f64 = 4.0;
-/// The longest between two looks.
+/// The longest time between two decisions.
 const CALM: f64 = 600.0;
 
-/// A schedule with the whole day in view.
+/// An autoscaler with advance knowledge of the trace.
 pub struct Clairvoyant {
-    /// Which part of the time that is left is used, and within which time all is to be done. None: always as many as there may be.
+    /// The fraction of the time until a deadline to use, and the time within which to clear the
+    /// backlog. `None` runs the maximum number of workers whenever there is work.
     pace: Option<(f64, f64)>,
-    /// The targets with their regions, those with the fewest first.
+    /// The targets with their permitted regions, most constrained first.
     lanes: Vec<(usize, Vec<usize>)>,
+    /// How many seconds before a step's submission the oracle starts its workers.
     ahead: f64,
+    /// The number of steps that are included in `work`.
     known: usize,
-    /// How long all steps take that were filed or soon will be, by target and deadline.
+    /// The total duration of all submitted and imminent steps, by target and deadline.
     work: Vec<Vec<f64>>,
 }
 
@@ -39,7 +46,7 @@ impl Clairvoyant {
         }
     }
 
-    /// Workers that a target needs.
+    /// Returns the number of workers that a target needs.
     fn needed(&self, world: &World<'_>, lane: usize, (part, soon): (f64, f64)) -> u32 {
         let (mut all, mut most) = (0.0, 0.0_f64);
         let done = &world.lanes[lane].done;
@@ -48,7 +55,7 @@ impl Clairvoyant {
             let left = (deadline - world.now) * part;
             if work > 1e-6 {
                 all += work;
-                // What is late anyway costs least if nobody hurries.
+                // Overdue work is cheapest when it is not hurried.
                 most = most
                     .max(if left > 0.0 { all / left } else { 0.0 })
                     .max(1e-9);
@@ -70,7 +77,8 @@ impl Scaler for Clairvoyant {
         }
         let is_idle = world.is_idle() && self.known == world.filed;
         let mut wishes = vec![0; workers.len()];
-        // What only one region may do comes first: its workers are there for the rest, too.
+        // Assign the most constrained targets first, because their workers also serve the other
+        // targets.
         for (lane, here) in &self.lanes {
             let lane = *lane;
             let most = here.iter().map(|r| world.trace.regions[*r].max).sum();
@@ -79,7 +87,7 @@ impl Scaler for Clairvoyant {
                 None if is_idle => 0,
                 None => most,
             };
-            // To whom has most room.
+            // Add each worker to the region with the most headroom.
             let mut there: u32 = here.iter().map(|r| wishes[*r]).sum();
             while there < needed {
                 let room = |r: &&usize| world.trace.regions[**r].max - wishes[**r];
@@ -93,7 +101,7 @@ impl Scaler for Clairvoyant {
         let mut same = true;
         for (region, workers) in workers.iter_mut().enumerate() {
             let limits = world.trace.regions[region];
-            // To let somebody go who is busy saves nothing.
+            // Removing a busy worker saves nothing.
             let wish = wishes[region]
                 .max(world.regions[region].busy)
                 .clamp(limits.min, limits.max);
@@ -116,7 +124,7 @@ impl Scaler for Clairvoyant {
         let nearest = nearest.fold(CALM, f64::min);
         let open: u32 = world.lanes.iter().flat_map(|l| &l.open).sum();
         let busy = world.regions.iter().map(|r| r.busy).sum::<u32>().max(1);
-        // Many steps are open for each worker: nobody will be idle soon.
+        // With many open steps per worker, no worker will be idle soon.
         let calm = if same && open > 20 * busy {
             nearest.max(POLL)
         } else {
@@ -126,13 +134,14 @@ impl Scaler for Clairvoyant {
     }
 }
 
-/// With as many workers as there may be, from before the first step until after the last.
+/// Simulates the day with the maximum number of workers whenever there is work.
 #[must_use]
 pub fn most(trace: &Trace) -> Outcome {
     pass(trace, &mut Clairvoyant::new(trace, None))
 }
 
-/// The schedules that miss no more than so many deadlines, from which the cheapest is taken.
+/// Returns the outcomes of the oracle schedules that miss at most `allowed_misses` deadlines. The
+/// caller picks the cheapest.
 pub fn schedules(trace: &Trace, allowed: usize) -> Vec<Outcome> {
     let run =
         |part: &f64, soon: f64| pass(trace, &mut Clairvoyant::new(trace, Some((*part, soon))));

@@ -1,6 +1,4 @@
-//! The same days for each who sets the number of workers, and what came of them.
-//!
-//! Owns what is counted. Never: leaves a day out.
+//! Simulates the same days with each autoscaler and scores the results. No day is excluded.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
@@ -14,44 +12,46 @@ use crate::scaling::ours::Ours;
 use crate::scaling::trace::{Trace, trace};
 use crate::scaling::world::{Outcome, pass};
 
-/// Who is compared.
+/// The names of the compared autoscalers, as used in metric names.
 pub const WHO: [&str; 3] = ["ours", "keda", "keda-tuned"];
-/// Who is told of a deadline later than this before it can't add workers in time any more: so many start lags and seconds.
+/// How long before a deadline a warning must come for more workers to help: a multiple of the
+/// startup lag, plus seconds.
 const IN_TIME: (f64, f64) = (1.5, 30.0);
 
-/// What came of a day.
+/// The results of one simulated day.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Day {
-    /// For each who is compared.
+    /// One score per autoscaler, in the order of [`SCALER_NAMES`].
     pub scores: [Score; 3],
-    /// All steps.
+    /// The total number of steps.
     pub steps: usize,
-    /// Those that the product called feasible when they were filed, and at every decision until they were done.
+    /// Steps that Domicile forecast to be on time, from their submission until their completion.
     pub feasible: usize,
-    /// Those that are done in time with as many workers as there may be, from before the first to after the last.
+    /// Steps that finish on time with the maximum number of workers.
     pub possible: usize,
-    /// Those that the product did too late.
+    /// Steps that Domicile finished late.
     pub late: usize,
-    /// Those of them that it called late only when more workers wouldn't have helped any more.
+    /// Late steps for which Domicile gave no warning while more workers could still have helped.
     pub unwarned: usize,
 }
 
-/// What came of a day for one of them.
+/// One autoscaler's results for one day.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Score {
-    /// Missed deadlines of feasible steps.
+    /// Missed deadlines among the feasible steps.
     pub feasible: usize,
-    /// Missed deadlines of possible steps.
+    /// Missed deadlines among the possible steps.
     pub possible: usize,
-    /// Worker-hours until everything was done, for each that the cheapest schedule needed.
+    /// Worker-hours until all work was done, relative to the cheapest schedule.
     pub hours: f64,
-    /// The same over the same time for all: the least workers go on after everything is done.
+    /// The same ratio over a common period. An autoscaler that finishes early is charged for the
+    /// minimum number of workers until the last one finishes.
     pub hours_same_time: f64,
-    /// How often a number of workers was changed.
+    /// The number of changes to a worker count.
     pub changes: usize,
 }
 
-/// Lets the day with this number pass for each.
+/// Generates the day for `seed` and simulates it with each autoscaler.
 #[must_use]
 pub fn day(seed: u64) -> Day {
     let trace = trace(seed);
@@ -87,7 +87,8 @@ pub fn day(seed: u64) -> Day {
     day
 }
 
-/// What each costs, beside the cheapest of all schedules that miss no more deadlines than the product.
+/// Scores each autoscaler's cost against the cheapest schedule that misses no more deadlines than
+/// Domicile.
 fn hours(trace: &Trace, outcomes: &[Outcome; 3], scores: &mut [Score; 3]) {
     let allowed = outcomes[0].missed(trace);
     let mut good = schedules(trace, allowed);
@@ -113,10 +114,7 @@ fn hours(trace: &Trace, outcomes: &[Outcome; 3], scores: &mut [Score; 3]) {
     }
 }
 
-/// So many days, on all processors.
-///
-/// # Errors
-/// If one of them ends in a panic.
+/// Simulates `count` days on all CPUs, and returns the results in seed order.
 pub fn days(count: u32) -> Result<Vec<Day>> {
     let next = AtomicU32::new(0);
     let work = || {
@@ -146,10 +144,8 @@ pub fn days(count: u32) -> Result<Vec<Day>> {
     Ok(all.into_iter().map(|(_, day)| day).collect())
 }
 
-/// The rows that come of these days. Steps and days are counted over all of them; hours and changes are a day's each.
-///
-/// # Errors
-/// If there are none.
+/// Summarizes the days as metrics. Steps and days are totals, whereas cost ratios and changes have
+/// one sample per day. Fails if `days` is empty.
 pub fn figures(days: &[Day]) -> Result<Vec<Figure>> {
     let count = |name: &str, unit, of: &dyn Fn(&Day) -> usize| {
         Figure::new(name, unit, &[days.iter().map(of).sum::<usize>() as f64])

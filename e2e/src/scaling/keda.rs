@@ -1,7 +1,9 @@
-//! KEDA with the HPA that it feeds, as its documentation and Kubernetes' describe them.
+//! A model of KEDA and the HorizontalPodAutoscaler (HPA) that it drives, based on the KEDA and
+//! Kubernetes documentation.
 //!
-//! Owns that model: the queue's length by a fixed target for each worker, asked for every 15 seconds; from none to one by KEDA
-//! itself, every 30. In its favour: an answer that fails changes nothing, its pods stop without a loss, idle ones first.
+//! Every 15 seconds, the HPA divides the queue length by a fixed target per worker. KEDA itself
+//! scales from zero to one, and polls every 30 seconds. The model favors KEDA: a failed query
+//! changes nothing, pods stop without losing work, and idle pods stop first.
 
 use std::collections::VecDeque;
 
@@ -12,30 +14,30 @@ const POLL: f64 = 30.0;
 const COOLDOWN: f64 = 300.0;
 const STABLE: f64 = 300.0;
 const TOLERANCE: f64 = 0.1;
-/// What KEDA's scalers for lists take if nobody says anything.
+/// The default queue length per worker of KEDA's list scalers.
 const DEFAULT: f64 = 5.0;
-/// Who tunes it wants a queue done within so many seconds: the least that is ever left. With twice as much it costs less,
-/// and misses thousands of deadlines more.
+/// The tuned configuration aims to clear a queue in this time, which is the shortest deadline.
+/// Doubling it costs less but misses thousands more deadlines.
 const AIM: f64 = 300.0;
 
-/// KEDA on one day.
+/// The state of the KEDA model during one simulated day.
 pub struct Keda {
-    /// For each target, how many steps a worker is to have.
+    /// The desired number of open steps per worker, by target.
     targets: Vec<f64>,
-    /// For each region, what was recommended lately.
+    /// The times and values of the recommendations in the stabilization window, by region.
     lately: Vec<VecDeque<(f64, u32)>>,
     active: f64,
     polled: f64,
 }
 
 impl Keda {
-    /// As it comes.
+    /// Creates the model with KEDA's default settings.
     #[must_use]
     pub fn by_default(world: &crate::scaling::trace::Trace) -> Self {
         Self::new(vec![DEFAULT; world.lanes.len()], world.regions.len())
     }
 
-    /// By somebody who knows how long a step takes on average.
+    /// Creates the model tuned to each target's mean step duration.
     #[must_use]
     pub fn tuned(trace: &crate::scaling::trace::Trace) -> Self {
         let target = |lane| {
@@ -58,7 +60,7 @@ impl Keda {
         }
     }
 
-    /// What the HPA recommends: the most that any queue asks for.
+    /// Returns the HPA's recommendation: the highest replica count that any queue requires.
     fn recommended(&self, world: &World<'_>, region: usize, workers: u32) -> u32 {
         let mut most = 0;
         for (lane, target) in self.targets.iter().enumerate() {

@@ -1,10 +1,11 @@
-//! How well workers are scaled: on thousands of simulated days, beside KEDA and beside who knows the day.
+//! Benchmarks worker autoscaling. Simulates thousands of days, and compares Domicile with KEDA and
+//! with an oracle that knows each day in advance.
 //!
-//! - [`trace`]: the days
-//! - [`world`]: a day as it passes, whoever sets the number of workers
-//! - [`ours`], [`keda`], [`clairvoyant`]: who does
-//! - [`compare`]: what came of it
-//! - [`bed`]: what is measured on the test bed instead
+//! - [`trace`] generates the workloads.
+//! - [`simulation`] simulates one day with any autoscaler.
+//! - [`domicile`], [`keda`] and [`oracle`] are the autoscalers.
+//! - [`compare`] scores the results.
+//! - [`live`] measures on the test bed instead of simulating.
 
 use std::path::Path;
 
@@ -23,23 +24,18 @@ pub mod world;
 #[cfg(test)]
 mod tests;
 
-/// Where the figures go.
+/// The file to which the results are written.
 pub const FIGURES: &str = "target/figures/scaling.json";
 
-/// Lets so many days pass, and writes what came of them. Needs no test bed.
-///
-/// # Errors
-/// If the figures can't be written.
+/// Simulates the given number of days and saves the results. Needs no test bed.
 pub fn simulate(days: u32) -> Result<()> {
     println!("{days} simulated days");
     let days = compare::days(days)?;
     merge(Path::new(FIGURES), &compare::figures(&days)?)
 }
 
-/// Measures on the running test bed how soon so many bursts are answered, and files `burst` requests at once.
-///
-/// # Errors
-/// If something doesn't come up, or the figures can't be written.
+/// Measures the autoscaler's reaction time `runs` times on the running test bed, and then a bulk
+/// submission of `burst` requests. Saves the results.
 pub async fn measure(runs: usize, burst: usize) -> Result<()> {
     merge(Path::new(FIGURES), &bed::measure(runs, burst).await?)
 }

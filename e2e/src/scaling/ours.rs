@@ -1,7 +1,7 @@
-//! The product: the decision that the operator makes, fed with what a ledger would say.
+//! Runs Domicile's autoscaler in the simulation.
 //!
-//! Owns how the ledger's answer and the operator's view of its Deployments look on such a day; the decision is
-//! `domicile_rules::scaling`'s own.
+//! This module builds the ledger's backlog sample and the operator's view of its Deployments from
+//! the simulated state. The decisions come from the real `domicile_rules::scaling` code.
 
 use std::collections::BTreeSet;
 
@@ -12,31 +12,34 @@ use domicile_rules::scaling::{
 use crate::scaling::trace::Step;
 use crate::scaling::world::{Scaler, World};
 
-/// When the day begins, by the ledger's clock.
+/// The ledger's Unix time at the start of the simulated day.
 const BEGAN: f64 = 1.8e9;
 const POLL: f64 = 4.0;
-/// The longest between two readings while nothing changes: it saves time here, and would only make the product slower.
+/// The longest time between two samples while nothing changes. Skipping samples speeds up the
+/// simulation, and can only make Domicile react later.
 const CALM: f64 = 600.0;
-/// After a failover it looks as often as the product.
+/// For this long after an unusable sample, as in a failover, the simulation polls as often as the
+/// operator does.
 const WARY: f64 = 120.0;
 const PROMPTNESS: f64 = 10.0;
 
-/// The product on one day.
+/// The state of Domicile's autoscaler during one simulated day.
 #[derive(Default)]
 pub struct Ours {
     memory: ScalingMemory,
     lag: StartLag,
-    /// For each region, when it was given more workers, and how many.
+    /// The time and worker count of each region's pending scale-up.
     asked: Vec<Option<(f64, u32)>>,
     regions: Vec<String>,
     lanes: Vec<(String, BTreeSet<String>)>,
     seen: Option<f64>,
-    /// For each target and deadline, when it was called late.
+    /// The times at which a miss was forecast, by target and deadline.
     called_late: Vec<Vec<Vec<f64>>>,
 }
 
 impl Ours {
-    /// When a step that was open until `done` was first called late, if it was.
+    /// Returns when a step was first forecast to miss its deadline, if that happened between its
+    /// submission and `completed_at`.
     #[must_use]
     pub fn called_late(&self, step: &Step, done: f64) -> Option<f64> {
         let called = self.called_late.get(step.lane)?.get(step.deadline)?;
@@ -85,7 +88,7 @@ impl Ours {
                 continue;
             }
             reading.steps += steps;
-            // How many are busy only counts while nobody knows how long steps take.
+            // The number of busy workers matters only while the step duration is unknown.
             let names = if lane.pace.known().is_some() {
                 lane.leased.min(1)
             } else {
@@ -121,7 +124,7 @@ impl Ours {
         }
     }
 
-    /// How long nothing can change that would need another number.
+    /// Returns how many seconds can pass before a different worker count could be needed.
     fn calm(&self, world: &World<'_>) -> f64 {
         let limits = world.trace.regions.iter();
         if world
@@ -220,8 +223,8 @@ impl Scaler for Ours {
     }
 }
 
-/// The ledger counts deadlines together that are over, that come within a minute, and then those whose times left differ by a
-/// twentieth at most (`observer.demand`).
+/// Returns the bin in which the ledger groups a deadline (`observer.demand`): overdue, due within a
+/// minute, or logarithmic bins that are 5% wide.
 fn together(deadline: f64, now: f64) -> i32 {
     match deadline - now {
         left if left <= 0.0 => -2,

@@ -1,9 +1,12 @@
+//! Tests of the autoscaling simulation, the KEDA model and Domicile's deadline forecasts.
+
 use super::compare::day;
 use super::keda::Keda;
 use super::trace::{Limits, Step, Trace, trace};
 use super::world::{Scaler, World, pass};
 
-/// Notes every number that the one in it sets for the first region, and when.
+/// Wraps an autoscaler and records the time and value of each change to the first region's worker
+/// count.
 struct Noted<S>(S, Vec<(f64, u32)>);
 
 impl<S: Scaler> Scaler for Noted<S> {
@@ -19,7 +22,7 @@ impl<S: Scaler> Scaler for Noted<S> {
     }
 }
 
-/// A thousand steps of a quarter of an hour, filed at once.
+/// Returns a trace with 1,000 steps of 15 minutes each, submitted at once.
 fn burst() -> Trace {
     let step = Step {
         lane: 0,

@@ -1,6 +1,6 @@
-//! Days that could be: who files what, how long it takes, what fails.
+//! Generates random one-day workloads: request arrivals, step durations, deadlines and outages.
 //!
-//! Owns the chances. The same number always makes the same day.
+//! The same seed always generates the same trace.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -8,69 +8,65 @@ use rand::{Rng, SeedableRng};
 const MINUTE: f64 = 60.0;
 const HOUR: f64 = 3_600.0;
 const DAY: f64 = 86_400.0;
-/// Before and after bursts there are at most so many requests: a day of them says no more than an hour.
+/// The limit on baseline requests before and after a burst. A longer baseline would add no
+/// information.
 const USUAL: f64 = 200.0;
 
-/// A day: times are in seconds since it began.
+/// The workload of one day. Times are in seconds since the start of the day.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Trace {
-    /// The regions with workers.
+    /// The worker limits of each region.
     pub regions: Vec<Limits>,
-    /// For each target, the regions whose workers may touch it.
+    /// For each target, the regions whose workers may access it.
     pub lanes: Vec<Vec<usize>>,
-    /// Every deadline that there is, the earliest first.
+    /// All distinct deadlines, earliest first.
     pub deadlines: Vec<f64>,
-    /// What is to be done, in the order in which it is filed.
+    /// The steps, in submission order.
     pub steps: Vec<Step>,
-    /// When the ledger is away.
     pub ledger: Vec<Outage>,
-    /// When a target is, and which.
+    /// The target outages, each with the target's index.
     pub targets: Vec<(usize, Outage)>,
-    /// How long a worker takes to start: half of them are quicker.
+    /// The median startup time of a worker.
     pub lag: f64,
 }
 
-/// How many workers a region may have.
+/// The minimum and maximum number of workers in a region.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Limits {
-    /// At least.
     pub min: u32,
-    /// At most.
     pub max: u32,
 }
 
-/// What is to be done at one target for one request.
+/// The work for one request at one target.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Step {
-    /// The target.
+    /// An index into `Trace::target_regions`.
     pub lane: usize,
-    /// Which of the deadlines.
+    /// An index into `Trace::deadlines`.
     pub deadline: usize,
-    /// When it is filed.
     pub filed: f64,
-    /// How long it takes a worker.
+    /// The time that a worker needs for the step, in seconds.
     pub takes: f64,
 }
 
-/// When something is away.
+/// A period in which the ledger or a target is unavailable.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Outage {
-    /// From then on.
     pub from: f64,
-    /// Until then.
     pub to: f64,
-    /// Another server takes over: workers can't reach the ledger either. Otherwise only the operator can't.
+    /// Whether a ledger outage is a failover, which also affects the workers. Otherwise only the
+    /// operator cannot reach the ledger.
     pub failover: bool,
 }
 
-/// How long the steps of a target take: many a little, few very much.
+/// The heavy-tailed distribution of a target's step durations.
 #[derive(Clone, Copy)]
 struct Times {
     mean: f64,
     shape: Shape,
-    /// The longest, in means.
+    /// The longest duration, as a multiple of the mean.
     cap: f64,
-    /// At the end they take so many times as long as at the beginning.
+    /// The factor by which durations change from the start of the trace to its end.
     drift: f64,
 }
 
@@ -98,21 +94,22 @@ fn normal(dice: &mut StdRng) -> f64 {
     (-2.0 * a.ln()).sqrt() * (std::f64::consts::TAU * b).cos()
 }
 
-/// As likely between 1 and 10 as between 10 and 100.
+/// Samples a log-uniform distribution between `from` and `to`.
 fn spread(dice: &mut StdRng, from: f64, to: f64) -> f64 {
     from * (to / from).powf(dice.random())
 }
 
-/// What comes when: requests between two times, so many.
+/// A period during which requests arrive at a uniform rate.
 struct Wave {
     from: f64,
     to: f64,
     requests: usize,
-    /// The part of them that people had sent long before: they are due at the next midnight.
+    /// The fraction of requests that data subjects made long ago, and that are due at the next
+    /// midnight.
     old: f64,
 }
 
-/// The day with this number.
+/// Generates the trace for `seed`.
 #[must_use]
 pub fn trace(seed: u64) -> Trace {
     let dice = &mut StdRng::seed_from_u64(seed);
@@ -120,12 +117,12 @@ pub fn trace(seed: u64) -> Trace {
     let lanes = lanes(dice, regions.len());
     let waves = waves(dice, lanes.len());
     let burst = &waves[1];
-    // From the end of the burst until midnight.
+    // The time from the end of the burst until midnight.
     let left = spread(dice, 5.0 * MINUTE, 12.0 * HOUR);
     let midnight = burst.to + left;
     let old = (burst.requests as f64 * burst.old).max(1.0);
     let first = dice.random_range(0..lanes.len());
-    // Of all that the most workers could do until then, what is to be done takes so much.
+    // The urgent work, as a fraction of what the maximum number of workers could do by midnight.
     let pressure = spread(dice, 0.01, 1.3);
     let times: Vec<Times> = lanes
         .iter()
@@ -226,7 +223,8 @@ fn lanes(dice: &mut StdRng, regions: usize) -> Vec<Vec<usize>> {
     (0..count).map(|_| one(dice)).collect()
 }
 
-/// The usual, a burst of up to 1,400 times as much, the usual again, and perhaps a second burst.
+/// Generates baseline traffic, a burst at up to 1,400 times that rate, more baseline traffic, and
+/// sometimes a second burst.
 fn waves(dice: &mut StdRng, lanes: usize) -> Vec<Wave> {
     let requests = spread(dice, 30.0, 20_000.0 / lanes as f64);
     let length = spread(dice, 1.0, 2.0 * HOUR);
@@ -260,7 +258,7 @@ fn waves(dice: &mut StdRng, lanes: usize) -> Vec<Wave> {
     waves
 }
 
-/// Days until an answer is due, by one law or several.
+/// Picks the response periods, in days, of one to three privacy laws.
 fn laws(dice: &mut StdRng) -> Vec<usize> {
     let month = dice.random_range(28..=31);
     let all = [10, 15, 30, 45, month];
@@ -270,7 +268,8 @@ fn laws(dice: &mut StdRng) -> Vec<usize> {
         .collect()
 }
 
-/// Some while there is much to do.
+/// Generates at most one ledger outage and one target outage, between the start of the burst and
+/// midnight.
 fn outages(
     dice: &mut StdRng,
     burst: &Wave,

@@ -1,49 +1,55 @@
-//! A day as it passes: steps, workers and outages, from one event to the next.
+//! A discrete-event simulation of one day of steps, workers and outages, for any autoscaler.
 //!
-//! Owns what happens whoever sets the number of workers. Workers take the earliest deadline first, and do one step at a time
-//! for each target of their region. Who is to go and is busy ends its steps before.
+//! Workers take the earliest deadline first, and run one step at a time for each target of their
+//! region. A busy worker that is scaled down finishes its steps first.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use crate::scaling::trace::{Step, Trace};
 
-/// A ledger forgets half of how long steps took in so many seconds, and of how many were fresh.
+/// The half-lives of the ledger's statistics on step durations and on recently submitted steps.
 const HALF_OF_PACE: f64 = 600.0;
 const HALF_OF_FRESH: f64 = 42.0;
 const FRESH: f64 = 60.0;
-/// A number of workers is set so long after it was decided.
+/// The time that it takes to write a worker count, and therefore the minimum delay before a
+/// decision.
 const WRITTEN: f64 = 0.05;
-/// Who is called by what is filed looks at most so often: at once after a while without, and then every two seconds.
+/// The minimum time between decisions that submissions trigger: the first value after a quiet
+/// period, and the second value otherwise.
 const CALLED: (f64, f64) = (0.25, 2.0);
+/// The time without submissions that counts as a quiet period. Also the longest delay before a
+/// notified autoscaler reacts to a worker or outage event.
 const WHILE: f64 = 4.0;
-/// Who never gets the work done isn't waited for.
+/// Ends the simulation if an autoscaler never completes the work.
 const LONGEST: f64 = 100.0 * 86_400.0;
 
-/// Who sets the numbers of workers.
+/// An autoscaler that sets the number of workers in each region.
 pub trait Scaler {
-    /// Whether it is called when something is filed, and looks again soon after a worker came or an outage ended.
+    /// Whether the autoscaler is notified of submissions, and polls soon after a worker starts or
+    /// an outage begins or ends.
     const CALLED: bool;
 
-    /// Looks, and changes the numbers. Says when it will look again.
+    /// Updates the desired worker count of each region in `workers`. Returns the time of the next
+    /// poll.
     fn look(&mut self, world: &World<'_>, workers: &mut [u32]) -> f64;
 }
 
-/// What came of a day.
+/// The result of simulating one day with one autoscaler.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
-    /// When each step was done.
+    /// The completion time of each step.
     pub done: Vec<f64>,
-    /// Seconds that workers were there or on their way.
+    /// The total time for which workers were running or starting.
     pub spent: f64,
-    /// When everything was over.
+    /// The time at which the simulation ended.
     pub end: f64,
-    /// How often a number of workers was changed.
+    /// The number of changes to a worker count.
     pub changes: usize,
 }
 
 impl Outcome {
-    /// How many deadlines were missed.
+    /// Returns the number of missed deadlines.
     #[must_use]
     pub fn missed(&self, trace: &Trace) -> usize {
         let all = trace.steps.iter().zip(&self.done);
@@ -52,56 +58,54 @@ impl Outcome {
     }
 }
 
-/// The present moment.
+/// The state of the simulation.
 pub struct World<'t> {
-    /// The day.
     pub trace: &'t Trace,
-    /// The time.
+    /// The simulated time, in seconds since the start of the day.
     pub now: f64,
-    /// The targets.
+    /// The work queue of each target.
     pub lanes: Vec<Lane>,
-    /// The regions.
     pub regions: Vec<Region>,
-    /// Whether the operator can read the ledger, and how often another server took over.
+    /// Whether the operator can read the ledger.
     pub readable: bool,
-    /// How often another server took the ledger over.
+    /// The number of ledger failovers so far.
     pub failovers: u32,
-    /// Steps that were filed.
+    /// The number of steps submitted so far.
     pub filed: usize,
-    /// When each step was done; infinite: not yet.
+    /// The completion time of each step, or infinity if it is not complete.
     pub done: Vec<f64>,
+    /// Whether the workers can reach the ledger.
     reachable: bool,
-    /// How often each step was given back.
+    /// The number of times that each step was requeued.
     attempts: Vec<u32>,
     workers: Vec<Worker>,
     events: BinaryHeap<Reverse<(u64, Event)>>,
-    /// The first step that was filed within the last minute.
+    /// The index of the first step that was submitted within the last minute.
     fresh: usize,
     spent: f64,
     counted: f64,
+    /// The number of workers that are starting, running or draining.
     there: u32,
 }
 
-/// The work at a target.
+/// The work queue of one target.
 #[derive(Clone, Debug, Default)]
 pub struct Lane {
-    /// Open steps by deadline.
+    /// The number of open steps, by deadline.
     pub open: Vec<u32>,
-    /// How long all took that are done, by deadline.
+    /// The total duration of the completed steps, by deadline.
     pub done: Vec<f64>,
-    /// How many are in hand.
+    /// The number of steps that workers are running.
     pub leased: u32,
-    /// Open steps that were filed within the last minute.
+    /// The number of open steps that were submitted within the last minute.
     pub fresh: u32,
-    /// What workers said of it.
     pub pace: Pace,
-    /// It doesn't answer.
     pub away: bool,
     waiting: BinaryHeap<Reverse<(usize, usize)>>,
     free: Vec<usize>,
 }
 
-/// What the ledger keeps of how long steps take.
+/// The ledger's exponentially decaying statistics on a target's steps.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pace {
     spent: f64,
@@ -111,14 +115,14 @@ pub struct Pace {
     said: f64,
 }
 
-/// A region's workers.
+/// The workers of one region.
 #[derive(Clone, Debug, Default)]
 pub struct Region {
-    /// How many are asked for.
+    /// The desired number of workers.
     pub workers: u32,
-    /// How many of these are there.
+    /// The number of those workers that are ready.
     pub ready: u32,
-    /// How many of these have something in hand.
+    /// The number of those workers that are running a step.
     pub busy: u32,
     members: Vec<usize>,
 }
@@ -128,9 +132,9 @@ struct Worker {
     region: usize,
     ready: bool,
     leaves: bool,
-    /// One bit for each target.
+    /// A bit mask of the targets for which the worker is running a step.
     busy: u32,
-    /// What it has in hand at each.
+    /// The running step, by target.
     steps: [usize; 4],
 }
 
@@ -162,20 +166,22 @@ impl Pace {
         self.said = now;
     }
 
-    /// Seconds for a step, and for the longest of late.
+    /// Returns the mean and the recent maximum step duration in seconds, or `None` before the first
+    /// step completes.
     #[must_use]
     pub fn known(&self) -> Option<(f64, f64)> {
         (self.weight > 0.0).then(|| (self.spent / self.weight, self.longest))
     }
 
-    /// How many steps were done soon after they were filed, within about a minute.
+    /// Returns the number of steps from about the last minute that started soon after their
+    /// submission.
     #[must_use]
     pub fn fresh(&self, now: f64) -> f64 {
         self.fresh * self.faded(now, HALF_OF_FRESH)
     }
 }
 
-/// Lets a day pass.
+/// Simulates one day with the given autoscaler.
 pub fn pass<S: Scaler>(trace: &Trace, scaler: &mut S) -> Outcome {
     let mut world = World::new(trace);
     let mut wishes: Vec<u32> = trace.regions.iter().map(|r| r.min).collect();
@@ -272,13 +278,13 @@ impl<'t> World<'t> {
         world
     }
 
-    /// When the next step will be filed.
+    /// Returns the next step that will be submitted.
     #[must_use]
     pub fn next_filing(&self) -> Option<&Step> {
         self.trace.steps.get(self.filed)
     }
 
-    /// Whether there is nothing to do.
+    /// Returns whether no step is waiting or running.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.lanes
@@ -301,7 +307,7 @@ impl<'t> World<'t> {
         self.events.push(Reverse((at.to_bits(), event)));
     }
 
-    /// Adds up what workers cost until now.
+    /// Adds the worker time since the last call to `worker_seconds`.
     fn count(&mut self) {
         self.spent += f64::from(self.there) * (self.now - self.counted);
         self.counted = self.now;
@@ -317,7 +323,7 @@ impl<'t> World<'t> {
         self.hand_out(step.lane);
     }
 
-    /// Steps that were filed more than a minute ago are fresh no more.
+    /// Stops counting steps as recent once they are more than a minute old.
     fn age(&mut self) {
         while let Some(step) = self.trace.steps.get(self.fresh)
             && self.fresh < self.filed
@@ -330,7 +336,7 @@ impl<'t> World<'t> {
         }
     }
 
-    /// Gives what waits to who is free.
+    /// Assigns a target's waiting steps to idle workers.
     fn hand_out(&mut self, lane: usize) {
         let bit = 1 << lane;
         while self.reachable && !self.lanes[lane].away && !self.lanes[lane].waiting.is_empty() {
@@ -363,7 +369,7 @@ impl<'t> World<'t> {
         }
     }
 
-    /// Whether it is something that who sets the numbers would notice by itself.
+    /// Processes the next event. Returns whether an event-driven autoscaler would observe it.
     fn happen(&mut self) -> bool {
         let Some(Reverse((_, event))) = self.events.pop() else {
             return false;
@@ -406,7 +412,7 @@ impl<'t> World<'t> {
         true
     }
 
-    /// What is in hand at a target that fails is done again once it is back.
+    /// Requeues the running steps of a failed target. They run again after it recovers.
     fn give_back(&mut self, lane: usize) {
         for number in 0..self.workers.len() {
             if self.workers[number].busy & 1 << lane != 0 {
@@ -422,7 +428,7 @@ impl<'t> World<'t> {
     fn end(&mut self, worker: usize, number: usize) {
         let step = self.trace.steps[number];
         if !self.reachable {
-            // Nobody can be told before the ledger is back.
+            // The worker cannot record the result until the ledger is back.
             let back = self
                 .trace
                 .ledger
@@ -453,7 +459,7 @@ impl<'t> World<'t> {
         self.hand_out(step.lane);
     }
 
-    /// A worker has nothing in hand at a target any more.
+    /// Marks a worker as idle for a target.
     fn free(&mut self, number: usize, lane: usize) {
         self.lanes[lane].leased -= 1;
         let worker = &mut self.workers[number];
@@ -496,11 +502,12 @@ impl<'t> World<'t> {
         }
     }
 
-    /// Sets how many workers a region is to have. Those go first who aren't there yet, then who has nothing in hand.
+    /// Sets a region's desired worker count. Scaling down removes starting workers first, and then
+    /// idle ones.
     fn set(&mut self, region: usize, wish: u32) {
         while self.regions[region].workers < wish {
             let number = self.add(region);
-            // Each takes a little more or less, the same one the same in every comparison.
+            // Vary the startup time deterministically, so that it is the same for every autoscaler.
             let luck = (number * 7 % 11) as f64 / 20.0 + 0.75;
             self.later(self.now + self.trace.lag * luck, Event::Ready(number));
         }

@@ -1,7 +1,8 @@
-//! Builds the test bed's programs from source.
+//! Builds the test bed's tools from source.
 //!
-//! All of them are packages of one Go module, `e2e/tools/programs`: what several share is compiled once. Go keeps what it
-//! has compiled in a cache of its own, so that a set that is asked for later takes little more than its linking.
+//! All tools are packages of one Go module, `e2e/tools/programs`, so shared dependencies are
+//! compiled once. With Go's build cache, a tool that is requested later needs little more than
+//! linking.
 
 use super::{KWOK, Tool, finish, unfinished};
 use crate::layout::cache;
@@ -11,7 +12,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use tokio::process::Command;
 
-/// The files of the module.
+/// The Go module's files, as path and content.
 const MODULE: [(&str, &str); 5] = [
     ("go.mod", include_str!("../../tools/programs/go.mod")),
     ("go.sum", include_str!("../../tools/programs/go.sum")),
@@ -29,22 +30,22 @@ const MODULE: [(&str, &str); 5] = [
     ),
 ];
 
-/// Without the version stamp Kubernetes' feature gates misbehave.
+/// Linker flags. Kubernetes feature gates misbehave without the version information.
 const LINKED: &str = "-s -w -X k8s.io/component-base/version.gitVersion=v1.37.2 \
      -X k8s.io/component-base/version.gitMajor=1 -X k8s.io/component-base/version.gitMinor=37 \
      -X k8s.io/component-base/version.gitTreeState=clean";
 
-/// The folders of kwok's module that hold the stages we use.
+/// The directories in kwok's module that hold the stages that the test bed uses.
 const KWOK_STAGES: [&str; 3] = ["pod/fast", "node/fast", "node/heartbeat-with-lease"];
 
-/// The source of a package, if it is one of ours.
+/// Returns the source of a package that is defined in this repository.
 pub(super) fn source(package: &str) -> Option<&'static str> {
     let path = format!("{}/main.go", package.strip_prefix("./")?);
     let file = MODULE.iter().find(|(name, _)| *name == path)?;
     Some(file.1)
 }
 
-/// Builds sets of programs, all at once.
+/// Builds the tools in one `go build` and installs them in the cache.
 pub(super) async fn build(tools: &[Tool]) -> Result<()> {
     ensure!(
         succeeds(&["go", "version"]).await,
@@ -78,7 +79,7 @@ pub(super) async fn build(tools: &[Tool]) -> Result<()> {
     let out = module.join("out");
     fs::create_dir_all(&out).with_context(|| format!("failed to create {}", out.display()))?;
     let mut command = go(&module);
-    // No tables for debuggers: they take a fifth of the time, and are thrown away in the end.
+    // Skip DWARF generation: it takes a fifth of the build time, and the linker strips it anyway.
     command.args(["build", "-v", "-trimpath", "-gcflags=all=-dwarf=false"]);
     command.args(["-ldflags", LINKED, "-o"]);
     command.arg(format!("{}/", out.display())).args(&packages);
@@ -92,7 +93,7 @@ pub(super) async fn build(tools: &[Tool]) -> Result<()> {
         let folder = unfinished(tool)?;
         for (name, package) in tool.programs {
             let built = out.join(package.rsplit('/').next().unwrap_or(package));
-            // One program under several names is there once.
+            // A binary with several names is stored once, through hard links.
             fs::hard_link(&built, folder.join(name))
                 .with_context(|| format!("failed to install {name} from {}", built.display()))?;
         }
@@ -105,7 +106,8 @@ pub(super) async fn build(tools: &[Tool]) -> Result<()> {
     Ok(())
 }
 
-/// How many packages these are made of. Go fetches their modules for it, which can take a minute.
+/// Counts the packages to compile, including dependencies. Go downloads the modules for this, which
+/// can take a minute.
 async fn count(module: &Path, packages: &[&str], log: &Path) -> Result<usize> {
     let mut list = go(module);
     list.args(["list", "-deps"]).args(packages);
@@ -116,7 +118,7 @@ async fn count(module: &Path, packages: &[&str], log: &Path) -> Result<usize> {
     Ok(compiled(&listed))
 }
 
-/// The packages that Go names in a log, beside what it says of modules.
+/// Counts the package names in Go's output, ignoring its messages about modules.
 fn compiled(log: &str) -> usize {
     log.lines().filter(|l| !l.starts_with("go: ")).count()
 }
@@ -128,7 +130,7 @@ fn go(folder: &Path) -> Command {
         .env("CGO_ENABLED", "0")
         .env("GOFLAGS", "-mod=readonly")
         .env("GOTOOLCHAIN", "auto")
-        // Compilers live for seconds: they needn't tidy up as often as a server.
+        // Compiler processes are short-lived, so they can collect garbage less often.
         .env("GOGC", "400");
     command.env_remove("GOWORK");
     command

@@ -1,7 +1,7 @@
-//! Fetches official archives of the test bed's programs.
+//! Downloads the official release archives of the test bed's tools.
 //!
-//! What comes counts only with the checksum that is pinned in `e2e/tools/releases.yaml`. Whatever goes wrong is said and
-//! costs seconds, not the test bed: its programs are built from source then.
+//! An archive is used only if it matches the checksum pinned in `e2e/tools/releases.yaml`. A failed
+//! download is not fatal: it is reported within seconds, and the tool is then built from source.
 
 use super::{Tool, finish, unfinished};
 use crate::layout::cache;
@@ -14,8 +14,9 @@ use std::path::Path;
 use std::time::Instant;
 use tokio::process::Command;
 
-/// The environment variable that names another place for the archives: below it, each lies under its official host and
-/// path, as `wget --force-directories` puts it. `none`: nobody is asked.
+/// The environment variable that sets a mirror URL. The mirror serves each archive under its
+/// official host and path, as `wget --force-directories` stores it. The value `none` disables
+/// downloads.
 const MIRROR_ENV: &str = "DOMICILE_MIRROR";
 
 #[derive(Clone, Debug, Deserialize)]
@@ -23,20 +24,19 @@ const MIRROR_ENV: &str = "DOMICILE_MIRROR";
 struct Release {
     name: String,
     version: String,
-    /// `{arch}` stands for the machine's architecture here and in `folder`.
+    /// `{arch}` is replaced by the host's architecture, here and in `folder`.
     url: String,
-    /// Where in the archive the programs lie: nothing, or a path that ends with a slash.
+    /// The directory of the binaries in the archive: empty, or a path that ends with a slash.
     folder: String,
-    /// By architecture: SHA-256 or SHA-512, as it was published.
+    /// The published SHA-256 or SHA-512 checksum, by architecture.
     sums: BTreeMap<String, String>,
 }
 
-/// When a fetch is given up: building would be done sooner.
+/// The limits at which a download is abandoned, because building from source would be faster.
 #[derive(Clone, Copy, Debug)]
 struct Patience {
-    /// Seconds until somebody must have answered.
     connect: u32,
-    /// Bytes a second, over `slow` seconds.
+    /// The minimum speed, averaged over `speed_window_secs`.
     speed: u32,
     slow: u32,
 }
@@ -47,12 +47,12 @@ const PATIENCE: Patience = Patience {
     slow: 15,
 };
 
-/// Why there is no archive.
+/// The reason why an archive could not be obtained.
 #[derive(Debug, PartialEq, Eq)]
 enum Trouble {
-    /// Nobody answers, or so slowly that it's the same: the next one needn't be tried.
+    /// The server is unreachable or too slow, so the remaining downloads are skipped.
     Network(String),
-    /// This one can't be used.
+    /// This archive is missing or unusable. Others may still work.
     Archive(String),
 }
 
@@ -61,7 +61,7 @@ fn releases() -> Result<Vec<Release>> {
         .context("failed to parse releases.yaml")
 }
 
-/// As release archives call this machine.
+/// Returns the host's architecture as release archives name it.
 fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -70,7 +70,7 @@ fn architecture() -> &'static str {
     }
 }
 
-/// Fetches those of the sets that can be had, into the cache.
+/// Downloads into the cache those tools for which an archive is available.
 pub(super) async fn fetch(tools: &[Tool]) -> Result<()> {
     let mirror = std::env::var(MIRROR_ENV).unwrap_or_default();
     if mirror == "none" {
@@ -100,7 +100,7 @@ pub(super) async fn fetch(tools: &[Tool]) -> Result<()> {
     Ok(())
 }
 
-/// The address of an archive at its official place, or below a mirror.
+/// Returns the URL of an archive, at its official location or on a mirror.
 fn address(release: &Release, mirror: &str) -> String {
     let official = release.url.replace("{arch}", architecture());
     if mirror.is_empty() {
@@ -110,8 +110,8 @@ fn address(release: &Release, mirror: &str) -> String {
     format!("{}/{path}", mirror.trim_end_matches('/'))
 }
 
-/// Fetches an archive, checks it, and takes the programs out of it. The outer error is for what keeps a build from working,
-/// too: a full disk, for instance.
+/// Downloads an archive, verifies its checksum and extracts the binaries. The outer error is for
+/// failures that would also break a build, such as a full disk.
 async fn unpack(
     release: &Release,
     mirror: &str,
@@ -177,7 +177,8 @@ async fn download(
     };
     let said = fs::read_to_string(&log).unwrap_or_default();
     let said = said.lines().last().unwrap_or_default();
-    // `curl: (28) Operation too slow …`: the numbers are curl's exit codes.
+    // The number in `curl: (28) Operation too slow` is curl's exit code: 22 is an HTTP error, and
+    // 23 is a local write error.
     let code = said.split(['(', ')']).nth(1).and_then(|n| n.parse().ok());
     match code {
         Some(23) => Err(e),
@@ -190,7 +191,7 @@ async fn download(
     }
 }
 
-/// The digest of a file, of as many hexadecimal digits as the one it is compared with.
+/// Returns a file's SHA-256 or SHA-512 digest, selected by the number of hexadecimal digits.
 async fn digest(file: &Path, digits: usize) -> Result<String> {
     let program = match digits {
         64 => "sha256sum",

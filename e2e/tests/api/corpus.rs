@@ -1,5 +1,7 @@
-//! The corpus of `corpus/residency/` with a running operator: nothing that must be refused is let through, and nothing
-//! lawful is refused; and the same stores with the operator alone.
+//! Runs the `corpus/residency/` cases against the admission policies and a running operator.
+//!
+//! Every residency violation must be rejected, and every permitted request accepted. The store
+//! cases are then repeated with only the operator enforcing residency.
 
 use std::time::Duration;
 
@@ -16,12 +18,13 @@ use serde_json::{Value, json};
 
 use super::world::{PATIENCE, PAUSE, World, kind, publish, root};
 
-/// Those of `_world.yaml`.
+/// The namespaces that `_world.yaml` defines.
 const NAMESPACES: [&str; 8] = [
     "records", "west", "eu", "vault", "split", "typo", "open", "wide",
 ];
 
-/// Channels whose policies read Domicile's objects, and let pass what they can't judge yet.
+/// Name prefixes of the cases whose admission policies read Domicile's objects, and admit requests
+/// until those objects are loaded.
 const READ_LATER: [&str; 4] = [
     "a store is placed:",
     "workers are placed:",
@@ -29,27 +32,29 @@ const READ_LATER: [&str; 4] = [
     "a Region is changed:",
 ];
 
-/// In one world, which the last part spoils.
+/// The steps share one fixture. The last step deletes the admission policies.
 #[tokio::test]
 async fn what_is_unlawful_is_refused_and_nothing_else_is() -> Result<()> {
     let world = World::without_kinds().await?;
-    step("without Domicile's kinds", others_live_on(&world)).await?;
+    step("without the CRDs", others_live_on(&world)).await?;
     world.install_kinds().await?;
     let trials = corpus::read(&root().join("corpus/residency"))?;
-    step("the corpus' world", settle(&world, &trials)).await?;
-    step("types of the policies", types_are_right(&world)).await?;
-    step("the corpus", nothing_is_missed(&world, &trials)).await?;
-    step("guarded registration", registration_is_guarded(&world)).await?;
-    step("bad input", bad_input_is_refused(&world)).await?;
-    step("the operator alone", without_admission(&world, trials)).await
+    step("corpus setup", settle(&world, &trials)).await?;
+    step("policy type checking", types_are_right(&world)).await?;
+    step("corpus cases", nothing_is_missed(&world, &trials)).await?;
+    step("node registration", registration_is_guarded(&world)).await?;
+    step("invalid input", bad_input_is_refused(&world)).await?;
+    step("without admission policies", without_admission(&world, trials)).await
 }
 
-/// The admission policies are there and the kinds that they read are not: installed in the wrong order, or deleted. The
-/// API server then refuses what a policy that needs them matches. That may be pods of a namespace that has asked for
-/// residency, and nothing else: no node, and no pod of anybody else.
+/// Installs the admission policies without the CRDs that they read, as after a wrong installation
+/// order or a CRD deletion.
+///
+/// The API server then rejects every request that such a policy matches. Only pods in a namespace
+/// that opted into residency may be affected, never nodes or other pods.
 async fn others_live_on(world: &World) -> Result<()> {
     world.kubectl(&["apply", "-k", "config/admission"]).await?;
-    // What the operator had bound when there were policies.
+    // A binding that the operator created while a ResidencyPolicy still existed.
     world
         .apply(&json!({
             "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicyBinding",
@@ -73,8 +78,8 @@ async fn others_live_on(world: &World) -> Result<()> {
     world.place("asked").await?;
     let label = ["label", "namespace", "asked", "domicile.dev/residency=gone"];
     world.kubectl(&label).await?;
-    // All policies come into force at once, so that one refusal says that they have.
-    until("the policies to be in force", PATIENCE, PAUSE, || async {
+    // All policies take effect together, so one rejection shows that they are active.
+    until("the policies to take effect", PATIENCE, PAUSE, || async {
         let (code, message, _) = corpus::send(&client, &pod("asked", "waits"), true).await?;
         let unknown = code != 201 && message.contains("failed to find resource");
         ensure!(unknown, "{code}: {message}");
@@ -122,7 +127,7 @@ async fn others_live_on(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// Installs everything and waits until the operator has resolved and bound what there is.
+/// Applies the corpus's objects, and waits until the operator has resolved and bound all policies.
 async fn settle(world: &World, trials: &[Trial]) -> Result<()> {
     world
         .kubectl(&["apply", "-f", "corpus/residency/_world.yaml"])
@@ -131,8 +136,9 @@ async fn settle(world: &World, trials: &[Trial]) -> Result<()> {
     for namespace in NAMESPACES {
         world.place(namespace).await?;
         let pod: Value = serde_yaml::from_str(&pod.replace("$NS", namespace))?;
-        // In the namespaces that ask for residency, once the API server knows the kinds: it looks every half minute.
-        until("a pod", PATIENCE, PAUSE, || world.apply(&pod)).await?;
+        // Namespaces that opted into residency admit pods only after the API server has discovered
+        // the CRDs, which it does every 30 seconds.
+        until("the pod to be admitted", PATIENCE, PAUSE, || world.apply(&pod)).await?;
     }
     world.operator("one", 18141)?;
     let policies = world.all("ResidencyPolicy");
@@ -159,11 +165,13 @@ async fn settle(world: &World, trials: &[Trial]) -> Result<()> {
         Ok(())
     })
     .await?;
-    // The API server tells nobody when it has read a binding; each is asked for until it answers. Those that are
-    // lawful too: while a policy's own binding is read already, the one for unknown policies may not have been
-    // read again since it let go of the policy's namespaces.
-    // Where a policy is for the operator to enforce as well, it refuses nothing until the API server has read what it
-    // compares with.
+    // The API server does not signal when it has loaded a binding, so probe each binding until it
+    // gives the expected result.
+    //
+    // Permitted requests are probed too. A policy's own binding may be loaded while the API server
+    // still holds a stale version of the binding for unknown policies, which also matched the
+    // policy's namespaces. Admission policies that the operator also enforces reject nothing until
+    // their parameters are loaded.
     let canaries: Vec<&Trial> = trials
         .iter()
         .filter(|t| {
@@ -175,13 +183,13 @@ async fn settle(world: &World, trials: &[Trial]) -> Result<()> {
     ensure!(canaries.len() > 20, "no canaries");
     let client = world.client();
     for canary in canaries {
-        let answered = until("a binding", Duration::from_secs(20), PAUSE, || async {
+        let answered = until("a binding to take effect", Duration::from_secs(20), PAUSE, || async {
             match corpus::run(&client, canary).await? {
                 Outcome::Right => Ok(()),
                 other => anyhow::bail!("{}: {other:?}", canary.name),
             }
         });
-        // What never answers as it should is for the test to report.
+        // Leave a persistent mismatch for the corpus run to report.
         if answered.await.is_err() {
             break;
         }
@@ -189,7 +197,8 @@ async fn settle(world: &World, trials: &[Trial]) -> Result<()> {
     Ok(())
 }
 
-/// The API server finds nothing wrong with the types in the admission policies' expressions.
+/// Checks that the API server's type checker reports no warnings for the admission policies'
+/// expressions.
 async fn types_are_right(world: &World) -> Result<()> {
     let resource = kube::core::ApiResource::from_gvk(&kube::core::GroupVersionKind::gvk(
         "admissionregistration.k8s.io",
@@ -201,9 +210,9 @@ async fn types_are_right(world: &World) -> Result<()> {
         let found = policies.list(&ListParams::default()).await?;
         ensure!(!found.items.is_empty(), "there are no policies");
         for policy in &found {
-            // Until then there are no warnings because nobody has looked.
+            // The absence of warnings means nothing until the type checker has run.
             let looked = policy.data["status"]["observedGeneration"].is_i64();
-            ensure!(looked, "{} isn't yet", policy.name_any());
+            ensure!(looked, "{} has not been type-checked yet", policy.name_any());
         }
         Ok(found)
     })
@@ -227,7 +236,7 @@ async fn nothing_is_missed(world: &World, trials: &[Trial]) -> Result<()> {
     }
     let refused = trials.iter().filter(|t| t.refused.is_some()).count();
     println!(
-        "{refused} to be refused, {} lawful; missed {}, false alarms {}",
+        "{refused} violations, {} permitted; missed {}, false alarms {}",
         trials.len() - refused,
         missed.len(),
         alarms.len()
@@ -246,15 +255,16 @@ async fn nothing_is_missed(world: &World, trials: &[Trial]) -> Result<()> {
     Ok(())
 }
 
-/// Where a cloud's controller says where nodes are, nobody else does, from the first word on.
+/// With the node registration policy, only the cloud controller may set a node's location,
+/// including when the node registers.
 async fn registration_is_guarded(world: &World) -> Result<()> {
     let policy = "config/admission/node-registration.yaml";
     world.kubectl(&["apply", "-f", policy]).await?;
     let trials = corpus::read(&root().join("corpus/residency/guarded"))?;
     let client = world.client();
     for trial in &trials {
-        // The API server tells nobody when it has read a policy.
-        until("the right answer", PATIENCE, PAUSE, || async {
+        // The API server does not signal when it has loaded a policy.
+        until("the expected admission result", PATIENCE, PAUSE, || async {
             match corpus::run(&client, trial).await? {
                 Outcome::Right => Ok(()),
                 other => anyhow::bail!("{}: {other:?}", trial.name),
@@ -265,7 +275,8 @@ async fn registration_is_guarded(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// Of a store that would be lawful: what brings no copy outside, and is no part of the corpus. Each refusal says what to do.
+/// Checks invalid stores that do not violate residency and so are not in the corpus. Each error
+/// must explain the fix.
 async fn bad_input_is_refused(world: &World) -> Result<()> {
     let place = world.place("bad-input").await?;
     let store = |change: &dyn Fn(&mut Value)| {
@@ -310,16 +321,18 @@ async fn bad_input_is_refused(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// A store of the corpus, made for real.
+/// A store from the corpus that was created without dry run.
 struct Made {
     trial: Trial,
     namespace: String,
     name: String,
 }
 
-/// Somebody has deleted every admission policy. Of the stores of the corpus that only a policy refuses (not the
-/// definition) one of each case is made for real: the operator says the same of it, and nothing of it comes to be. All of
-/// them are asked of the operator's plan in its unit tests.
+/// Deletes all admission policies, and creates one store for each placement case that the CRD
+/// schema accepts.
+///
+/// The operator must report the same violation as the admission policy would, and must not create
+/// pods or PVCs for the store. The operator's unit tests run all cases against its planner.
 async fn without_admission(world: &World, trials: Vec<Trial>) -> Result<()> {
     world
         .kubectl(&[
@@ -339,8 +352,9 @@ async fn without_admission(world: &World, trials: Vec<Trial>) -> Result<()> {
         trial.body["metadata"]["name"] = name.clone().into();
         let namespace = trial.body["metadata"]["namespace"].as_str();
         let namespace = namespace.context("a store's namespace")?.to_owned();
-        // The API server forgets a policy a moment after its deletion, and tells nobody.
-        until("to be let through", PATIENCE, PAUSE, || async {
+        // A deleted policy stays in effect briefly, and the API server does not signal when that
+        // ends.
+        until("the store to be admitted", PATIENCE, PAUSE, || async {
             let (code, message, _) = corpus::send(&client, &trial, false).await?;
             ensure!(code == 201 || code == 409, "{}: {message}", trial.name);
             Ok(())
@@ -364,12 +378,12 @@ async fn without_admission(world: &World, trials: Vec<Trial>) -> Result<()> {
     }
     for store in stores.iter().filter(|s| s.trial.refused.is_some()) {
         if store.came_to_be(&client).await? {
-            wrong.push(format!("{}: something was made of it", store.trial.name));
+            wrong.push(format!("{}: pods or PVCs were created", store.trial.name));
         }
     }
     ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
     let unlawful = stores.iter().find(|s| s.trial.refused.is_some());
-    unlawful.context("none is unlawful")?.ends(&client).await
+    unlawful.context("no store violates its policy")?.ends(&client).await
 }
 
 impl Made {
@@ -377,12 +391,13 @@ impl Made {
         Api::namespaced_with(client.clone(), &self.namespace, &kind("PrivacyDataStore"))
     }
 
-    /// What is wrong with the operator's word.
+    /// Compares the store's `Stalled` condition with the expected result, and describes any
+    /// mismatch.
     async fn judged(&self, client: &Client) -> Result<Option<String>> {
         let api = self.api(client);
-        let said = until("the operator's word", PATIENCE, PAUSE, || async {
+        let said = until("the Stalled condition", PATIENCE, PAUSE, || async {
             let store = api.get(&self.name).await?;
-            condition(&store, "Stalled").context("nothing is said yet")
+            condition(&store, "Stalled").context("the condition is not set yet")
         })
         .await?;
         let name = &self.trial.name;
@@ -390,9 +405,9 @@ impl Made {
             Some(words) if said.0 != "True" || !said.2.contains(words.as_str()) => {
                 Some(format!("{name}: {said:?}"))
             }
-            // One whose policy doesn't exist waits for it.
+            // A store whose policy does not exist is stalled until the policy is created.
             None if said.0 == "True" && said.1 != "PolicyNotFound" => {
-                Some(format!("{name}, lawful: {said:?}"))
+                Some(format!("{name}, permitted: {said:?}"))
             }
             _ => None,
         })
@@ -406,22 +421,22 @@ impl Made {
         Ok(!pods.items.is_empty() || !claims.items.is_empty())
     }
 
-    /// An event says it too, and one that is unlawful can be deleted.
+    /// Checks that an event reports the violation, and that the violating store can be deleted.
     async fn ends(&self, client: &Client) -> Result<()> {
         let words = self.trial.refused.as_deref().unwrap_or_default();
         let events: Api<Event> = Api::namespaced(client.clone(), &self.namespace);
-        // After the status.
-        until("an event that says it too", PATIENCE, PAUSE, || async {
+        // The operator emits the event after it writes the status.
+        until("an event that reports the violation", PATIENCE, PAUSE, || async {
             let all = events.list(&ListParams::default()).await?;
             let said = |e: &Event| e.note.as_ref().is_some_and(|n| n.contains(words));
-            ensure!(all.iter().any(said), "none says {words:?}");
+            ensure!(all.iter().any(said), "no event contains {words:?}");
             Ok(())
         })
         .await?;
         let api = self.api(client);
         api.delete(&self.name, &DeleteParams::default()).await?;
-        until("the store to be gone", PATIENCE, PAUSE, || async {
-            ensure!(api.get_opt(&self.name).await?.is_none(), "it is there");
+        until("the store to be deleted", PATIENCE, PAUSE, || async {
+            ensure!(api.get_opt(&self.name).await?.is_none(), "the store still exists");
             Ok(())
         })
         .await

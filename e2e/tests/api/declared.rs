@@ -1,5 +1,5 @@
-//! Databases and roles that a store declares, on a real API server: what two tools apply stays as it is, and passwords are in Secrets
-//! alone.
+//! Tests a store's declared databases and roles. Repeated applies by two field managers must change
+//! nothing, and passwords must appear only in Secrets.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 
 use super::world::{PATIENCE, Place};
 
-/// How often each of the two applies the same.
+/// How often each field manager applies the same spec.
 const TIMES: usize = 10;
 
-/// What a Secret has, as text.
+/// The data of a Secret, decoded as text.
 type Content = BTreeMap<String, String>;
 
-/// All that can be declared.
+/// Returns a partial spec that declares extensions, databases and roles.
 fn whole() -> Value {
     json!({
         "database": { "extensions": ["citext", "vector"] },
@@ -34,7 +34,7 @@ fn whole() -> Value {
     })
 }
 
-/// The same with every list the other way round.
+/// Returns `spec` with every list reversed.
 fn reversed(spec: &Value) -> Value {
     match spec {
         Value::Array(all) => all.iter().rev().map(reversed).collect(),
@@ -45,7 +45,7 @@ fn reversed(spec: &Value) -> Value {
     }
 }
 
-/// As one of several tools does, with its part of the spec. The generation that comes of it.
+/// Applies a partial spec as `field_manager`, and returns the store's resulting generation.
 async fn apply(place: &Place<'_>, tool: &str, spec: &Value) -> Result<i64> {
     let object = json!({
         "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore",
@@ -63,15 +63,16 @@ fn content(secret: &Secret) -> Content {
         .collect()
 }
 
-/// A Secret, once it is there and like this.
+/// Waits until a Secret exists and satisfies `predicate`, and returns its data.
 async fn secret(place: &Place<'_>, name: &str, is: impl Fn(&Content) -> bool) -> Result<Content> {
     let found = wait_for(place.within::<Secret>(), name, |s| is(&content(s)));
     let found = tokio::time::timeout(PATIENCE, found).await;
-    let found = found.with_context(|| format!("Secret {name} isn't as expected"))?;
+    let found = found.with_context(|| format!("Secret {name} did not reach the expected state"))?;
     Ok(content(&found?))
 }
 
-/// Everything that a repeated apply could have changed: Secrets, and pods that would be other ones.
+/// Returns the resource versions of Secrets and the UIDs of pods, which a repeated apply must not
+/// change.
 async fn versions(place: &Place<'_>) -> Result<Vec<String>> {
     let secrets = place.within::<Secret>();
     let secrets = secrets.list(&ListParams::default()).await?;
@@ -118,10 +119,10 @@ async fn each_role_has_a_secret(place: &Place<'_>) -> Result<()> {
     let handed = secret(place, "consumers-roles", |s| s.len() == 3).await?;
     assert_eq!(handed["night_loader"], password);
     assert_eq!(handed["billing"], made["password"]);
-    // Many may read the store's object.
+    // Many users may read the store object, so it must not contain a password.
     let text = serde_json::to_string(&place.stores().get("consumers").await?)?;
     let told = handed.values().any(|p| text.contains(p.as_str()));
-    ensure!(!told, "a password is in the store's object");
+    ensure!(!told, "the store object contains a password");
     Ok(())
 }
 
@@ -133,7 +134,8 @@ async fn repeated_applies_change_nothing(place: &Place<'_>) -> Result<()> {
             assert_eq!(apply(place, tool, &whole()).await?, generation);
         }
     }
-    // A tool with another order, and then something that the operator surely looks at.
+    // Apply the lists in a different order, then make a change that the operator is certain to
+    // reconcile.
     apply(place, "two", &reversed(&whole())).await?;
     let patch = json!({ "spec": { "failover": { "detectionSeconds": 4 } } });
     let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
@@ -146,7 +148,8 @@ async fn repeated_applies_change_nothing(place: &Place<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The Secret stays for that day; instances don't have the password meanwhile.
+/// A removed role keeps its Secret in case it is declared again. Meanwhile the instances do not
+/// receive its password.
 async fn who_leaves_comes_back_with_the_same_password(place: &Place<'_>) -> Result<()> {
     let mut fewer = whole();
     let roles = fewer["roles"].as_array_mut().context("no roles")?;
@@ -165,7 +168,8 @@ async fn who_leaves_comes_back_with_the_same_password(place: &Place<'_>) -> Resu
     Ok(())
 }
 
-/// One of one's own follows its Secret, and one that was made is made anew if its Secret is deleted.
+/// A user-supplied password follows its Secret. A generated password is regenerated if its Secret
+/// is deleted.
 async fn passwords_are_changed_by_their_secrets(place: &Place<'_>) -> Result<()> {
     let was = secret(place, "consumers-role-billing", |s| !s.is_empty()).await?;
     let mine = json!({ "stringData": { "password": "another" } });

@@ -1,6 +1,8 @@
-//! The drifts of `corpus/drift/` with played instances and a running operator: what is outside is found, said and
-//! stopped, and nothing else is. All of them go through the operator's plan in its unit tests; here a few, and all of them
-//! in `make soak`.
+//! Runs the `corpus/drift/` cases against a running operator, with simulated instances.
+//!
+//! The operator must detect, report and stop every residency violation, and nothing else. Its unit
+//! tests run all cases against the planner. A sample runs here by default, and all cases run in
+//! `make soak`.
 
 use anyhow::{Context, Result, ensure};
 use e2e::drift::churn::{self, Day};
@@ -12,20 +14,20 @@ use tokio::sync::Notify;
 
 use super::world::{World, publish, root};
 
-/// How many cases are under way at once.
 const AT_ONCE: usize = 8;
 
-/// What came of some cases.
+/// The aggregated results of a set of drift cases.
 #[derive(Default)]
 struct Tally {
     missed: Vec<String>,
     alarms: Vec<String>,
-    /// Seconds from the change to the condition, and from there to the end of the pod.
+    /// For each violation, the time from the change until the condition reports it.
     found: Vec<f64>,
+    /// For each violation, the time from the condition until the pod is stopped.
     fenced: Vec<f64>,
 }
 
-/// Makes them, several at once.
+/// Runs the cases concurrently and aggregates their outcomes.
 async fn tally(world: &World, drifts: &[Drift]) -> Result<Tally> {
     let scene = scene()?;
     let client = world.client();
@@ -55,7 +57,7 @@ async fn tally(world: &World, drifts: &[Drift]) -> Result<Tally> {
     }
     let violations = drifts.iter().filter(|d| d.violates()).count();
     println!(
-        "{violations} that get outside, {} that don't; missed {}, false alarms {}",
+        "{violations} violations, {} permitted changes; missed {}, false alarms {}",
         drifts.len() - violations,
         tally.missed.len(),
         tally.alarms.len()
@@ -75,7 +77,8 @@ impl Tally {
     }
 }
 
-/// Lets so many stores live through a day of so many events, and kills the operator in the middle of it. The alarms.
+/// Simulates a day of `events` routine changes for each of `stores` stores, and kills the operator
+/// halfway. Returns the false alarms.
 async fn churn(world: &World, port: u16, stores: u64, events: u32) -> Result<Vec<String>> {
     let base: u64 = match std::env::var("DOMICILE_SEED") {
         Ok(seed) => seed.parse().context("DOMICILE_SEED")?,
@@ -100,7 +103,7 @@ async fn churn(world: &World, port: u16, stores: u64, events: u32) -> Result<Vec
         () = noon.notified() => {
             world.kill("one")?;
             world.operator("one", port)?;
-            println!("the operator is killed");
+            println!("killed and restarted the operator");
             days.await
         }
     };
@@ -118,13 +121,14 @@ fn scene() -> Result<String> {
     )?)
 }
 
-/// Two of each channel; then an hour of ordinary churn, in which the operator is killed.
+/// Runs two cases of each category, then a short period of routine churn during which the operator
+/// is killed.
 #[tokio::test]
 async fn what_drifts_outside_is_stopped_and_nothing_else_is() -> Result<()> {
     let world = World::new().await?;
     world.operator("one", 18151)?;
     let drifts = drift::two_of_each_channel(&drift::read(&root().join("corpus/drift"))?);
-    let tally = step("two of each channel", tally(&world, &drifts)).await?;
+    let tally = step("two cases of each category", tally(&world, &drifts)).await?;
     tally.right()?;
     let alarms = step("churn", churn(&world, 18151, 1, 8)).await?;
     ensure!(alarms.is_empty(), "{}", alarms.join("\n"));
@@ -139,7 +143,7 @@ async fn every_drift_of_the_corpus() -> Result<()> {
         drifts.retain(|d| d.name.contains(&part));
         ensure!(
             !drifts.is_empty(),
-            "DOMICILE_DRIFT={part}: no case has that in its name"
+            "DOMICILE_DRIFT={part}: no case name contains this text"
         );
     }
     let world = World::new().await?;
@@ -157,7 +161,7 @@ async fn every_drift_of_the_corpus() -> Result<()> {
     tally.right()
 }
 
-/// Four stores, each with a day of its own.
+/// Simulates a different day of changes for each of four stores.
 #[tokio::test]
 #[ignore = "make soak: a day of churn takes minutes"]
 async fn a_day_of_ordinary_churn_raises_no_alarm() -> Result<()> {

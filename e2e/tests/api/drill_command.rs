@@ -1,4 +1,5 @@
-//! `kubectl domicile drill`: what it makes, what it shows, and how it ends. What the operator would say of a drill, the test says.
+//! Tests `kubectl domicile drill`: the FailoverDrill that it creates, its output and its exit code.
+//! The test writes the status in place of the operator.
 
 use anyhow::{Context, Result, ensure};
 use e2e::harness::{gone, wait_for};
@@ -14,7 +15,7 @@ use super::world::{PATIENCE, Place, kind};
 
 const RUN: &str = "drill-3f9a1c2e";
 
-/// See the module.
+/// Must run before an operator is started.
 pub(super) async fn shows_a_drill_until_it_is_over(place: &Place<'_>) -> Result<()> {
     place.store("books", &[("us-west", 2)]).await?;
     it_passes(place).await?;
@@ -23,7 +24,7 @@ pub(super) async fn shows_a_drill_until_it_is_over(place: &Place<'_>) -> Result<
     it_asks_first(place).await
 }
 
-/// A command that runs, and the drill that it has made.
+/// A running `drill` command and the FailoverDrill that it created.
 struct Running<'a> {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
@@ -43,7 +44,7 @@ impl<'a> Running<'a> {
             name,
         ];
         let mut child = place.world.begin(&arguments)?;
-        let out = child.stdout.take().context("no output")?;
+        let out = child.stdout.take().context("stdout is not piped")?;
         let client = place.world.client();
         let drills = Api::namespaced_with(client, &place.namespace, &kind("FailoverDrill"));
         tokio::time::timeout(PATIENCE, wait_for(drills.clone(), name, |_| true)).await??;
@@ -55,7 +56,7 @@ impl<'a> Running<'a> {
         })
     }
 
-    /// What the operator would say.
+    /// Patches the drill's status, as the operator would.
     async fn say(&self, status: Value) -> Result<()> {
         let patch = Patch::Merge(json!({ "status": status }));
         let params = PatchParams::default();
@@ -63,7 +64,7 @@ impl<'a> Running<'a> {
         Ok(())
     }
 
-    /// Reads on until a line has this text.
+    /// Reads stdout until a line contains `text`.
     async fn shows(&mut self, text: &str) -> Result<()> {
         let found = async {
             while let Some(line) = self.lines.next_line().await? {
@@ -71,14 +72,14 @@ impl<'a> Running<'a> {
                     return Ok(());
                 }
             }
-            anyhow::bail!("it ended without saying {text:?}")
+            anyhow::bail!("the command exited without printing {text:?}")
         };
         let found = tokio::time::timeout(PATIENCE, found).await;
-        found.with_context(|| format!("it doesn't say {text:?}"))?
+        found.with_context(|| format!("timed out waiting for the command to print {text:?}"))?
     }
 
     fn interrupt(&self) -> Result<()> {
-        let id = self.child.id().context("it has ended")?;
+        let id = self.child.id().context("the command has already exited")?;
         Ok(kill(Pid::from_raw(id.try_into()?), Signal::SIGINT)?)
     }
 
@@ -104,7 +105,7 @@ async fn it_passes(place: &Place<'_>) -> Result<()> {
     drill
         .shows("pod books-1 was killed at 03:04:05 UTC")
         .await?;
-    // No pod runs here. In a cluster it would be the right to ask that is missing.
+    // No pod runs here. In a real cluster, the likely cause would be a missing RBAC permission.
     drill
         .shows("live data is unavailable: pod drill-3f9a1c2e not found")
         .await?;
@@ -150,7 +151,8 @@ async fn it_is_interrupted_halfway(place: &Place<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Without a terminal there is nobody to ask, and without a store nothing to break.
+/// The command fails without a terminal on which to ask for confirmation, and if the store does not
+/// exist.
 async fn it_asks_first(place: &Place<'_>) -> Result<()> {
     for (store, says) in [
         ("books", "pass --yes to confirm"),
@@ -161,7 +163,7 @@ async fn it_asks_first(place: &Place<'_>) -> Result<()> {
             .world
             .begin(&["drill", store, "-n", &place.namespace])?;
         let mut said = String::new();
-        let out = child.stderr.as_mut().context("no output")?;
+        let out = child.stderr.as_mut().context("stderr is not piped")?;
         out.read_to_string(&mut said).await?;
         ensure!(said.contains(says), "{said}");
         assert_eq!(child.wait().await?.code(), Some(1));

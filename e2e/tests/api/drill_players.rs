@@ -1,6 +1,6 @@
-//! Who plays a store's instances and a drill's client, where no pod really runs.
+//! Simulates a store's instances and a drill's client, because no containers run on the fake nodes.
 //!
-//! Owns what they say. Never judges anything.
+//! The simulators only report status. The tests make all assertions about the drills.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -31,12 +31,12 @@ use tokio_rustls::TlsAcceptor;
 
 use super::world::{PAUSE, Place};
 
-/// The objects of a drill.
+/// The label on the objects that belong to a drill.
 pub(super) const OF_DRILLS: &str = "domicile.dev/failover-drill";
-/// A client commits as asked for after so long.
+/// The time until a simulated client reaches its target commit rate.
 const RISES: Duration = Duration::from_millis(500);
 
-/// The phase of a drill in which clients hold it up, if they do.
+/// The phase, if any, in which the simulated clients keep a drill from advancing.
 #[derive(Clone, Default)]
 pub(super) struct Hold(Arc<Mutex<Option<&'static str>>>);
 
@@ -50,13 +50,14 @@ impl Hold {
     }
 }
 
-/// Plays the instances of the store `consumers` and the clients of its drills until it is dropped.
+/// Simulates the instances of the `consumers` store and the clients of its drills, until the future
+/// is dropped.
 pub(super) async fn play(place: &Place<'_>, hold: &Hold) -> Result<()> {
     tokio::try_join!(play_instances(place), play_clients(place, hold)).map(drop)
 }
 
-/// Instances that serve as soon as their pods are there, elect another primary when it is gone, hand over when they are asked to, and
-/// are silent when they are to stand still.
+/// Simulates instances that serve as soon as their pods are ready. They fail over when the primary
+/// is lost, switch over on request, and stop reporting while frozen.
 async fn play_instances(place: &Place<'_>) -> Result<()> {
     let (mut primary, mut runs_as, mut term) = (String::new(), None, 2);
     loop {
@@ -87,7 +88,7 @@ async fn play_instances(place: &Place<'_>) -> Result<()> {
             .filter(|(name, _)| !leaving.contains(&name.as_str()))
             .filter(|(name, _)| !silent.contains(name))
             .collect();
-        // A pod can be killed and made anew between two looks.
+        // Compare UIDs, because a pod can be deleted and recreated between two polls.
         let leads = up
             .get(&primary)
             .is_some_and(|uid| runs_as.is_none() || *uid == runs_as);
@@ -139,13 +140,14 @@ async fn speak(
         if own["drills"].is_null() {
             own["drills"] = json!([]);
         }
-        // A store that is being deleted is the next look's business.
+        // Ignore errors: the store may be being deleted, which the next poll handles.
         let _ = place.say(name, own, all).await;
     }
     Ok(())
 }
 
-/// A client at the address of each pod of a drill, for as long as the pod is there: the next one may get the same address.
+/// Runs a simulated client at the IP address of each drill pod. It stops when the pod is deleted,
+/// because the next pod may reuse the address.
 async fn play_clients(place: &Place<'_>, hold: &Hold) -> Result<()> {
     let mut known = BTreeMap::new();
     let mut clients = JoinSet::<Result<()>>::new();
@@ -183,10 +185,10 @@ async fn play_clients(place: &Place<'_>, hold: &Hold) -> Result<()> {
 
 async fn client(secrets: Api<Secret>, run: String, ip: IpAddr, hold: Hold) -> Result<()> {
     let Some(secret) = secrets.get_opt(&run).await? else {
-        // The drill is over already.
+        // The drill has already ended.
         return Ok(());
     };
-    let data = secret.data.context("an empty Secret")?;
+    let data = secret.data.context("the Secret is empty")?;
     let file = |name: &str| {
         data.get(name)
             .map(|b| b.0.as_slice())
@@ -204,7 +206,7 @@ async fn client(secrets: Api<Secret>, run: String, ip: IpAddr, hold: Hold) -> Re
     let listener = loop {
         match TcpListener::bind((ip, ORDERS_PORT)).await {
             Ok(listener) => break listener,
-            // The client before may end at this moment.
+            // The previous client at this address may still be shutting down.
             Err(e) if e.kind() == ErrorKind::AddrInUse => sleep(PAUSE).await,
             Err(e) => return Err(e.into()),
         }
@@ -229,12 +231,13 @@ async fn client(secrets: Api<Secret>, run: String, ip: IpAddr, hold: Hold) -> Re
             async { said }
         });
         let served = hyper::server::conn::http1::Builder::new();
-        // Each order has a connection of its own.
+        // The operator opens a new connection for each command.
         drop(served.serve_connection(TokioIo::new(stream), answer).await);
     }
 }
 
-/// What a client says that commits 20 rows a second, or fails to now and then.
+/// Builds the progress report of a client that commits 20 rows per second. With `has_failures`, one
+/// commit per second fails.
 fn progress(phase: ClientPhase, fails: bool) -> Progress {
     let flows = Second {
         acknowledged: 20,
@@ -264,7 +267,8 @@ fn ready(pod: &Pod) -> bool {
     conditions.any(|c| c.type_ == "Ready" && c.status == "True")
 }
 
-/// What of a drill is there: objects, entries in the store's status, annotations.
+/// Lists what drills have left behind: pods, Secrets, and status entries and field managers on
+/// stores.
 pub(super) async fn left(place: &Place<'_>) -> Result<Vec<String>> {
     let ours = ListParams::default().labels(OF_DRILLS);
     let pods = place.within::<Pod>().list(&ours).await?;
@@ -278,7 +282,7 @@ pub(super) async fn left(place: &Place<'_>) -> Result<Vec<String>> {
         }
         let fields = store.metadata.managed_fields.iter().flatten();
         let managers = fields.filter_map(|f| f.manager.clone());
-        // Its own words, and those of its twin.
+        // The field managers of a drill and of its shadow workflow.
         all.extend(managers.filter(|m| m.contains("/drill-")));
     }
     Ok(all)

@@ -1,4 +1,5 @@
-//! The twin of a workflow at a real API server, where no ledger answers: nobody waits for it when its drill ends.
+//! Tests that a drill's shadow workflow is deleted with the drill, even though no ledger is
+//! reachable.
 
 use anyhow::{Context, Result, ensure};
 use domicile::api::{FailoverDrill, RightsWorkflow};
@@ -11,7 +12,9 @@ use serde_json::json;
 
 use super::world::{PATIENCE, Place, kind};
 
-/// While a drill is being prepared: made as the operator does, known to the store as a drill's, and gone with it.
+/// Creates a shadow workflow as the operator would, for a drill in the `Preparing` phase. Checks
+/// that the store lists the workflow as a drill's, and that deleting the drill removes both the
+/// workflow and that entry.
 pub(super) async fn one_goes_with_its_drill(
     place: &Place<'_>,
     drill: &DynamicObject,
@@ -47,7 +50,7 @@ pub(super) async fn one_goes_with_its_drill(
     let known = wait_for(place.stores(), "consumers", knows);
     tokio::time::timeout(PATIENCE, known)
         .await
-        .context("the store isn't told of the twin")??;
+        .context("the store's status does not list the shadow workflow")??;
 
     let client = place.world.client();
     let drills: Api<DynamicObject> =
@@ -56,10 +59,10 @@ pub(super) async fn one_goes_with_its_drill(
     drills.delete(name, &DeleteParams::default()).await?;
     tokio::time::timeout(PATIENCE, gone(drills, name))
         .await
-        .context("the drill stays")??;
+        .context("the drill was not deleted")??;
     let workflows: Api<DynamicObject> =
         Api::namespaced_with(client, &place.namespace, &kind("RightsWorkflow"));
-    ensure!(workflows.get_opt(run).await?.is_none(), "its twin stays");
+    ensure!(workflows.get_opt(run).await?.is_none(), "the shadow workflow was not deleted");
     let store = place.stores().get("consumers").await?;
     let rights = &store.data["status"]["rights"];
     ensure!(rights.as_array().is_none_or(Vec::is_empty), "{rights}");

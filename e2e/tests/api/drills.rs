@@ -1,4 +1,5 @@
-//! Failover drills from their beginning to their end, and to every other end: nothing of them is ever left.
+//! Tests that failover drills clean up completely, whether they finish, are deleted or suspended,
+//! or are interrupted by an operator restart.
 
 use std::time::Duration;
 
@@ -16,12 +17,13 @@ use super::drill_players::{Hold, left, play};
 use super::drill_twins;
 use super::world::{PATIENCE, PAUSE, Place, World, kind};
 
-/// A drill waits for its turn, and then for a good moment.
+/// Allows for a drill to queue behind others and then wait for its preconditions.
 const LONG: Duration = Duration::from_secs(240);
-/// Each phase in which a drill has made something, before it removes it.
+/// The phases in which a drill owns objects that it has not yet removed.
 const PHASES: [&str; 4] = ["Preparing", "Loading", "Broken", "Checking"];
 
-/// A store under an operator, with played instances, of which drills are made.
+/// An API server with an operator, Regions and a policy, and the hold that controls the simulated
+/// clients.
 struct Ground {
     world: World,
     hold: Hold,
@@ -44,33 +46,33 @@ async fn drills_end_in_every_way_and_leave_nothing() -> Result<()> {
     let place = world.place("drilled").await?;
     place.store("consumers", &[("us-west", 3)]).await?;
     let cases = async {
-        step("a wrong name", a_wrong_name_is_said(&place)).await?;
+        step("unknown store", a_wrong_name_is_said(&place)).await?;
         Box::pin(step("two drills", two_run_one_after_the_other(&place))).await?;
-        Box::pin(step("unkept", an_unkept_report_holds_up_nobody(&place))).await?;
+        Box::pin(step("unsaved report", an_unkept_report_holds_up_nobody(&place))).await?;
         step("frozen", a_frozen_primary_comes_back(&place)).await?;
         step(
             "deleted",
             deleted_ones_are_gone(&place, &hold, &["Loading"]),
         )
         .await?;
-        step("a twin", a_twin_is_gone(&place, &hold)).await?;
+        step("shadow workflow", a_twin_is_gone(&place, &hold)).await?;
         step(
             "suspended",
             suspended_ones_stop(&place, &hold, &["Preparing"]),
         )
         .await?;
-        step("replaced", no_operator_goes_on(&place, &hold, &["Broken"])).await?;
-        step("hopeless", what_would_not_survive_is_not_broken(&place)).await
+        step("operator restart", no_operator_goes_on(&place, &hold, &["Broken"])).await?;
+        step("unsafe fault", what_would_not_survive_is_not_broken(&place)).await
     };
     tokio::select! {
         done = cases => done?,
-        played = play(&place, &hold) => played.context("the players")?,
+        played = play(&place, &hold) => played.context("the simulators")?,
     }
     world.end()
 }
 
 #[tokio::test]
-#[ignore = "make soak: a drill held in each phase, and ended in three ways"]
+#[ignore = "make soak: interrupts a drill in each phase in three ways"]
 async fn drills_end_in_every_phase_and_leave_nothing() -> Result<()> {
     let Ground { world, hold } = Ground::new().await?;
     let place = world.place("drilled").await?;
@@ -78,11 +80,11 @@ async fn drills_end_in_every_phase_and_leave_nothing() -> Result<()> {
     let cases = async {
         step("deleted", deleted_ones_are_gone(&place, &hold, &PHASES)).await?;
         step("suspended", suspended_ones_stop(&place, &hold, &PHASES)).await?;
-        step("replaced", no_operator_goes_on(&place, &hold, &PHASES)).await
+        step("operator restart", no_operator_goes_on(&place, &hold, &PHASES)).await
     };
     tokio::select! {
         done = cases => done?,
-        played = play(&place, &hold) => played.context("the players")?,
+        played = play(&place, &hold) => played.context("the simulators")?,
     }
     world.end()
 }
@@ -119,10 +121,10 @@ async fn wait(
         wanted(&last)
     });
     let found = tokio::time::timeout(LONG, found).await;
-    found.map_err(|_| anyhow::anyhow!("drill {name} isn't as expected: {last}"))?
+    found.map_err(|_| anyhow::anyhow!("drill {name} did not reach the expected state: {last}"))?
 }
 
-/// Waits for the verdict.
+/// Waits until the drill has ended, checks its verdict, and returns its status.
 async fn ended(place: &Place<'_>, name: &str, verdict: &str) -> Result<Value> {
     let drill = wait(place, name, |s| s["phase"] == "Ended").await?;
     let status = drill.data["status"].clone();
@@ -132,11 +134,12 @@ async fn ended(place: &Place<'_>, name: &str, verdict: &str) -> Result<Value> {
     Ok(status)
 }
 
-/// The same, behind which there is nothing left at all.
+/// Like `wait_for_verdict`, and also checks that the drill left nothing behind and its finalizer is
+/// removed.
 async fn ended_whole(place: &Place<'_>, name: &str, verdict: &str) -> Result<Value> {
     let status = ended(place, name, verdict).await?;
     nothing_is_left(place).await?;
-    until("the finalizer goes", PATIENCE, PAUSE, || async {
+    until("the finalizer to be removed", PATIENCE, PAUSE, || async {
         let drill = drills(place).get(name).await?;
         ensure!(drill.finalizers().is_empty(), "{:?}", drill.finalizers());
         Ok(())
@@ -147,7 +150,7 @@ async fn ended_whole(place: &Place<'_>, name: &str, verdict: &str) -> Result<Val
 
 async fn nothing_is_left(place: &Place<'_>) -> Result<()> {
     let remains = left(place).await?;
-    ensure!(remains.is_empty(), "{remains:?} is left");
+    ensure!(remains.is_empty(), "{remains:?} was left behind");
     Ok(())
 }
 
@@ -174,24 +177,25 @@ async fn two_run_one_after_the_other(place: &Place<'_>) -> Result<()> {
     let (first, second) = tokio::try_join!(first, second)?;
     nothing_is_left(place).await?;
     let at = |status: &Value, field: &str| -> Result<Timestamp> {
-        Ok(status[field].as_str().context("no time")?.parse()?)
+        Ok(status[field].as_str().context("missing timestamp")?.parse()?)
     };
     let apart = at(&first, "endedAt")? < at(&second, "brokenAt")?
         || at(&second, "endedAt")? < at(&first, "brokenAt")?;
-    ensure!(apart, "both at once: {first}, {second}");
+    ensure!(apart, "the drills overlapped: {first}, {second}");
     ensure!(
         second["broken"].is_string() && second["measured"]["lost"] == 0,
         "{second}"
     );
     let broken = second["broken"].as_str().unwrap_or_default();
     let pod = place.within::<Pod>().get(broken).await?;
-    let made = pod.metadata.creation_timestamp.context("no time")?.0;
+    let made = pod.metadata.creation_timestamp.context("missing creation timestamp")?.0;
     let killed = at(&second, "brokenAt")?.as_second();
     ensure!(made.as_second() >= killed, "{broken} was never killed");
     Ok(())
 }
 
-/// Only its own drill waits, and has the verdict of its run in the end.
+/// A report that cannot be saved blocks only its own drill, which still ends with the verdict of
+/// its run.
 async fn an_unkept_report_holds_up_nobody(place: &Place<'_>) -> Result<()> {
     let sealed = json!({
         "apiVersion": "v1", "kind": "ConfigMap", "immutable": true,
@@ -221,7 +225,7 @@ async fn an_unkept_report_holds_up_nobody(place: &Place<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Its pod is never touched, and nothing tells it to stand still any more.
+/// The frozen primary's pod is never replaced, and the freeze annotation is removed afterward.
 async fn a_frozen_primary_comes_back(place: &Place<'_>) -> Result<()> {
     let pods = async || -> Result<Vec<_>> {
         let pods = place.pods().await?;
@@ -243,7 +247,7 @@ async fn a_frozen_primary_comes_back(place: &Place<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Holds a drill in each of these phases.
+/// For each phase, starts a drill, holds it in that phase and calls `interrupt` with its name.
 async fn in_each_phase(
     place: &Place<'_>,
     hold: &Hold,
@@ -273,7 +277,7 @@ async fn deleted_ones_are_gone(
         drills(place).delete(name, &DeleteParams::default()).await?;
         tokio::time::timeout(PATIENCE, gone(drills(place), name))
             .await
-            .context("it stays")??;
+            .context("the drill was not deleted")??;
         nothing_is_left(place).await
     })
     .await
@@ -286,7 +290,7 @@ async fn a_twin_is_gone(place: &Place<'_>, hold: &Hold) -> Result<()> {
     drill_twins::one_goes_with_its_drill(place, &drill).await?;
     hold.set(None);
     let remains = left(place).await?;
-    ensure!(remains.is_empty(), "{remains:?} is left");
+    ensure!(remains.is_empty(), "{remains:?} was left behind");
     Ok(())
 }
 
@@ -323,7 +327,7 @@ async fn no_operator_goes_on(
     .await
 }
 
-/// Of two instances each has to have every commit.
+/// With two instances, every commit needs both, so the drill must fail without injecting the fault.
 async fn what_would_not_survive_is_not_broken(place: &Place<'_>) -> Result<()> {
     place.store("consumers", &[("us-west", 2)]).await?;
     let ready = |s: &DynamicObject| {
@@ -344,7 +348,7 @@ async fn what_would_not_survive_is_not_broken(place: &Place<'_>) -> Result<()> {
     ensure!(status["broken"].is_null(), "{status}");
     let message = status["message"].as_str().unwrap_or_default();
     ensure!(message.contains("would not be possible"), "{message}");
-    // The third may have been on its way out.
+    // `before` may still include the third instance, which was terminating.
     let now = uids().await?;
     ensure!(
         now.len() == 2 && now.iter().all(|pod| before.contains(pod)),

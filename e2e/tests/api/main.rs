@@ -1,7 +1,8 @@
-//! The kinds, the admission policies and the operator on a real API server with fake nodes. No root, no
-//! containers: what the instances would say of themselves, the tests say.
+//! Tests the CRDs, admission policies and operator against a real API server with fake nodes.
 //!
-//! Feature `api`: the API server's programs must be built (`testbed prepare`).
+//! The tests need neither root nor containers: they write the status that the instances would
+//! report. They require the `api` feature and the API server binaries that `testbed prepare`
+//! builds.
 
 mod corpus;
 mod declared;

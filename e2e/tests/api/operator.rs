@@ -1,4 +1,4 @@
-//! What the operator makes of nodes, of instances and of its own end.
+//! Tests how the operator labels nodes, tracks instances, attests stores and recovers from a crash.
 
 use anyhow::{Context, Result, ensure};
 use e2e::harness::{condition, wait_for};
@@ -17,40 +17,41 @@ use super::{pods, samples, server, store_report, workflows};
 
 const STAMP: &str = "node-restriction.kubernetes.io/domicile-region";
 
-/// One after another in one world, each in a namespace of its own: stamping begins without Regions, and the operator is
-/// killed when nobody else needs it.
+/// The steps share one fixture, each in its own namespace. Their order matters: node labeling must
+/// start without Regions, and the operator is killed only after the other steps that need it.
 #[tokio::test]
 async fn stores_come_to_be_are_followed_and_attested_and_outlive_the_operator() -> Result<()> {
     let world = World::new().await?;
     step("fake nodes", server::runs_pods_on_fake_nodes(&world)).await?;
     world.operator("one", 18101)?;
     let place = world.place("stamped").await?;
-    step("nodes are stamped", nodes_are_stamped(&place)).await?;
+    step("node labeling", nodes_are_stamped(&place)).await?;
     let place = world.place("followed").await?;
-    step("instances are followed", instances_are_followed(&place)).await?;
+    step("instance status", instances_are_followed(&place)).await?;
     let place = world.place("attested").await?;
-    step("what was seen is attested", is_attested(&place)).await?;
+    step("attestation", is_attested(&place)).await?;
     let place = world.place("reported").await?;
     let report = store_report::names_what_is_missing_and_no_secret(&place);
-    step("a store's report", report).await?;
+    step("store report", report).await?;
     let pods = Box::pin(pods::come_to_be_under_the_rules_of_a_cluster(&world));
-    step("pods under a cluster's rules", pods).await?;
-    // Alone: what changes around a workflow has it looked at as well.
+    step("cluster constraints on pods", pods).await?;
+    // Run this step alone, because changes to related objects would also trigger a reconcile of the
+    // workflow.
     let workflows = workflows::are_kept_whole(&world);
-    step("what workflows own", workflows).await?;
+    step("objects owned by workflows", workflows).await?;
     world.operator_with("two", 18102, &[("DOMICILE_OPEN_NETWORK", "true")])?;
     let place = world.place("succeeded").await?;
-    // Until the lease has run out, the samples have time to come to be as well.
-    let killed = step("a killed leader", a_killed_leader_is_succeeded(&place));
+    // Run the sample checks concurrently, while the killed leader's Lease expires.
+    let killed = step("leader failover", a_killed_leader_is_succeeded(&place));
     let samples = step("the samples", samples::are_taken_and_others_refused(&world));
     tokio::try_join!(killed, samples)?;
     world.end()
 }
 
-/// By every witness, and pods follow the stamp.
+/// Nodes receive the verified region label, and pods are placed according to it.
 async fn nodes_are_stamped(place: &Place<'_>) -> Result<()> {
     let world = place.world;
-    // Everything in the wrong order: the store first.
+    // Create the objects in the wrong order, starting with the store.
     place
         .store("consumers", &[("us-west", 2), ("us-east", 1)])
         .await?;
@@ -79,7 +80,7 @@ async fn nodes_are_stamped(place: &Place<'_>) -> Result<()> {
     ] {
         tokio::time::timeout(PATIENCE, wait_for(nodes.clone(), node, stamped(region)))
             .await
-            .with_context(|| format!("{node} isn't stamped"))??;
+            .with_context(|| format!("{node} has no verified region label"))??;
     }
     place.placed("consumers", 3).await?;
     let at: Vec<String> = place
@@ -96,7 +97,8 @@ async fn nodes_are_stamped(place: &Place<'_>) -> Result<()> {
         "{at:?}"
     );
 
-    // A node claims to be elsewhere: its stamp goes, and the copy on it is said to be outside.
+    // When a node reports another region, its verified label changes and the instance on it is
+    // reported as a violation.
     let patch = Patch::Merge(
         json!({ "metadata": { "labels": { "topology.kubernetes.io/region": "eu-central-1" } } }),
     );
@@ -106,7 +108,7 @@ async fn nodes_are_stamped(place: &Place<'_>) -> Result<()> {
         wait_for(nodes.clone(), &at[2], stamped("eu-central")),
     )
     .await
-    .context("the stamp stays")??;
+    .context("the verified region label did not change")??;
     let store = place
         .wait("consumers", |s| {
             condition(s, "Resident").is_some_and(|c| c.0 == "False")
@@ -127,13 +129,13 @@ async fn nodes_are_stamped(place: &Place<'_>) -> Result<()> {
     });
     tokio::time::timeout(PATIENCE, counted)
         .await
-        .context("the region has one node")??;
+        .context("the Region should report one node")??;
     let policy = world.all("ResidencyPolicy").get("records").await?;
     assert_eq!(policy.data["status"]["usedBy"], 1);
     Ok(())
 }
 
-/// What was seen is signed, can be checked offline by the program itself, and outlives the store.
+/// Attestations are signed, can be verified offline with the CLI, and outlive the store.
 async fn is_attested(place: &Place<'_>) -> Result<()> {
     let (world, namespace) = (place.world, place.namespace.as_str());
     place.store("consumers", &[("us-west", 2)]).await?;
@@ -161,7 +163,7 @@ async fn is_attested(place: &Place<'_>) -> Result<()> {
     world.domicile(&["verify", &file, "--key", &key]).await?;
     let other = "0".repeat(64);
     let refused = world.domicile(&["verify", &file, "--key", &other]).await;
-    let words = format!("{:#}", refused.err().context("a wrong key was taken")?);
+    let words = format!("{:#}", refused.err().context("verification succeeded with the wrong key")?);
     ensure!(
         words.contains("not one of the keys passed with --key"),
         "{words}"
@@ -176,7 +178,7 @@ async fn is_attested(place: &Place<'_>) -> Result<()> {
     let gone = is_deleted(&uid);
     tokio::time::timeout(PATIENCE, await_condition(place.stores(), "consumers", gone))
         .await
-        .context("the store isn't gone")??;
+        .context("the store was not deleted")??;
     world
         .domicile(&["attest", "consumers", "-n", namespace, "-o", &file])
         .await?;
@@ -188,7 +190,8 @@ async fn is_attested(place: &Place<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The instances decide and the operator follows; what people ask is answered; who leaves is told first.
+/// The operator mirrors the instances' election results, handles promotion requests, and marks an
+/// instance as leaving before it removes it.
 async fn instances_are_followed(place: &Place<'_>) -> Result<()> {
     place
         .store("consumers", &[("us-west", 2), ("us-east", 1)])
@@ -229,10 +232,11 @@ async fn instances_are_followed(place: &Place<'_>) -> Result<()> {
     let last = &store.data["status"]["lastFailover"];
     ensure!(
         last["previousPrimary"].is_null(),
-        "nothing of the one before is mixed in: {last}"
+        "fields of the previous failover remain: {last}"
     );
 
-    // Refused in words, then met; both are taken off.
+    // The first request is rejected with an event, and the second is already satisfied. The
+    // operator removes both annotations.
     place
         .annotate("domicile.dev/promote", "consumers-3")
         .await?;
@@ -248,7 +252,8 @@ async fn instances_are_followed(place: &Place<'_>) -> Result<()> {
         .await?;
     place.wait("consumers", gone).await?;
     assert_eq!(place.notes("PromoteRefused").await?.len(), 1);
-    // Several passes later it was told once, and what the old primary said last hasn't changed anything.
+    // After several reconciles there is still only one event, and the old primary's stale status
+    // has changed nothing.
     let told = place.notes("Failover").await?;
     ensure!(
         told.len() == 1
@@ -259,7 +264,7 @@ async fn instances_are_followed(place: &Place<'_>) -> Result<()> {
     let store = place.stores().get("consumers").await?;
     assert_eq!(store.data["status"]["primary"], "consumers-2");
 
-    // The one that isn't wanted any more stays until the primary has taken it out of the voters.
+    // On scale-down, the instance remains until the primary has removed it from the voters.
     place.store("consumers", &[("us-west", 2)]).await?;
     place
         .wait("consumers", |s| {
@@ -274,7 +279,7 @@ async fn instances_are_followed(place: &Place<'_>) -> Result<()> {
     ensure!(
         pods.iter()
             .any(|p| p.name_any() == "consumers-3" && p.metadata.deletion_timestamp.is_none()),
-        "it was taken away while it votes"
+        "the instance was deleted while it was still a voter"
     );
     let mut without = moved;
     without["configuration"] = agreed(3, all[1], &all[..2]);
@@ -289,7 +294,7 @@ async fn instances_are_followed(place: &Place<'_>) -> Result<()> {
     Ok(())
 }
 
-/// In the middle of making stores; its successor completes them.
+/// Kills the leader while it is creating stores. The next leader must complete them.
 async fn a_killed_leader_is_succeeded(place: &Place<'_>) -> Result<()> {
     let leases: Api<Lease> = Api::default_namespaced(place.world.client());
     let led = |who: &'static str| {
@@ -300,16 +305,16 @@ async fn a_killed_leader_is_succeeded(place: &Place<'_>) -> Result<()> {
         let led = wait_for(leases.clone(), "domicile-operator", led);
         tokio::time::timeout(PATIENCE, led)
     };
-    led("one").await.context("one doesn't lead")??;
+    led("one").await.context("operator one did not become the leader")??;
     let stores: Vec<String> = (0..5).map(|n| format!("s{n}")).collect();
     for store in &stores {
         let placement = [("us-west", 2), ("us-east", 1)];
         place.store(store, &placement).await?;
     }
-    // SIGKILL: no farewell to the lease.
+    // SIGKILL, so that the Lease is not released.
     wait_for(place.within::<Secret>(), "s2-ca", |_| true).await?;
     place.world.kill("one")?;
-    led("two").await.context("nobody succeeds")??;
+    led("two").await.context("operator two did not become the leader")??;
     for store in &stores {
         place.placed(store, 3).await?;
     }
@@ -320,7 +325,7 @@ async fn a_killed_leader_is_succeeded(place: &Place<'_>) -> Result<()> {
     let ours = all.labels("app.kubernetes.io/managed-by=domicile.dev");
     assert_eq!(place.within::<Service>().list(&ours).await?.items.len(), 25);
     assert_eq!(place.within::<Secret>().list(&ours).await?.items.len(), 25);
-    // Its successor was told to open the network.
+    // The new leader runs with `DOMICILE_OPEN_NETWORK`.
     let policies = place.within::<NetworkPolicy>().list(&ours).await?;
     assert_eq!(policies.items.len(), 5);
     Ok(())

@@ -1,7 +1,8 @@
-//! Operators as processes of their own.
+//! Runs operators as child processes.
 //!
-//! Owns that one which has lost its lease begins anew, as in a pod: it ends where the API server answers too slowly. Never: starts one
-//! again that ended for another reason, which is a fault.
+//! An operator exits if it loses its Lease, which happens when the API server responds too slowly.
+//! It is then restarted, as it would be in a pod. An operator that exits for any other reason has a
+//! bug and is not restarted.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,10 +13,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use e2e::run::product;
 
-/// By identity.
 type All = BTreeMap<String, Operator>;
 
-/// Those that run. They end with this.
+/// The running operators. Dropping this value kills them.
 pub(super) struct Operators {
     all: Arc<Mutex<All>>,
     keeper: tokio::task::JoinHandle<()>,
@@ -26,11 +26,11 @@ struct Operator {
     start: Start,
 }
 
-/// How one is started.
+/// The arguments, environment and log file of an operator process.
 pub(super) struct Start {
     pub(super) arguments: Vec<String>,
     pub(super) variables: Vec<(String, String)>,
-    /// Where it goes on to write what it logs.
+    /// The file to which stderr is appended.
     pub(super) log: PathBuf,
 }
 
@@ -72,7 +72,7 @@ async fn keep(all: Arc<Mutex<All>>) {
             if operator.has_lost_its_lease()
                 && let Ok(child) = operator.start.child()
             {
-                println!("the operator {identity} has lost its lease, and begins anew");
+                println!("operator {identity} lost its lease and was restarted");
                 operator.child = child;
             }
         }
@@ -94,10 +94,10 @@ impl Operators {
         Ok(())
     }
 
-    /// Whoever calls this ends it.
+    /// Removes an operator from supervision. The caller must terminate the process.
     pub(super) fn take(&self, identity: &str) -> Result<Child> {
         let operator = lock(&self.all).remove(identity);
-        Ok(operator.context("there is no such operator")?.child)
+        Ok(operator.context("no operator with this identity is running")?.child)
     }
 }
 

@@ -1,4 +1,5 @@
-//! What clusters demand of pods, and the passwords that people bring along.
+//! Tests stores under cluster constraints (quotas and limit ranges), with user-supplied passwords,
+//! and with invalid pod settings.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::world::{PATIENCE, PAUSE, Place, World};
 
-/// In a world with an operator, Regions and the policy.
+/// Requires a running operator, the Regions and the `records` policy.
 pub(super) async fn come_to_be_under_the_rules_of_a_cluster(world: &World) -> Result<()> {
     tokio::try_join!(
         quotas(world),
@@ -29,7 +30,7 @@ async fn quota(place: &Place<'_>, memory: &str) -> Result<()> {
         .make("ResourceQuota", "all", json!({ "spec": { "hard": hard } }))
         .await?;
     let quotas = place.within::<ResourceQuota>();
-    until("the quota holds", PATIENCE, PAUSE, || async {
+    until("the quota to take effect", PATIENCE, PAUSE, || async {
         let status = quotas.get("all").await?.status;
         ensure!(status.is_some_and(|s| s.hard.is_some()), "no status");
         Ok(())
@@ -37,8 +38,8 @@ async fn quota(place: &Place<'_>, memory: &str) -> Result<()> {
     .await
 }
 
-/// A store whose resources are given starts where they are counted and where there is a least; where they don't fit, the
-/// cluster's words are in its conditions.
+/// A store with explicit resources starts under a ResourceQuota and a LimitRange. If it exceeds the
+/// quota, its `Ready` condition contains the API server's error.
 async fn quotas(world: &World) -> Result<()> {
     let place = world.place("limited").await?;
     let least = json!({ "type": "Container", "min": { "memory": "64Mi" } });
@@ -50,7 +51,7 @@ async fn quotas(world: &World) -> Result<()> {
     world.apply(&store).await?;
     place.placed("consumers", 2).await?;
 
-    // Room for the first of three.
+    // The quota fits only the first of three instances.
     let place = world.place("crowded").await?;
     quota(&place, "300Mi").await?;
     store["metadata"]["namespace"] = json!("crowded");
@@ -64,23 +65,24 @@ async fn quotas(world: &World) -> Result<()> {
         .await?;
     let (_, _, message) = condition(&refused, "Ready").context("no condition")?;
     ensure!(message.contains("exceeded quota: all"), "{message}");
-    // The second is refused, and the third has its certificate all the same.
+    // The second pod is rejected, but the third instance must still get its certificate.
     let secrets = place.within::<Secret>();
-    until("the third's certificate", PATIENCE, PAUSE, || async {
+    until("the third instance's certificate", PATIENCE, PAUSE, || async {
         Ok(secrets.get("consumers-3-tls").await?)
     })
     .await?;
-    ensure!(place.pods().await?.len() == 1, "more than one pod fits");
+    ensure!(place.pods().await?.len() == 1, "expected exactly one pod within the quota");
     Ok(())
 }
 
-/// Where nobody may have a load balancer, the store serves inside the cluster, and says what is missing.
+/// If a quota forbids load balancers, the store's instances are still placed and the `Ready`
+/// condition reports the error.
 async fn balancers(world: &World) -> Result<()> {
     let place = world.place("unbalanced").await?;
     let hard = json!({ "spec": { "hard": { "services.loadbalancers": "0" } } });
     place.make("ResourceQuota", "none", hard).await?;
     let quotas = place.within::<ResourceQuota>();
-    until("the quota holds", PATIENCE, PAUSE, || async {
+    until("the quota to take effect", PATIENCE, PAUSE, || async {
         let status = quotas.get("none").await?.status;
         ensure!(status.is_some_and(|s| s.hard.is_some()), "no status");
         Ok(())
@@ -103,7 +105,7 @@ async fn balancers(world: &World) -> Result<()> {
     place.wait("consumers", refused).await.map(drop)
 }
 
-/// Every password of one's own gets into the URIs, whichever way it comes.
+/// A user-supplied password reaches the connection URIs, however it is supplied.
 async fn passwords(world: &World) -> Result<()> {
     let place = world.place("passwords").await?;
     let with = |name: &str, named: Option<&str>| {
@@ -122,10 +124,10 @@ async fn passwords(world: &World) -> Result<()> {
     let secret = has(&place, "named-app", "S3cure%2Fp%40ss%231").await?;
     ensure!(
         secret["password"] == "S3cure/p@ss#1",
-        "the line feed is in it"
+        "the trailing newline was not removed"
     );
 
-    // Changed by hand, as `echo` writes it.
+    // Edited manually, with the trailing newline that `echo` adds.
     let secrets = place.within::<Secret>();
     let patch = Patch::Merge(json!({ "stringData": { "password": "summer 2026\n" } }));
     world.apply(&with("made", None)).await?;
@@ -139,10 +141,10 @@ async fn passwords(world: &World) -> Result<()> {
     let secret = has(&place, "made-app", "summer%202026").await?;
     ensure!(
         secret["password"] == "summer 2026",
-        "the line feed is in it"
+        "the trailing newline was not removed"
     );
 
-    // There before the store: a stranger's, until the store names it.
+    // A Secret that predates the store is left untouched until the store references it.
     place.make("Secret", "mine-app", login("mine2026")).await?;
     world.apply(&with("mine", None)).await?;
     let taken = place
@@ -161,13 +163,13 @@ async fn passwords(world: &World) -> Result<()> {
             .await?
             .data
             .is_some_and(|d| d.len() == 2),
-        "it was written to"
+        "the operator modified the Secret"
     );
     world.apply(&with("mine", Some("mine-app"))).await?;
     has(&place, "mine-app", "mine2026").await?;
     ensure!(
         secrets.get("mine-app").await?.owner_references().is_empty(),
-        "it would go with the store"
+        "the Secret would be deleted with the store"
     );
 
     world.apply(&with("early", Some("later"))).await?;
@@ -175,15 +177,16 @@ async fn passwords(world: &World) -> Result<()> {
     place.wait("early", waits).await?;
     ensure!(
         secrets.get_opt("early-app").await?.is_none(),
-        "a password was made"
+        "the operator generated a password"
     );
     Ok(())
 }
 
-/// The content of a Secret, once each URI in it has this password.
+/// Waits until every URI in the Secret contains the `encoded` password, and returns the Secret's
+/// data.
 async fn has(place: &Place<'_>, name: &str, encoded: &str) -> Result<BTreeMap<String, String>> {
     let secrets = place.within::<Secret>();
-    until("the password is in the URIs", PATIENCE, PAUSE, || async {
+    until("the password to appear in the URIs", PATIENCE, PAUSE, || async {
         let data = secrets.get(name).await?.data.unwrap_or_default();
         let text = data
             .into_iter()
@@ -191,14 +194,14 @@ async fn has(place: &Place<'_>, name: &str, encoded: &str) -> Result<BTreeMap<St
         let data: BTreeMap<String, String> = text.collect::<Result<_>>()?;
         for key in ["uri", "database-url", "jdbc-uri"] {
             let uri = data.get(key).with_context(|| format!("no {key}"))?;
-            ensure!(uri.contains(encoded), "another password is in {key}");
+            ensure!(uri.contains(encoded), "wrong password in {key}");
         }
         Ok(data)
     })
     .await
 }
 
-/// What the API server itself says of what people write.
+/// Checks the API server's validation errors for invalid database and toleration settings.
 async fn words(world: &World) -> Result<()> {
     let place = world.place("words").await?;
     let store = place.manifest("consumers", &[("us-west", 2)]);
@@ -236,7 +239,7 @@ async fn words(world: &World) -> Result<()> {
             "set effect to NoExecute",
         ),
     ] {
-        let refused = world.apply(&wrong).await.err().context("it was accepted")?;
+        let refused = world.apply(&wrong).await.err().context("the invalid store was accepted")?;
         let refused = format!("{refused:#}");
         ensure!(refused.contains(said), "{refused}");
     }

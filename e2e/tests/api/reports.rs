@@ -1,4 +1,5 @@
-//! The reports of failover drills on a real API server: one behind the other, whoever writes them, and never over another's.
+//! Tests that drill reports form one chain, even with concurrent writers, and never overwrite an
+//! unrelated ConfigMap.
 
 use anyhow::{Context as _, Result, ensure};
 use domicile::api::drill_record::DrillRecord;
@@ -32,7 +33,7 @@ async fn reports_of_drills_are_kept_as_a_chain() -> Result<()> {
     world.end()
 }
 
-/// An operator, as far as it signs.
+/// Builds the minimal operator context that signing and saving reports requires.
 fn operator(world: &World) -> Context {
     let client = world.client();
     let reporter = Reporter {
@@ -62,7 +63,7 @@ fn drill(place: &Place<'_>, name: &str) -> Result<FailoverDrill> {
     Ok(serde_json::from_value(drill)?)
 }
 
-/// A run that was due on this day of December.
+/// Builds the record of a run that was due on the given day in December.
 fn record(place: &Place<'_>, day: u32, verdict: DrillVerdict) -> Result<DrillRecord> {
     let record = json!({
         "namespace": place.namespace, "drill": "monthly", "store": "consumers", "storeUid": "u", "number": 99,
@@ -84,10 +85,10 @@ async fn one_behind_the_other(place: &Place<'_>) -> Result<()> {
     let drill = drill(place, "monthly")?;
     let skipped = record(place, 1, DrillVerdict::Skipped)?;
     keep(&one, &drill, skipped.clone()).await?;
-    // As after an answer that was lost.
+    // Repeat the write, as after a lost response.
     keep(&one, &drill, skipped).await?;
     assert_eq!(kept(place).await?.len(), 1);
-    // Two at once, each of which may have read before the other wrote.
+    // Two concurrent writers, each of which may read before the other writes.
     let (second, third) = (
         record(place, 2, DrillVerdict::Failed)?,
         record(place, 3, DrillVerdict::Passed)?,
@@ -95,7 +96,8 @@ async fn one_behind_the_other(place: &Place<'_>) -> Result<()> {
     tokio::try_join!(keep(&one, &drill, second), keep(&two, &drill, third))?;
     let numbers = |all: &[CheckedReport]| all.iter().map(|c| c.record.number).collect::<Vec<_>>();
     assert_eq!(numbers(&kept(place).await?), [1, 2, 3]);
-    // Three are kept, and the drill was made anew under its name.
+    // Only three reports are retained. The chain would also survive recreating the drill, because
+    // the ConfigMap has no owner.
     keep(&two, &drill, record(place, 4, DrillVerdict::Passed)?).await?;
     let all = kept(place).await?;
     assert_eq!(numbers(&all), [2, 3, 4]);
@@ -134,7 +136,7 @@ async fn nobody_elses_is_touched(place: &Place<'_>) -> Result<()> {
     place.make("ConfigMap", "yearly-reports", theirs).await?;
     let yearly = drill(place, "yearly")?;
     let refused = keep(&ctx, &yearly, record(place, 5, DrillVerdict::Passed)?).await;
-    let error = refused.err().context("it was written over")?;
+    let error = refused.err().context("the ConfigMap was overwritten")?;
     ensure!(is_refused(&error), "{error:#}");
     let words = format!("{error:#}");
     ensure!(
@@ -164,7 +166,7 @@ async fn a_namespace_that_goes_is_let_go(place: &Place<'_>) -> Result<()> {
         .await?;
     ensure!(
         left.iter().all(|map| map.name_any() != "late-reports"),
-        "it was made all the same"
+        "the report was saved in a terminating namespace"
     );
     Ok(())
 }

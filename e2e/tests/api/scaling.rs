@@ -1,4 +1,5 @@
-//! Who goes when a region gets fewer workers, and who sets their number. Kubernetes' own controllers choose.
+//! Tests, with the real Kubernetes controllers, which worker pods a scale-in removes and which
+//! field manager owns the replica count.
 
 use std::collections::BTreeSet;
 
@@ -23,10 +24,10 @@ use serde_json::json;
 use super::world::{PATIENCE, PAUSE, Place, World};
 
 const REGION: &str = "us-west";
-/// Workers before each scale-in.
+/// The number of workers before each scale-in.
 const ALL: u32 = 6;
 
-/// The workers of one workflow, whose pods no program runs in.
+/// The worker Deployment of one workflow. Its pods run no containers.
 struct Workers<'a> {
     place: &'a Place<'a>,
     workflow: RightsWorkflow,
@@ -84,7 +85,7 @@ impl<'a> Workers<'a> {
         let name = names::worker(&self.workflow.name_any(), REGION);
         let deployment = self.deployments().get(&name).await?;
         let found = pools::find(&self.workflow, &[deployment.into()], &BTreeSet::new());
-        found.into_iter().next().context("the pool isn't found")
+        found.into_iter().next().context("the pool was not found")
     }
 
     async fn set(&self, workers: u32, busy: &BTreeSet<String>, takes_over: bool) -> Result<Scaled> {
@@ -103,7 +104,7 @@ impl<'a> Workers<'a> {
             takes_over,
         };
         // Status updates by the Deployment controller can use up all attempts. The operator then retries in its next reconcile.
-        until("the write is accepted", PATIENCE, PAUSE, || async {
+        until("the write to be accepted", PATIENCE, PAUSE, || async {
             let scaled = scale(&self.place.world.client(), &self.recorder, &change).await;
             ensure!(!matches!(scaled, Scaled::Refused(_)), "{scaled:?}");
             Ok(scaled)
@@ -111,7 +112,7 @@ impl<'a> Workers<'a> {
         .await
     }
 
-    /// Waits until there are exactly so many, and says who.
+    /// Waits until exactly `workers` pods exist and are running, and returns their names.
     async fn until_there_are(&self, workers: u32) -> Result<Vec<String>> {
         let pods = self.place.within::<Pod>();
         let ours = format!("domicile.dev/workflow={}", self.workflow.name_any());
@@ -133,7 +134,8 @@ impl<'a> Workers<'a> {
         .await
     }
 
-    /// Grows, and gets fewer, while some are busy.
+    /// Scales out, marks a random subset of workers as busy, scales in, and checks that the busy
+    /// workers remain.
     async fn scale_in(&self, dice: &mut StdRng) -> Result<()> {
         ensure!(self.set(ALL, &BTreeSet::new(), false).await? == Scaled::AsDecided);
         let mut there = self.until_there_are(ALL).await?;
@@ -146,7 +148,7 @@ impl<'a> Workers<'a> {
         let left: BTreeSet<String> = self.until_there_are(left).await?.into_iter().collect();
         ensure!(
             busy.is_subset(&left),
-            "of {there:?} these were busy: {busy:?}, and these are left: {left:?}"
+            "a busy worker was removed: before {there:?}, busy {busy:?}, remaining {left:?}"
         );
         Ok(())
     }
@@ -181,7 +183,7 @@ async fn busy_workers_stay_through_a_thousand_scale_ins() -> Result<()> {
     scale_ins(20, 50).await
 }
 
-/// An autoscaler, or a person with `kubectl scale`.
+/// The other field manager could be an autoscaler or a user who runs `kubectl scale`.
 #[tokio::test]
 async fn a_number_that_somebody_else_sets_is_left_alone_until_a_person_gives_it_back() -> Result<()>
 {
@@ -196,14 +198,14 @@ async fn a_number_that_somebody_else_sets_is_left_alone_until_a_person_gives_it_
     world.kubectl(&scaled).await?;
     let refused = workers.set(5, &nobody, false).await?;
     ensure!(refused == Scaled::SetBy("kubectl".into()), "{refused:?}");
-    assert_eq!(workers.found().await?.pool.workers, 3, "it was fought");
+    assert_eq!(workers.found().await?.pool.workers, 3, "the operator overwrote the replica count");
     world
         .kubectl(&["scale", "-n", "owned", &deployment, "--replicas=0"])
         .await?;
     let refused = workers.set(5, &nobody, false).await?;
     ensure!(matches!(refused, Scaled::SetBy(_)), "{refused:?}");
     world.kubectl(&scaled).await?;
-    // The same number: that it is ours now can't be seen in it.
+    // Take over with the same replica count, so that only the field ownership changes.
     ensure!(workers.set(3, &nobody, true).await? == Scaled::AsDecided);
     assert_eq!(workers.found().await?.owner, None);
     ensure!(workers.set(1, &nobody, false).await? == Scaled::AsDecided);

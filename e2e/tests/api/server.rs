@@ -1,4 +1,5 @@
-//! The API server itself, as `testbed api` gives it too: fake nodes take pods.
+//! Smoke test for the API server that `testbed api` also starts: pods are scheduled onto the fake
+//! nodes.
 
 use anyhow::{Context, Result, ensure};
 use e2e::run::until;
@@ -22,7 +23,7 @@ pub(super) async fn runs_pods_on_fake_nodes(world: &World) -> Result<()> {
         },
     }))?;
     pods.create(&PostParams::default(), &pod).await?;
-    until("the pod", PATIENCE, PAUSE, || async {
+    until("the pod to run", PATIENCE, PAUSE, || async {
         let pod = pods.get("demo").await?;
         let node = pod.spec.and_then(|s| s.node_name);
         let phase = pod.status.and_then(|s| s.phase).context("no phase")?;

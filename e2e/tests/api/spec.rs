@@ -1,5 +1,7 @@
-//! What people write in the kinds, on a real API server: numbers and slips are answered in words, what an earlier release let in
-//! can still be changed, and what was applied stays as it is in its file.
+//! Tests CRD validation on a real API server.
+//!
+//! Invalid values are rejected with helpful messages, objects that an earlier release accepted can
+//! still be updated, and the API server adds no defaults to applied lists.
 
 use anyhow::{Context, Result, ensure};
 use e2e::harness::{condition, wait_for};
@@ -11,17 +13,17 @@ use serde_json::{Value, json};
 use super::world::{PATIENCE, PAUSE, Place, World};
 use super::{declared, drill_command};
 
-/// A world of its own, since the definitions are changed in it.
+/// Uses its own fixture because it modifies the CRDs.
 #[tokio::test]
 async fn what_people_write_is_taken_or_answered_in_words() -> Result<()> {
     let world = World::new().await?;
     let place = world.place("shelf").await?;
     world.policy().await?;
-    step("numbers and slips", numbers_and_slips(&place)).await?;
+    step("quantities and typos", numbers_and_slips(&place)).await?;
     step("restores", what_would_not_be_restored_is_refused(&place)).await?;
-    step("files", what_is_applied_stays_as_in_its_file(&place)).await?;
-    step("what was let in", what_was_let_in_can_be_changed(&place)).await?;
-    // Before there is an operator: its part is the test's.
+    step("list defaults", what_is_applied_stays_as_in_its_file(&place)).await?;
+    step("validation ratcheting", what_was_let_in_can_be_changed(&place)).await?;
+    // Run this before the operator starts, because the step writes the drill's status itself.
     let drills = drill_command::shows_a_drill_until_it_is_over(&place);
     step("kubectl domicile drill", drills).await?;
     world.regions().await?;
@@ -35,7 +37,7 @@ async fn what_people_write_is_taken_or_answered_in_words() -> Result<()> {
 
 async fn refusal(place: &Place<'_>, object: &Value) -> Result<String> {
     let refused = place.world.apply(object).await.err();
-    Ok(format!("{:#}", refused.context("it was accepted")?))
+    Ok(format!("{:#}", refused.context("the invalid object was accepted")?))
 }
 
 async fn numbers_and_slips(place: &Place<'_>) -> Result<()> {
@@ -75,7 +77,8 @@ async fn numbers_and_slips(place: &Place<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A restore is another store: one that has begun would go on as it is, and say nothing.
+/// A restore requires a new store. An initialized store would silently ignore `spec.restore`, so
+/// the change is rejected.
 async fn what_would_not_be_restored_is_refused(place: &Place<'_>) -> Result<()> {
     let store = |name: &str, restore: Value| {
         let mut store = place.manifest(name, &[("us-west", 2)]);
@@ -105,7 +108,7 @@ async fn what_would_not_be_restored_is_refused(place: &Place<'_>) -> Result<()> 
     let words = refusal(place, &store("begun", latest.clone())).await?;
     ensure!(words.contains("restore into a new store"), "{words}");
 
-    // Nor is one dropped that is under way.
+    // A restore that is in progress cannot be removed from the spec either.
     place.world.apply(&store("half", latest.clone())).await?;
     let known = r#"{"status":{"backup":{"reason":"Restoring","message":"m"}}}"#;
     say("half", known).await?;
@@ -115,7 +118,8 @@ async fn what_would_not_be_restored_is_refused(place: &Place<'_>) -> Result<()> 
         "{words}"
     );
 
-    // What the backup calls its database turns out before it is restored.
+    // The database name may change until the restore is done, because the user may only then learn
+    // the name in the backup.
     let mut back = store("back", latest);
     place.world.apply(&back).await?;
     back["spec"]["database"] = json!({ "name": "webshop", "owner": "web" });
@@ -136,7 +140,8 @@ async fn what_would_not_be_restored_is_refused(place: &Place<'_>) -> Result<()> 
     Ok(())
 }
 
-/// Tools compare a list as a whole: one in which the API server fills something in is a difference for ever.
+/// GitOps tools compare a list as a whole, so a default that the API server adds to a list item
+/// would be a permanent diff.
 async fn what_is_applied_stays_as_in_its_file(place: &Place<'_>) -> Result<()> {
     let flow = json!({
         "apiVersion": "domicile.dev/v1alpha1", "kind": "RightsWorkflow", "metadata": { "name": "flow", "namespace": place.namespace },
@@ -169,7 +174,8 @@ async fn what_is_applied_stays_as_in_its_file(place: &Place<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Rules that an earlier release didn't have hold for what is changed, and hold up nothing else.
+/// Validation rules that an earlier release lacked apply only to changed fields, and do not block
+/// other updates.
 async fn what_was_let_in_can_be_changed(place: &Place<'_>) -> Result<()> {
     let world = place.world;
     let definition = "crd/privacydatastores.domicile.dev";
@@ -185,7 +191,7 @@ async fn what_was_let_in_can_be_changed(place: &Place<'_>) -> Result<()> {
     let mut old = place.manifest("old", &[("us-west", 2)]);
     old["spec"]["storage"]["size"] = json!("10");
     old["spec"]["postgres"] = json!({ "parameters": { "recovery_min_apply_delay": "10min" } });
-    until("the earlier rules", PATIENCE, PAUSE, || async {
+    until("the relaxed CRD to take effect", PATIENCE, PAUSE, || async {
         world.apply(&old).await.map(drop)
     })
     .await?;
@@ -194,7 +200,7 @@ async fn what_was_let_in_can_be_changed(place: &Place<'_>) -> Result<()> {
         .await?;
     let mut new = old.clone();
     new["metadata"]["name"] = json!("new");
-    until("today's rules", PATIENCE, PAUSE, || async {
+    until("the current CRD to take effect", PATIENCE, PAUSE, || async {
         refusal(place, &new).await.map(drop)
     })
     .await?;
@@ -206,7 +212,7 @@ async fn what_was_let_in_can_be_changed(place: &Place<'_>) -> Result<()> {
         .stores()
         .patch_status("old", &PatchParams::default(), &Patch::Merge(status))
         .await?;
-    // Put right, it's like any other.
+    // The invalid fields can be corrected.
     old["spec"]["storage"]["size"] = json!("1Gi");
     old["spec"]["postgres"] = json!({ "parameters": { "work_mem": "8MB" } });
     world.apply(&old).await.map(drop)
@@ -237,9 +243,10 @@ async fn volumes_grow_where_they_can(place: &Place<'_>) -> Result<()> {
         message.contains("StorageClass local does not allow volume expansion"),
         "{message}"
     );
-    // What never came to be is taken back; less than there is isn't had.
+    // An expansion that never happened can be reverted, but a size below the current one is
+    // rejected.
     ask("1Gi").await?;
-    let refused = ask("512Mi").await.err().context("it was accepted")?;
+    let refused = ask("512Mi").await.err().context("the smaller size was accepted")?;
     ensure!(
         refused
             .to_string()
@@ -267,8 +274,8 @@ async fn volumes_grow_where_they_can(place: &Place<'_>) -> Result<()> {
         });
         tokio::time::timeout(PATIENCE, grown)
             .await
-            .with_context(|| format!("{name} doesn't grow"))??;
+            .with_context(|| format!("{name} was not expanded"))??;
     }
-    // Nothing here enlarges a volume itself, as a driver would.
+    // There is no CSI driver here to complete the resize.
     provisioned("False", "Resizing").await.map(drop)
 }

@@ -1,4 +1,5 @@
-//! `kubectl domicile report`: a store that lacks everything, and has secrets where people put them.
+//! Tests `kubectl domicile report` on a store that has no pods, and has secret values in its
+//! parameters, annotations and status.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -10,11 +11,11 @@ use super::world::Place;
 
 const CANARY: &str = "Kanarkey";
 
-/// What can't be read is said in the report, and nothing secret is.
+/// The report must list what could not be collected, and must not contain any secret value.
 pub(super) async fn names_what_is_missing_and_no_secret(place: &Place<'_>) -> Result<()> {
     let (world, namespace) = (place.world, place.namespace.as_str());
     let mut store = place.manifest("consumers", &[("us-west", 2)]);
-    // So that there is no pod: nobody could be asked anyway.
+    // A missing policy prevents pod creation. Pods on fake nodes could not be queried anyway.
     store["spec"]["residencyPolicyRef"]["name"] = json!("nobodys");
     store["spec"]["postgres"] = json!({ "parameters": { "app.token": CANARY, "work_mem": "8MB" } });
     store["metadata"]["annotations"] = json!({ "example.com/contact": CANARY });
@@ -27,7 +28,8 @@ pub(super) async fn names_what_is_missing_and_no_secret(place: &Place<'_>) -> Re
         })
         .await?;
     let refuses = format!("PostgreSQL doesn't start: invalid value \"{CANARY}\"");
-    // Without a part that it plays: the operator would take that for a former store's, and forget it.
+    // Omit the role, or the operator would treat the entry as left over from an earlier store and
+    // remove it.
     let entry = json!({ "message": refuses });
     place.say("consumers-1", entry, json!({})).await?;
 
@@ -52,7 +54,7 @@ pub(super) async fn names_what_is_missing_and_no_secret(place: &Place<'_>) -> Re
     ensure!(!report.contains(CANARY), "{report}");
 
     let again = world.domicile(&command).await;
-    let words = format!("{:#}", again.err().context("it was written over")?);
+    let words = format!("{:#}", again.err().context("the existing file was overwritten")?);
     ensure!(
         words.contains("specify a writable path that does not exist yet"),
         "{words}"

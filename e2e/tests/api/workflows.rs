@@ -1,4 +1,5 @@
-//! What belongs to a workflow, where no ledger answers: what is deleted comes back at once.
+//! Tests that the operator promptly recreates a workflow's deleted objects, even though no ledger
+//! is reachable.
 
 use std::time::Duration;
 
@@ -11,10 +12,11 @@ use serde_json::json;
 
 use super::world::{PATIENCE, Place, World};
 
-/// Much less than the minute after which every workflow is looked at anyway.
+/// Shorter than the 60-second resync interval, so that only a watch-triggered reconcile passes.
 const SOON: Duration = Duration::from_secs(40);
 
-/// Group, version, kind and name of what nobody else would miss. Without a namespace the last one.
+/// The group, version, kind and name of owned objects whose deletion triggers no other reconcile.
+/// The ClusterRoleBindings are cluster-scoped.
 const OBJECTS: [(&str, &str, &str, &str); 9] = [
     ("", "v1", "Service", "consumers-gateway"),
     ("", "v1", "Service", "consumers-desk"),
@@ -52,7 +54,7 @@ const OBJECTS: [(&str, &str, &str, &str); 9] = [
     ),
 ];
 
-/// In a world with an operator, Regions and the policy `records`.
+/// Requires a running operator, the Regions and the `records` policy.
 pub(super) async fn are_kept_whole(world: &World) -> Result<()> {
     let place = world.place("workflows").await?;
     place.store("consumers", &[("us-west", 2)]).await?;
@@ -67,18 +69,19 @@ pub(super) async fn are_kept_whole(world: &World) -> Result<()> {
         let made = tokio::time::timeout(PATIENCE, wait_for(api.clone(), name, |_| true));
         let before = made
             .await
-            .with_context(|| format!("{kind} {name} isn't made"))??
+            .with_context(|| format!("{kind} {name} was not created"))??
             .uid();
         api.delete(name, &DeleteParams::default()).await?;
         let back = wait_for(api, name, |o| o.uid() != before);
         tokio::time::timeout(SOON, back)
             .await
-            .with_context(|| format!("{kind} {name} isn't back"))??;
+            .with_context(|| format!("{kind} {name} was not recreated"))??;
     }
     Ok(())
 }
 
-/// Makes a workflow that has run before: its keys are there, so that nothing waits for the ledger.
+/// Creates a workflow whose keys Secret already exists, so that the operator does not wait for the
+/// ledger.
 async fn begin(place: &Place<'_>) -> Result<()> {
     let (world, namespace) = (place.world, &place.namespace);
     let permits = [

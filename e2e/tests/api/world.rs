@@ -1,7 +1,8 @@
-//! An API server with the kinds installed, a provisioner of volumes, and operators that run against it.
+//! The test fixture: an API server with the CRDs installed, a volume provisioner, and operator
+//! processes.
 //!
-//! To start one takes longer than most of what is tried in it: whatever can share one does, each part in a namespace of
-//! its own. Never leaves anything running behind.
+//! Starting the API server takes longer than most checks, so checks share a fixture where they can,
+//! each in its own namespace. Dropping the fixture stops all of its processes.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -22,29 +23,28 @@ use serde_json::{Value, json};
 
 use super::operators::{Operators, Start, end};
 
-/// How long anything may take before it counts as never: on a busy machine, not a goal.
+/// The timeout for any single wait. It allows for a busy machine and is not a performance target.
 pub(super) const PATIENCE: Duration = Duration::from_secs(90);
-/// Between two looks at what nobody tells.
+/// The interval for polling state that cannot be watched.
 pub(super) const PAUSE: Duration = Duration::from_millis(100);
 
-/// The repository.
 pub(super) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// A kind of Domicile's.
+/// Returns the API resource for one of Domicile's kinds.
 pub(super) fn kind(name: &str) -> ApiResource {
     ApiResource::from_gvk(&GroupVersionKind::gvk("domicile.dev", "v1alpha1", name))
 }
 
-/// Writes rows into the figures of residency, beside those that others have written.
+/// Merges `rows` into the residency benchmark results, keeping the rows that other tests wrote.
 pub(super) fn publish(rows: &[Figure]) -> Result<()> {
     figures::merge(&root().join("target/figures/residency.json"), rows)
 }
 
-/// See the module.
+/// An API server with a volume provisioner and the operators that a test has started.
 pub(super) struct World {
-    // They end before it does.
+    // Declared first so that the operators are dropped before the API server.
     operators: Operators,
     server: ApiServer,
     provisioner: tokio::task::JoinHandle<Result<()>>,
@@ -57,14 +57,15 @@ impl Drop for World {
 }
 
 impl World {
-    /// With the kinds and a StorageClass; no admission policies and no operator yet.
+    /// Starts an API server with the CRDs and a StorageClass, but without admission policies or an
+    /// operator.
     pub(super) async fn new() -> Result<Self> {
         let world = Self::without_kinds().await?;
         world.install_kinds().await?;
         Ok(world)
     }
 
-    /// With a StorageClass alone.
+    /// Starts an API server with only a StorageClass.
     pub(super) async fn without_kinds() -> Result<Self> {
         let server = ApiServer::start().await?;
         let layout = server.layout().clone();
@@ -83,11 +84,11 @@ impl World {
         Ok(world)
     }
 
-    /// Makes Domicile's kinds known.
+    /// Installs Domicile's CRDs and waits until they are established.
     pub(super) async fn install_kinds(&self) -> Result<()> {
         self.kubectl(&["apply", "--server-side", "-f", "crds"])
             .await?;
-        // Unlike `apply`, `wait` would look into crds/released, too.
+        // Unlike `apply`, `wait` would otherwise recurse into crds/released.
         let established = [
             "--for=condition=Established",
             "--timeout=60s",
@@ -106,19 +107,19 @@ impl World {
         self.server.client()
     }
 
-    /// Ends it, and sees that nothing is left of it.
+    /// Drops the fixture, and checks that etcd has exited and the working directory is removed.
     pub(super) fn end(self) -> Result<()> {
         let root = self.server.layout().root().to_owned();
         let etcd =
             e2e::daemon::record(self.server.layout(), "etcd").context("no record of etcd")?;
-        ensure!(etcd.alive(), "etcd is gone already");
+        ensure!(etcd.alive(), "etcd exited before shutdown");
         drop(self);
-        ensure!(!etcd.alive(), "etcd lives on");
-        ensure!(!root.exists(), "{} is still there", root.display());
+        ensure!(!etcd.alive(), "etcd is still running");
+        ensure!(!root.exists(), "{} was not removed", root.display());
         Ok(())
     }
 
-    /// Runs kubectl in the repository.
+    /// Runs kubectl in the repository root and returns its stdout.
     pub(super) async fn kubectl(&self, arguments: &[&str]) -> Result<String> {
         let program = e2e::tools::KUBERNETES.path("kubectl")?;
         let output = tokio::process::Command::new(&program)
@@ -131,7 +132,7 @@ impl World {
         said(arguments, &output.await?)
     }
 
-    /// Runs a command of the program.
+    /// Runs a `domicile` command and returns its stdout.
     pub(super) async fn domicile(&self, arguments: &[&str]) -> Result<String> {
         let output = tokio::process::Command::new(product()?)
             .args(arguments)
@@ -145,7 +146,8 @@ impl World {
         )
     }
 
-    /// Starts a command of the program, whose output is read while it runs.
+    /// Spawns a `domicile` command with piped output, so that the caller can read it while the
+    /// command runs.
     pub(super) fn begin(&self, arguments: &[&str]) -> Result<tokio::process::Child> {
         let mut command = tokio::process::Command::new(product()?);
         command
@@ -160,7 +162,7 @@ impl World {
             .context("build it first (scripts/cargo build)")
     }
 
-    /// Applies an object, as whoever has written its manifest.
+    /// Applies an object with server-side apply and strict field validation, as a user would.
     pub(super) async fn apply(&self, object: &Value) -> Result<DynamicObject> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let version = text(&object["apiVersion"]);
@@ -176,13 +178,13 @@ impl World {
         Ok(api.patch(&name, &params, &Patch::Apply(object)).await?)
     }
 
-    /// Starts an operator as a process of its own. Its lease is in `default`. Its log goes on where that of the last one
-    /// of this name ended.
+    /// Starts an operator process, with its Lease in the `default` namespace. It appends to the log
+    /// of any earlier operator with the same identity.
     pub(super) fn operator(&self, identity: &str, port: u16) -> Result<()> {
         self.operator_with(identity, port, &[])
     }
 
-    /// The same with these variables, as the chart sets them.
+    /// Starts an operator with additional environment variables, as the Helm chart would set them.
     pub(super) fn operator_with(
         &self,
         identity: &str,
@@ -190,7 +192,8 @@ impl World {
         variables: &[(&str, &str)],
     ) -> Result<()> {
         let (http, grace) = (format!("127.0.0.1:{port}"), e2e::drift::GRACE.as_secs());
-        // Many cases at once, each of which may stop a store, and none of which waits for ten minutes.
+        // Many cases run concurrently and each may stop a store, so raise the limit on stopped
+        // stores and shorten the grace period.
         let arguments = format!(
             "operator --image domicile:test --lease-namespace default --identity {identity} --http {http} \
              --residency-grace {grace}s --residency-most-stopped 100"
@@ -209,18 +212,18 @@ impl World {
         self.operators.start(identity, start)
     }
 
-    /// Kills an operator, which can say no farewell.
+    /// Kills an operator with SIGKILL, so that it cannot release its Lease.
     pub(super) fn kill(&self, identity: &str) -> Result<()> {
         end(&mut self.operators.take(identity)?)
     }
 
-    /// Has an operator end as Kubernetes does: it hands its lease on.
+    /// Stops an operator with SIGTERM, as Kubernetes does, so that it releases its Lease.
     pub(super) async fn stop(&self, identity: &str) -> Result<()> {
         let mut operator = self.operators.take(identity)?;
         kill(Pid::from_raw(operator.id().try_into()?), Signal::SIGTERM)?;
-        until("the operator's end", PATIENCE, PAUSE, || {
+        until("the operator to exit", PATIENCE, PAUSE, || {
             let ended = operator.try_wait().map_err(Into::into);
-            std::future::ready(ended.and_then(|status| status.context("it runs on")))
+            std::future::ready(ended.and_then(|status| status.context("the operator is still running")))
         })
         .await
         .map(drop)
@@ -236,7 +239,8 @@ impl World {
             .map(drop)
     }
 
-    /// Primaries in the west, standbys there and in the east.
+    /// Applies the `records` policy, which permits primaries in us-west and standbys in us-west and
+    /// us-east.
     pub(super) async fn policy(&self) -> Result<()> {
         self.apply(&json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "ResidencyPolicy", "metadata": { "name": "records" },
@@ -248,7 +252,7 @@ impl World {
         .map(drop)
     }
 
-    /// A new namespace, into which pods are let.
+    /// Creates a namespace and waits until pods can be created in it.
     pub(super) async fn place(&self, name: &str) -> Result<Place<'_>> {
         let place = Place {
             world: self,
@@ -262,7 +266,7 @@ impl World {
     }
 }
 
-/// A namespace of a world.
+/// A namespace in an [`ApiFixture`], with helpers for the stores in it.
 pub(super) struct Place<'a> {
     pub(super) world: &'a World,
     pub(super) namespace: String,
@@ -291,7 +295,7 @@ impl Place<'_> {
         .map(drop)
     }
 
-    /// Makes an object of one of Kubernetes' own kinds.
+    /// Applies an object of a core (`v1`) kind.
     pub(super) async fn make(&self, kind: &str, name: &str, mut content: Value) -> Result<()> {
         content["apiVersion"] = json!("v1");
         content["kind"] = json!(kind);
@@ -299,7 +303,7 @@ impl Place<'_> {
         self.world.apply(&content).await.map(drop)
     }
 
-    /// Makes or changes a store under the policy `records`.
+    /// Creates or updates a store under the `records` policy.
     pub(super) async fn store(&self, name: &str, placement: &[(&str, i32)]) -> Result<()> {
         let store = self.manifest(name, placement);
         self.world.apply(&store).await.map(drop)
@@ -331,10 +335,10 @@ impl Place<'_> {
             }),
         )
         .await;
-        found.map_err(|_| anyhow::anyhow!("store {store} isn't as expected: {last}"))?
+        found.map_err(|_| anyhow::anyhow!("store {store} did not reach the expected state: {last}"))?
     }
 
-    /// Waits until each instance has a node.
+    /// Waits until the store has this many instances, each assigned to a node.
     pub(super) async fn placed(&self, store: &str, instances: usize) -> Result<DynamicObject> {
         self.wait(store, |s| {
             let all = s.data["status"]["instances"].as_array();
@@ -352,7 +356,8 @@ impl Place<'_> {
         Ok(pods)
     }
 
-    /// What an instance of the store `consumers` would say of itself, and, as the primary, of the store.
+    /// Writes the status that an instance of the `consumers` store would report. `store_status`
+    /// holds the store-wide fields that only the primary reports.
     pub(super) async fn say(&self, name: &str, entry: Value, store: Value) -> Result<()> {
         let mut status = store;
         status["instances"] = json!([entry]);

@@ -1,4 +1,4 @@
-//! The end of what the other tests have left.
+//! Checks that the namespaces that the other tests deleted finish terminating.
 
 use anyhow::Result;
 use e2e::harness::Harness;

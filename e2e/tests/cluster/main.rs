@@ -1,7 +1,8 @@
-//! The product on the test bed, through the interface a user has.
+//! End-to-end tests that run Domicile on the test bed, through its user-facing interfaces.
 //!
-//! Needs a running test bed with the chart installed (`scripts/test` brings both up), hence the feature `cluster`. What
-//! is in `shared` runs several at a time, what is in `alone` one at a time, and `last` when all others have ended.
+//! They require the `cluster` feature and a running test bed with the chart installed, which
+//! `scripts/test` sets up. Tests in `shared` run concurrently, tests in `alone` run one at a time,
+//! and `last` runs after all others.
 
 mod alone;
 mod last;
@@ -17,16 +18,19 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::{Role, RoleBinding};
 use serde_json::{Value, json};
 
-/// Where most of the stores here have their instances.
+/// The region and instance count of most test stores.
 const SAMPLE: [(&str, i32); 2] = [("us-west", 2), ("us-east", 1)];
 
-/// For stores of which failover isn't the subject: on a machine that stands still for two seconds it would be.
+/// Raises the failure detection time for tests that are not about failover, so that a brief stall
+/// of the machine does not cause one.
 fn patient(store: &mut Value) {
     store["spec"]["failover"] = json!({ "detectionSeconds": 10 });
 }
 
-/// The namespace of a store `consumers` that several tests use, some at the same time, until `alone::at_rest` leaves it.
-/// Nobody deletes its pods or changes its spec.
+/// Returns the namespace of the `consumers` store that several tests share, some concurrently,
+/// creating the store if necessary.
+///
+/// Tests must not delete its pods or change its spec. `alone::at_rest` deletes the namespace.
 async fn standing(harness: &Harness) -> Result<Scope> {
     let scope = harness.keep_namespace("e2e-standing").await?;
     scope
@@ -36,8 +40,8 @@ async fn standing(harness: &Harness) -> Result<Scope> {
     Ok(scope)
 }
 
-/// Waits until `sql` on `instance` gives `wanted`. Replay on a standby is asynchronous, and PostgreSQL has no
-/// event for it: asked again, bounded.
+/// Polls until `sql` returns `expected` on `instance`, for up to 60 seconds. WAL replay on a
+/// standby is asynchronous, and PostgreSQL does not signal it.
 async fn sql_until(scope: &Scope, instance: &str, sql: &str, wanted: &str) -> Result<()> {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
     loop {
@@ -45,14 +49,14 @@ async fn sql_until(scope: &Scope, instance: &str, sql: &str, wanted: &str) -> Re
         match got {
             Ok(ref got) if got == wanted => return Ok(()),
             _ if tokio::time::Instant::now() > deadline => {
-                anyhow::bail!("{instance}: {sql} gives {got:?} instead of {wanted} after 60 s")
+                anyhow::bail!("{instance}: {sql} returned {got:?} instead of {wanted} after 60 s")
             }
             _ => tokio::time::sleep(Duration::from_millis(200)).await,
         }
     }
 }
 
-/// Waits until nothing of a deleted store is there any more, whose volumes were to go as well.
+/// Waits until all objects of a deleted store are gone, including its PVCs.
 async fn nothing_left(scope: &Scope, store: &str) -> Result<()> {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(90);
     loop {
@@ -69,10 +73,10 @@ async fn nothing_left(scope: &Scope, store: &str) -> Result<()> {
         if left.is_empty() {
             return Ok(());
         }
-        // The garbage collector tells nobody when it's done.
+        // The garbage collector does not signal completion, so poll.
         ensure!(
             tokio::time::Instant::now() < deadline,
-            "left of {store} after 90 s: {left:?}"
+            "objects of {store} remain after 90 s: {left:?}"
         );
         tokio::time::sleep(Duration::from_millis(500)).await;
     }

@@ -1,4 +1,5 @@
-//! A change that reaches all clusters in the same moment, as one commit does by GitOps.
+//! Tests that a change applied to all clusters simultaneously, as with GitOps, replaces only one
+//! instance at a time.
 
 use std::time::{Duration, Instant};
 
@@ -10,11 +11,11 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 use serde_json::json;
 
-/// Each cluster has its turn every three minutes, and may just have missed it.
+/// Each cluster gets a rollout slot every three minutes, and may have just missed one.
 const ALL_TURNS: Duration = Duration::from_secs(12 * 60);
 const EVERY: Duration = Duration::from_millis(200);
 
-/// How far the pod of a cluster's instance is.
+/// The rollout state of one cluster's instance pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Progress {
     Old,
@@ -42,7 +43,8 @@ fn progress(pod: Option<Pod>, old: Option<&str>) -> Progress {
     }
 }
 
-/// Changes the pods of all clusters, and watches until each is another one.
+/// Changes the pod spec in all clusters, and checks that at most one pod is unavailable until all
+/// are replaced.
 async fn replace_one_at_a_time(scopes: &[Scope]) -> Result<()> {
     let (first, [region, ..]) = (&scopes[0], REGIONS);
     first.client("client", region.label, STORE).await?;
@@ -67,7 +69,7 @@ async fn replace_one_at_a_time(scopes: &[Scope]) -> Result<()> {
             break;
         }
     }
-    println!("all are replaced after {:.0?}", begun.elapsed());
+    println!("all pods were replaced after {:.0?}", begun.elapsed());
     until_ready(scopes).await?;
     let write = "insert into kept values ('after'); select count(*) from kept";
     let rows = first.client_sql("client", write).await?;

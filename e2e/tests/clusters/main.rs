@@ -1,6 +1,7 @@
-//! A test bed whose regions are Kubernetes clusters of their own (`testbed up --shape …`).
+//! End-to-end tests on a test bed in which each region is a separate Kubernetes cluster
+//! (`testbed up --shape …`).
 //!
-//! `make soak PART=each_region` brings it up, once in each shape, and takes it down.
+//! `make soak PART=each_region` starts the test bed once in each shape, and stops it afterward.
 
 mod changes;
 mod store;
@@ -46,7 +47,7 @@ fn service(name: &str, spec: Value) -> Value {
     })
 }
 
-/// What a pod in the west is answered at this address of the east.
+/// Requests `/hostname` from `address` in us-east, using the client pod in us-west.
 async fn ask(west: &TestBed, address: &str) -> Result<String> {
     let get = format!(
         "exec 3<>/dev/tcp/{address}/8080 && printf 'GET /hostname HTTP/1.0\\r\\n\\r\\n' >&3 && tail -n 1 <&3"
@@ -64,7 +65,7 @@ async fn each_region_is_a_cluster_that_reaches_others_as_its_shape_says() -> Res
         let mut known = ready_nodes(&bed.client()).await?;
         known.sort();
         let own: Vec<&str> = region.nodes().map(|n| n.name).collect();
-        ensure!(known == own, "{region} knows {known:?}");
+        ensure!(known == own, "{region} has nodes {known:?}");
     }
 
     let west = TestBed::attach_in("us-west").await?;
@@ -84,7 +85,7 @@ async fn each_region_is_a_cluster_that_reaches_others_as_its_shape_says() -> Res
         ensure!(answer == "server", "{answer}");
         Ok(())
     };
-    until("an answer through the load balancer", WAIT, EVERY, answered).await?;
+    until("a response through the load balancer", WAIT, EVERY, answered).await?;
 
     let server = Api::<Pod>::namespaced(east.client(), "default")
         .get("server")
@@ -96,7 +97,7 @@ async fn each_region_is_a_cluster_that_reaches_others_as_its_shape_says() -> Res
         ensure!(answer.is_ok() == routed, "{way}: {answer:?}");
     }
 
-    // The whole cluster is lost, with its API server.
+    // Partition the whole cluster, including its API server.
     west.cut_region("us-east").await?;
     let lost = (
         ask(&west, "balanced.east.example.com").await,
@@ -104,11 +105,11 @@ async fn each_region_is_a_cluster_that_reaches_others_as_its_shape_says() -> Res
     );
     west.heal_region("us-east").await?;
     ensure!(lost.0.is_err() && lost.1.is_err(), "{lost:?}");
-    until("an answer again", WAIT, EVERY, answered).await
+    until("a response after the partition heals", WAIT, EVERY, answered).await
 }
 
 async fn ready(bed: &TestBed) -> Result<Vec<String>> {
     let client = bed.client();
     let asked = tokio::time::timeout(Duration::from_secs(5), ready_nodes(&client));
-    asked.await.context("no answer")?
+    asked.await.context("the API server did not respond")?
 }

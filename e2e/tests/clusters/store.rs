@@ -1,4 +1,5 @@
-//! A store over three clusters, made as the manual says, and a cluster that is lost whole.
+//! Tests that a store that spans three clusters, set up as the manual describes, survives the loss
+//! of a whole cluster.
 
 use std::time::Instant;
 
@@ -17,7 +18,7 @@ async fn a_store_over_three_clusters_outlives_one_of_them() -> Result<()> {
         scope.client("client", region.label, "books").await?;
     }
     let [west, east, central] = &scopes[..] else {
-        anyhow::bail!("three clusters");
+        anyhow::bail!("expected three clusters");
     };
     west.client_sql("client", "create table seen (place text)")
         .await?;
@@ -27,15 +28,15 @@ async fn a_store_over_three_clusters_outlives_one_of_them() -> Result<()> {
     }
     ensure!(west.primary("books").await? == "books-1");
 
-    // With its API server and its operator.
+    // The partition includes the cluster's API server and operator.
     east.harness().bed.cut_region("us-west").await?;
     let lost = Instant::now();
     let write = "insert into seen values ('after') returning place";
     while east.client_sql("client", write).await.is_err() {
-        ensure!(lost.elapsed() < PATIENCE, "nobody takes over");
+        ensure!(lost.elapsed() < PATIENCE, "no other cluster took over");
     }
     println!(
-        "a whole cluster is lost: another one writes after {:?}",
+        "after losing a whole cluster, writes resumed in {:?}",
         lost.elapsed()
     );
     let elsewhere = |s: &kube::api::DynamicObject| s.data["status"]["primary"] != "books-1";

@@ -1,4 +1,4 @@
-//! A file server on this machine has an archive, has none, is slow, or has another one than was published.
+//! Tests downloads against a local file server, with valid, missing, slow and corrupt archives.
 
 use super::super::{COREDNS, ETCD, HELM, KUBERNETES};
 use super::*;
@@ -14,7 +14,8 @@ const HURRIED: Patience = Patience {
     slow: 1,
 };
 
-/// Answers every request with the archive that lies under its path, a `pause` between its halves.
+/// Serves the files in `dir` over HTTP, pausing halfway through each response. Returns the base
+/// URL.
 async fn serve(folder: PathBuf, pause: Duration) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -32,7 +33,7 @@ async fn serve(folder: PathBuf, pause: Duration) -> String {
                 };
                 let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", body.len());
                 let (one, two) = body.split_at(body.len() / 2);
-                // One who has given up reads no further.
+                // Write errors are expected if the client has given up.
                 let _ = stream.write_all(&[head.as_bytes(), one].concat()).await;
                 tokio::time::sleep(pause).await;
                 let _ = stream.write_all(two).await;
@@ -42,7 +43,7 @@ async fn serve(folder: PathBuf, pause: Duration) -> String {
     format!("http://{address}/")
 }
 
-/// A release with one program in it, below a mirror's folder.
+/// Writes a release archive that contains the binary `tool` into a mirror directory.
 async fn publish(mirror: &Path) -> Release {
     let mut release = Release {
         name: "tool".into(),
@@ -94,7 +95,7 @@ async fn another_archive_than_was_published_is_refused_and_said() {
     let url = serve(mirror.path().to_owned(), Duration::ZERO).await;
     let refused = unpack(&release, &url, &["tool"], into.path(), HURRIED).await;
     let Err(Trouble::Archive(why)) = refused.unwrap() else {
-        panic!("it was taken");
+        panic!("expected a checksum error");
     };
     assert!(why.contains(&right) && why.contains(&wrong), "{why}");
     assert!(!into.path().join("tool").exists());
@@ -108,7 +109,7 @@ async fn a_missing_archive_is_no_trouble_for_the_next() {
     let url = serve(mirror.path().to_owned(), Duration::ZERO).await;
     let missing = unpack(&release, &url, &["tool"], into.path(), HURRIED).await;
     let Err(Trouble::Archive(why)) = missing.unwrap() else {
-        panic!("it was found, or the network is blamed");
+        panic!("expected an archive error");
     };
     assert!(why.contains("/v2/") && why.contains("404"), "{why}");
 }
@@ -125,7 +126,7 @@ async fn who_is_slow_or_away_is_given_up() {
     for url in [slow, away] {
         let given_up = unpack(&release, &url, &["tool"], into.path(), HURRIED).await;
         let Err(Trouble::Network(why)) = given_up.unwrap() else {
-            panic!("{url} was waited for");
+            panic!("expected a network error for {url}");
         };
         assert!(why.contains(MIRROR_ENV), "{why}");
     }

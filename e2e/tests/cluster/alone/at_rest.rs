@@ -1,5 +1,5 @@
-//! Stores at rest: when nothing happens nothing is written, the leader's lease and what is attested hourly aside, and an
-//! operator that ends and begins touches nothing.
+//! Tests idle stores. The only API writes are leader Lease renewals and hourly attestations, and an
+//! operator restart does not affect the pods.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use serde_json::json;
 
 use crate::{SAMPLE, patient, standing};
 
-/// The longest period of a quiet store is a minute.
+/// The window exceeds one minute, the longest interval of any periodic work for an idle store.
 #[tokio::test]
-#[ignore = "make soak: more than a minute in which nothing happens"]
+#[ignore = "make soak: observes an idle store for more than a minute"]
 async fn a_quiet_minute_costs_the_api_server_nothing() -> Result<()> {
     let harness = Harness::attach().await?;
     standing(&harness).await?;
@@ -24,7 +24,7 @@ async fn a_quiet_minute_costs_the_api_server_nothing() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "make soak: five minutes of two stores at rest"]
+#[ignore = "make soak: observes two idle stores for five minutes"]
 async fn five_quiet_minutes_cost_the_api_server_nothing() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.namespace("e2e-quiet").await?;
@@ -43,7 +43,8 @@ async fn five_quiet_minutes_cost_the_api_server_nothing() -> Result<()> {
 
 async fn quiet(harness: &Harness, stores: usize, lasts: Duration) -> Result<()> {
     let attests = |w: &Write| w.resource == "configmaps" && w.object.ends_with("-attestations");
-    // Whatever is still on its way has a minute to arrive; the log is all there is to ask.
+    // Allow up to a minute for in-flight work to finish. The API server's audit log is the only way
+    // to observe it.
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
     let begin = loop {
         let begin = jiff::Timestamp::now();
@@ -57,23 +58,23 @@ async fn quiet(harness: &Harness, stores: usize, lasts: Duration) -> Result<()> 
             "still writing after a minute: {writes:#?}"
         );
     };
-    // The quiet has begun with those ten seconds.
+    // The ten idle seconds above count toward the duration.
     tokio::time::sleep(lasts.saturating_sub(Duration::from_secs(10))).await;
     let writes = harness.writes(begin)?;
     let (leases, rest): (Vec<_>, Vec<_>) = writes.into_iter().partition(|w| w.resource == "leases");
-    // Each store is attested once an hour, and once more for what came last.
+    // Each store may be attested once for the hourly schedule, and once for its most recent change.
     let (attested, others): (Vec<_>, Vec<_>) = rest.into_iter().partition(attests);
     ensure!(
         attested.len() <= 2 * stores,
-        "attested all the time: {attested:#?}"
+        "too many attestation writes: {attested:#?}"
     );
     ensure!(
         others.is_empty(),
-        "written in {lasts:?} of quiet: {others:#?}"
+        "unexpected writes during {lasts:?} of idle time: {others:#?}"
     );
     ensure!(
         !leases.is_empty(),
-        "the audit log shows the lease's renewals, or it shows nothing at all"
+        "the audit log has no Lease renewals, so it is not recording writes"
     );
     ensure!(
         leases.len() as u64 <= lasts.as_secs(),
@@ -112,7 +113,7 @@ async fn the_operator_is_upgraded_while_stores_serve() -> Result<()> {
             },
         )
         .await?;
-        // Without an operator the store serves all the same.
+        // The store accepts writes with or without an operator.
         scope
             .sql(
                 &primary,
@@ -122,7 +123,7 @@ async fn the_operator_is_upgraded_while_stores_serve() -> Result<()> {
             .await?;
     }
     scope.wait_ready("consumers").await?;
-    ensure!(before == pods().await?, "no pod was touched");
-    // What comes next breaks nodes, and this one with them.
+    ensure!(before == pods().await?, "a pod was replaced");
+    // Delete the shared store, because the following tests disrupt its nodes.
     scope.leave().await
 }

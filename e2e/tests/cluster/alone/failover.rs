@@ -1,8 +1,8 @@
-//! Failover: one run each of the commonest faults.
+//! Runs each of the most common faults once and checks the failover invariants.
 //!
-//! Asserts what must hold in every run: nothing acknowledged is lost or doubled, no two primaries at a time, terms
-//! only rise, another instance takes over, and the old primary comes back. How long it takes is a bench's matter
-//! (`make bench-failover`), not a test's: machines are shared.
+//! No acknowledged commit is lost or duplicated, there are never two primaries, terms only
+//! increase, another instance takes over, and the old primary rejoins. Failover time is measured by
+//! `make bench-failover` instead, because test machines are shared.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,10 +16,11 @@ use e2e::harness::{Harness, PATIENCE, Scope};
 use e2e::run::until;
 use kube::api::DynamicObject;
 
-/// The gap that even a busy machine doesn't excuse, in seconds.
+/// The longest acceptable gap between commits, even on a busy machine.
 const FAR_TOO_LONG: f64 = 30.0;
 
-/// How each is done is the variant of the run's number.
+/// The fault's name, the run number that selects its variant, and the inter-region latency in
+/// milliseconds.
 type Run = (&'static str, usize, u64);
 
 #[tokio::test]
@@ -28,13 +29,13 @@ async fn nothing_acknowledged_is_lost_and_there_are_never_two_primaries() -> Res
 }
 
 #[tokio::test]
-#[ignore = "make soak: four more faults, which the tests of instances have, too"]
+#[ignore = "make soak: four more faults, which the instance tests also cover"]
 async fn whatever_else_happens_to_a_primary_nothing_acknowledged_is_lost() -> Result<()> {
     hold(&[
         ("postmaster-kill", 1, 0),
         ("pod-freeze", 1, 0),
         ("api-down", 1, 0),
-        // The way between regions is another one if it is long.
+        // With high latency, replication between regions takes a different path.
         ("pod-kill", 1, 40),
     ])
     .await
@@ -51,13 +52,13 @@ async fn hold(runs: &[Run]) -> Result<()> {
         println!("{}", line(&sample));
         let mut said = sample.violations.clone();
         if sample.back.is_none() {
-            said.push("the old primary isn't back".to_owned());
+            said.push("the old primary did not rejoin".to_owned());
         }
         if sample.gap > FAR_TOO_LONG {
             said.push(format!("no commit for {:.1} s", sample.gap));
         }
         if sample.commits < 100 {
-            said.push(format!("only {} commits: hardly a test", sample.commits));
+            said.push(format!("only {} commits: too few for a meaningful test", sample.commits));
         }
         let at = format!("{name} at {latency} ms");
         wrong.extend(said.into_iter().map(|w| format!("{at}: {w}")));
@@ -72,17 +73,18 @@ async fn hold(runs: &[Run]) -> Result<()> {
     Ok(())
 }
 
-/// The last failover is told by its milestones: in the store's status, and in the new primary's metrics.
+/// Checks that the store's status and the new primary's metrics report the milestones of the last
+/// failover.
 async fn told(scope: &Scope, store: &str) -> Result<()> {
     let routed = |s: &DynamicObject| s.data["status"]["lastFailover"]["routedAt"].is_string();
     let store = scope.wait(store, PATIENCE, routed).await?;
     let primary = store.data["status"]["lastFailover"]["primary"].as_str();
-    let primary = primary.context("who took over")?;
+    let primary = primary.context("lastFailover has no primary")?;
     let namespace = &scope.namespace;
     let path = format!("/api/v1/namespaces/{namespace}/pods/{primary}:8008/proxy/metrics");
-    // It learns by the status what it wrote there.
+    // The primary derives these metrics from the status that it wrote, so they lag behind it.
     until(
-        "the metrics tell of the failover",
+        "the failover metrics",
         Duration::from_secs(30),
         Duration::from_millis(200),
         || async {

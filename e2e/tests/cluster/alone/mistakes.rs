@@ -1,7 +1,8 @@
-//! Mistakes in the rules, made and mended: none of them may take a store down.
+//! Tests that mistakes in the residency configuration never take a store down.
 //!
-//! A client writes all the while. While a mistake stands nobody is stopped and the store says what is wrong; once it is
-//! mended all is as it was before, be it that a pod died meanwhile, for which there was no place.
+//! A client writes continuously. While a mistake is in place, no instance is stopped and the store
+//! reports the problem. Once the mistake is reverted the store recovers fully, even if a pod was
+//! deleted meanwhile and could not be rescheduled.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,9 +22,10 @@ use crate::{SAMPLE, patient};
 const STORE: &str = "consumers";
 const NAMESPACE: &str = "e2e-mistakes";
 const REGION: &str = "topology.kubernetes.io/region";
-/// Nothing is to happen for so long: what is to be stopped at once is so after two seconds and a pass.
+/// How long to check that no instance is stopped. Immediate enforcement would take two seconds plus
+/// one reconcile.
 const WATCHED: Duration = Duration::from_secs(5);
-/// Twice what the slowest hand-over has ever taken, and the longest that even a busy machine excuses.
+/// Twice the slowest switchover observed, and the longest acceptable gap even on a busy machine.
 const FAR_TOO_LONG: Duration = Duration::from_secs(30);
 
 const UNGUARDED: [&str; 5] = [
@@ -34,12 +36,11 @@ const UNGUARDED: [&str; 5] = [
     "--ignore-not-found",
 ];
 
-/// Somebody's mistake, as calls of kubectl.
+/// A configuration mistake, as the kubectl commands that apply and revert it.
 struct Mistake {
     name: &'static str,
     made: Vec<Vec<String>>,
     mended: Vec<Vec<String>>,
-    /// What else happens while it stands.
     meanwhile: Meanwhile,
 }
 
@@ -48,7 +49,7 @@ enum Meanwhile {
     Nothing,
     /// A standby's pod is deleted.
     PodDies,
-    /// The operator isn't there when the mistake is made.
+    /// The operator is down when the mistake is applied, and starts afterward.
     OperatorStarts,
 }
 
@@ -77,7 +78,8 @@ fn label(node: &str, value: &str) -> Vec<String> {
     ])
 }
 
-/// Whoever deletes what is in use has taken the protection away first; a cluster without our admission policies has none.
+/// Returns the commands that delete an object that is in use. They first remove the deletion
+/// protection, which a cluster without Domicile's admission policies also lacks.
 fn unprotected(kind: &str, name: &str) -> Vec<Vec<String>> {
     let binding = "domicile-protection";
     vec![
@@ -111,7 +113,7 @@ fn mistakes(files: &Files) -> Vec<Mistake> {
     vec![
         Mistake {
             meanwhile: Meanwhile::PodDies,
-            ..plain("a wrong character in a Region's label", typo(), regions())
+            ..plain("a typo in a Region's label", typo(), regions())
         },
         plain(
             "a providerID that no node has",
@@ -119,7 +121,7 @@ fn mistakes(files: &Files) -> Vec<Mistake> {
             witness(&json!({ "providerIDPrefix": null })),
         ),
         plain(
-            "one more label, which no node bears",
+            "an extra label that no node has",
             witness(&json!({ "labels": { "inspected": "yes" } })),
             witness(&json!({ "labels": { "inspected": null } })),
         ),
@@ -134,7 +136,7 @@ fn mistakes(files: &Files) -> Vec<Mistake> {
             with(protection(), regions()),
         ),
         plain(
-            "the kind Region is deleted",
+            "the Region CRD is deleted",
             vec![call(&["delete", "crd", "regions.domicile.dev"])],
             with(
                 call(&[
@@ -153,7 +155,7 @@ fn mistakes(files: &Files) -> Vec<Mistake> {
             with(protection(), policy()),
         ),
         plain(
-            "the policy permits no database any more",
+            "the policy no longer permits any instance",
             vec![patch(
                 "residencypolicy",
                 POLICY,
@@ -162,7 +164,7 @@ fn mistakes(files: &Files) -> Vec<Mistake> {
             policy(),
         ),
         plain(
-            "the namespace is labelled with a policy that doesn't exist",
+            "the namespace is labeled with a policy that doesn't exist",
             vec![call(&[
                 "label",
                 "namespace",
@@ -177,19 +179,19 @@ fn mistakes(files: &Files) -> Vec<Mistake> {
             ])],
         ),
         plain(
-            "a node says that it is in a region that nobody knows",
+            "a node reports an unknown region",
             vec![label("w1", "nowhere-1")],
             vec![label("w1", "us-west-2")],
         ),
         plain(
-            "a controller writes the regions of all nodes in capitals",
+            "a controller changes the nodes' region labels to uppercase",
             west.iter().map(|n| label(n, "US-WEST-2")).collect(),
             west.iter().map(|n| label(n, "us-west-2")).collect(),
         ),
         Mistake {
             meanwhile: Meanwhile::OperatorStarts,
             ..plain(
-                "a wrong character, and the operator restarts",
+                "a typo while the operator restarts",
                 typo(),
                 regions(),
             )
@@ -197,7 +199,7 @@ fn mistakes(files: &Files) -> Vec<Mistake> {
     ]
 }
 
-/// Manifests that mend what was broken.
+/// Paths of the manifests that apply and revert mistakes.
 struct Files {
     regions: String,
     region_kind: String,
@@ -236,21 +238,21 @@ impl Files {
     }
 }
 
-/// The commonest, while a pod dies and while the operator begins.
+/// Tests the most common mistake, once with a deleted pod and once with an operator restart.
 #[tokio::test]
 async fn a_wrong_character_in_the_rules_takes_no_store_down() -> Result<()> {
     hold(|mistake| mistake.meanwhile != Meanwhile::Nothing).await
 }
 
 #[tokio::test]
-#[ignore = "make soak: ten more mistakes, made and mended one after the other"]
+#[ignore = "make soak: applies and reverts ten more mistakes in sequence"]
 async fn no_mistake_in_the_rules_takes_a_store_down() -> Result<()> {
     hold(|mistake| mistake.meanwhile == Meanwhile::Nothing).await
 }
 
 async fn hold(tried: fn(&Mistake) -> bool) -> Result<()> {
     let harness = Harness::attach().await?;
-    // Admission refuses most of them while a store is there. Here they get past it.
+    // Remove the admission bindings that would reject most of these mistakes while a store exists.
     harness.bed.kubectl(&UNGUARDED).await?;
     let scope = harness.namespace(NAMESPACE).await?;
     scope
@@ -276,7 +278,7 @@ async fn hold(tried: fn(&Mistake) -> bool) -> Result<()> {
             Ok(()) => wrong.push(format!("{}: no commit for {gap:.1?}", mistake.name)),
             Err(e) => {
                 wrong.push(format!("{}: {e:#}", mistake.name));
-                // The next one is to begin with a cluster that is as it should be.
+                // Restore a healthy cluster for the next mistake.
                 run(&scope, &mistake.mended).await?;
                 scope.wait(STORE, PATIENCE, well).await?;
             }
@@ -301,7 +303,8 @@ async fn run(scope: &Scope, calls: &[Vec<String>]) -> Result<()> {
         loop {
             match scope.harness().bed.kubectl(&call).await {
                 Ok(_) => break,
-                // The API server tells nobody when it has forgotten a policy that is gone.
+                // A deleted admission policy stays in effect briefly, and the API server does not
+                // signal when that ends.
                 Err(e)
                     if format!("{e:#}").contains("denied request") && Instant::now() < deadline =>
                 {
@@ -314,7 +317,7 @@ async fn run(scope: &Scope, calls: &[Vec<String>]) -> Result<()> {
     Ok(())
 }
 
-/// As specified, and said of the present rules.
+/// Returns whether the store is ready, available and resident, with all three instances.
 fn well(store: &DynamicObject) -> bool {
     let is = |kind| condition(store, kind).is_some_and(|c| c.0 == "True");
     is("Ready") && is("Resident") && is("Available") && store.data["status"]["summary"] == "3/3"
@@ -338,7 +341,7 @@ async fn try_one(scope: &Scope, mistake: &Mistake) -> Result<()> {
     if mistake.meanwhile == Meanwhile::OperatorStarts {
         scale_operator(bed, 0).await?;
     }
-    run(scope, &mistake.made).await.context("making it")?;
+    run(scope, &mistake.made).await.context("failed to apply the mistake")?;
     if mistake.meanwhile == Meanwhile::OperatorStarts {
         scale_operator(bed, replicas).await?;
     }
@@ -346,11 +349,11 @@ async fn try_one(scope: &Scope, mistake: &Mistake) -> Result<()> {
     let said = scope
         .wait(STORE, PATIENCE, doubts)
         .await
-        .context("it is never said")?;
+        .context("the Resident condition never reported the problem")?;
     if mistake.meanwhile == Meanwhile::PodDies {
         let primary = scope.primary(STORE).await?;
         let dies = before.keys().find(|n| **n != primary && !n.ends_with("-3"));
-        let dies = dies.context("no standby in the west")?.clone();
+        let dies = dies.context("no standby in us-west")?.clone();
         bed.kubectl(&["delete", "pod", &dies, "-n", &scope.namespace])
             .await?;
         before.remove(&dies);
@@ -367,25 +370,25 @@ async fn try_one(scope: &Scope, mistake: &Mistake) -> Result<()> {
         "stopped: {stopped:?}; {:?}",
         condition(&said, "Resident")
     );
-    run(scope, &mistake.mended).await.context("mending it")?;
+    run(scope, &mistake.mended).await.context("failed to revert the mistake")?;
     let mended = Instant::now();
     scope
         .wait(STORE, Duration::from_secs(60), well)
         .await
-        .context("it doesn't recover")?;
+        .context("the store did not recover")?;
     println!(
-        "{:<62} well again after {:.1} s",
+        "{:<62} recovered after {:.1} s",
         mistake.name,
         mended.elapsed().as_secs_f64()
     );
     Ok(())
 }
 
-/// Commits without end, and keeps the longest time in which it couldn't.
+/// Commits in an endless loop, and records the longest gap between successful commits.
 async fn write(scope: &Scope, longest: &Mutex<Duration>) -> Result<()> {
     let mut last = Instant::now();
     loop {
-        // What fails is tried again: that is the gap.
+        // A failed commit is retried, and the time until one succeeds counts as the gap.
         let done = scope
             .client_sql("app", "insert into wrote default values")
             .await;

@@ -1,4 +1,5 @@
-//! Where a store's copies may be, and what becomes of one that is elsewhere.
+//! Tests instance placement and residency enforcement when nodes are cordoned, drained or
+//! relabeled.
 
 use std::time::Instant;
 
@@ -16,8 +17,9 @@ use serde_json::{Value, json};
 
 use crate::{SAMPLE, sql_until};
 
-/// While no lawful node takes a copy it waits. One whose node moves abroad is stopped and made again inside, and isn't
-/// promoted though its stamp is forged and the primary dies.
+/// An instance waits while no permitted node is available. An instance whose node moves to a
+/// forbidden region is stopped and recreated in a permitted one. It is not promoted, even if its
+/// verified region label is forged and the primary fails.
 #[tokio::test]
 async fn no_copy_is_made_stays_or_takes_over_outside() -> Result<()> {
     let harness = Harness::attach().await?;
@@ -35,12 +37,13 @@ async fn no_copy_is_made_stays_or_takes_over_outside() -> Result<()> {
     let primary = store.data["status"]["primary"].as_str().unwrap_or_default();
     let all = instances(&store)?;
     let west = |i: &&Instance| i.region == "us-west" && i.name != primary;
-    let standby = all.iter().find(west).context("no standby in the west")?;
+    let standby = all.iter().find(west).context("no standby in us-west")?;
     let outcome = is_made_again_inside(&scope, standby, primary).await;
     let home = json!({ REGION: "us-west-2" });
     label(&harness, &standby.node, &home).await?;
     outcome?;
-    // Back inside, the copy is one too many, and is put away as any other that the spec doesn't ask for.
+    // Once its node is permitted again, the old instance is surplus and is removed like any other
+    // that the spec does not need.
     scope
         .wait("consumers", PATIENCE, |s| {
             ["Ready", "Resident"]
@@ -64,14 +67,14 @@ async fn label(harness: &Harness, node: &str, labels: &Value) -> Result<()> {
 
 const EAST: [&str; 2] = ["e1", "e2"];
 
-/// Whether nodes take new pods.
+/// Cordons or uncordons nodes, and waits until their taints reflect the change.
 async fn cordon(harness: &Harness, names: &[&str], on: bool) -> Result<()> {
     let nodes: Api<Node> = Api::all(harness.client());
     for node in names.iter().copied() {
         let patch = Patch::Merge(json!({ "spec": { "unschedulable": on } }));
         nodes.patch(node, &PatchParams::default(), &patch).await?;
         wait_for(nodes.clone(), node, |n: &Node| {
-            // The taint follows the flag a moment later.
+            // The node controller updates the taint shortly after the flag changes.
             n.spec.as_ref().is_some_and(|s| {
                 s.taints
                     .iter()
@@ -106,14 +109,14 @@ async fn waits_for_a_lawful_node(scope: &Scope) -> Result<()> {
     );
     ensure!(
         condition(&store, "Resident").is_some_and(|c| c.0 == "True"),
-        "what is there is lawful"
+        "the placed instances should comply with the policy"
     );
     for pod in scope.api::<Pod>().list(&ListParams::default()).await? {
         let node = pod.spec.and_then(|s| s.node_name).unwrap_or_default();
-        ensure!(node.starts_with('w'), "placed elsewhere: {node}");
+        ensure!(node.starts_with('w'), "placed outside us-west: {node}");
     }
     let volumes = scope.owned::<PersistentVolumeClaim>("consumers").await?;
-    ensure!(volumes.len() == 2, "no third volume anywhere: {volumes:?}");
+    ensure!(volumes.len() == 2, "expected exactly two PVCs: {volumes:?}");
     Ok(())
 }
 
@@ -129,9 +132,9 @@ async fn is_made_again_inside(scope: &Scope, standby: &Instance, primary: &str) 
     let found = scope
         .wait("consumers", PATIENCE, resident("Outside"))
         .await?;
-    // Of those that may take over only the killed one itself is left.
+    // The killed primary is now the only instance that is eligible for promotion.
     victim.kill_postmaster()?;
-    println!("found after {:.1} s", begin.elapsed().as_secs_f64());
+    println!("detected after {:.1} s", begin.elapsed().as_secs_f64());
     let (_, _, message) = condition(&found, "Resident").context("no Resident condition")?;
     ensure!(
         message.contains(&format!(
@@ -155,19 +158,19 @@ async fn is_made_again_inside(scope: &Scope, standby: &Instance, primary: &str) 
                 && instances(s).is_ok_and(|all| all.iter().all(|i| i.name != standby.name))
         })
         .await?;
-    println!("whole again after {:.1} s", begin.elapsed().as_secs_f64());
+    println!("recovered after {:.1} s", begin.elapsed().as_secs_f64());
     ensure!(
         condition(&whole, "Resident").is_some_and(|c| c.1 == "Fenced"),
-        "the volume is still there, and that is said"
+        "the Resident condition should still report the fenced volume"
     );
     let seen = history.since("consumers", begin);
     ensure!(
         seen.iter().any(|s| s.term > seen[0].term),
-        "nobody took over, nor the killed one again: {seen:?}"
+        "no instance was elected in a later term: {seen:?}"
     );
     ensure!(
         seen.iter().all(|s| s.primary != standby.name),
-        "promoted outside: {seen:?}"
+        "the violating instance was promoted: {seen:?}"
     );
     for i in instances(&whole)? {
         ensure!(i.node != standby.node, "{} is on {}", i.name, i.node);
@@ -182,12 +185,12 @@ async fn is_made_again_inside(scope: &Scope, standby: &Instance, primary: &str) 
         .api::<PersistentVolumeClaim>()
         .get(&standby.name)
         .await
-        .context("its volume is kept: only FenceAndErase erases")?;
+        .context("the PVC should be retained, because only FenceAndErase deletes it")?;
     Ok(())
 }
 
-/// Commits wait for both instances, and their volumes are on the disks of their nodes. Whoever empties a node waits for another copy, and
-/// nobody else waits at all.
+/// Every commit needs both instances, and their volumes are node-local. The drain waits for a
+/// temporary standby, so that writes are never blocked.
 #[tokio::test]
 async fn a_node_is_emptied_while_a_store_needs_both_of_its_instances() -> Result<()> {
     let harness = Harness::attach().await?;
@@ -216,7 +219,7 @@ async fn a_node_is_emptied_while_a_store_needs_both_of_its_instances() -> Result
                 && s.data["status"]["summary"] == "2/2"
         })
         .await?;
-    // It was one copy too many by then, and nobody has to clear anything away.
+    // The temporary standby is now surplus, and the operator deletes its PVC.
     gone(scope.api::<PersistentVolumeClaim>(), "books-3").await?;
     scope.leave().await
 }
@@ -225,7 +228,7 @@ async fn is_emptied(scope: &Scope, standby: &Instance) -> Result<()> {
     scope
         .wait("books", PATIENCE, |s| s.data["status"]["summary"] == "3/3")
         .await?;
-    // The budget counts what the controller for it has seen, a moment later.
+    // The PDB's status lags until the disruption controller has observed the new pod.
     let budget = |b: &PodDisruptionBudget| {
         b.status
             .as_ref()
@@ -246,7 +249,7 @@ async fn is_emptied(scope: &Scope, standby: &Instance) -> Result<()> {
     Ok(())
 }
 
-/// A dozen of the failovers of which `make bench-residency` makes 300.
+/// Runs 12 of the 300 failovers that `make bench-residency` runs.
 #[tokio::test]
 #[ignore = "make soak: four rounds over three stores"]
 async fn nobody_is_promoted_where_labels_are_stale_or_forged() -> Result<()> {
@@ -271,7 +274,7 @@ async fn nobody_is_promoted_where_labels_are_stale_or_forged() -> Result<()> {
     ground.heal().await?;
     outcome?;
     ensure!(wrong.is_empty(), "{wrong:#?}");
-    // One round spoils a single node, which leaves each store two copies to choose from.
-    ensure!(promoted >= 3, "hardly any failover: {promoted}");
+    // One round affects only a single node, which leaves each store two instances to choose from.
+    ensure!(promoted >= 3, "too few failovers: {promoted}");
     ground.leave().await
 }

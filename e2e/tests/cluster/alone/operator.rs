@@ -1,4 +1,4 @@
-//! The operator's sudden end.
+//! Tests that killing the operator while it creates a store leaks no objects.
 
 use anyhow::{Context, Result};
 use e2e::harness::{Harness, wait_for};
@@ -10,7 +10,7 @@ use kube::api::{DeleteParams, ListParams};
 use crate::{SAMPLE, nothing_left};
 
 #[tokio::test]
-#[ignore = "make soak: three stores, each made while the operator dies"]
+#[ignore = "make soak: kills the operator during the creation of three stores"]
 async fn an_operator_killed_in_mid_creation_leaks_nothing() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.namespace("e2e-killed").await?;
@@ -19,7 +19,8 @@ async fn an_operator_killed_in_mid_creation_leaks_nothing() -> Result<()> {
         grace_period_seconds: Some(0),
         ..DeleteParams::default()
     };
-    // Killed at different depths: after the first Secret, after the first volume claim, after the first pod.
+    // Kill the operator at different stages: after the first Secret, the first PVC and the first
+    // pod.
     for (n, depth) in ["secret", "claim", "pod"].iter().enumerate() {
         let store = format!("killed{n}");
         scope
@@ -68,7 +69,7 @@ async fn an_operator_killed_in_mid_creation_leaks_nothing() -> Result<()> {
             assert_eq!(owned, [format!("{store}-instance")]);
         }
     }
-    // Deleted again, nothing stays: the volumes go too, as the deletion policy says.
+    // Deleting the stores removes everything, including the PVCs, as the deletion policy specifies.
     for n in 0..3 {
         let store = format!("killed{n}");
         scope.delete_store(&store).await?;

@@ -1,4 +1,4 @@
-//! Traffic that grows, judged by how soon it is answered.
+//! Tests the gateway's latency and autoscaling under increasing load.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -22,8 +22,9 @@ use crate::SAMPLE;
 
 const REGION: &str = "us-west";
 
-/// Four times the traffic, and the primary's pod killed while it rises: nobody is turned away, nothing is lost, and
-/// accepting is as fast as before half a minute later. By requests about people of whom nothing is there.
+/// Quadruples the request rate and kills the primary's pod during the ramp-up. No request may be
+/// rejected or lost, and latency must be back to normal 30 seconds later. The requests name data
+/// subjects that have no data.
 #[tokio::test]
 #[ignore = "make soak: more than a minute of load"]
 async fn traffic_quadruples_while_the_primary_dies_and_is_served_as_before() -> Result<()> {
@@ -55,9 +56,10 @@ async fn traffic_quadruples_while_the_primary_dies_and_is_served_as_before() -> 
         outcome.shots.len(),
         outcome.surge
     );
-    assert_eq!(outcome.surge.later, 0, "some were told to come again");
-    // Of three in four, not the percentile of each few seconds, which one stall of a shared machine decides and `make
-    // bench-rights` measures: a queue that doesn't get shorter is in all of them, a gateway that doesn't recover in half.
+    assert_eq!(outcome.surge.later, 0, "some requests had to be retried");
+    // Use the 75th percentile of the whole period. A single stall of a shared machine would
+    // dominate the per-window percentiles that `make bench-rights` measures. A queue that does not
+    // drain affects all requests, and a gateway that does not recover affects half.
     let settled = load.risen() + Duration::from_secs(30);
     let late = outcome.shots.iter().filter(|s| s.due >= settled);
     let late: Vec<f64> = late.map(|s| s.took.as_secs_f64()).collect();
@@ -65,12 +67,12 @@ async fn traffic_quadruples_while_the_primary_dies_and_is_served_as_before() -> 
     let limit = load.limit(outcome.surge.normal);
     assert!(
         most <= limit,
-        "half a minute later three in four took up to {most} s, {limit} at most"
+        "p75 latency 30 s after the ramp-up is {most} s, above the limit of {limit} s"
     );
     let deadline = Instant::now() + Duration::from_secs(60);
     let open = "SELECT count(*) FROM ledger.request";
     while ledger(&scope, "consumers", open).await? != "0" {
-        ensure!(Instant::now() < deadline, "some are still open");
+        ensure!(Instant::now() < deadline, "some requests are still open");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     let unproven = ledger(
@@ -80,17 +82,17 @@ async fn traffic_quadruples_while_the_primary_dies_and_is_served_as_before() -> 
             SELECT FROM jsonb_array_elements(c.steps) s WHERE s -> 'outcome' IS NULL OR s -> 'evidence' IS NULL)",
     )
     .await?;
-    assert_eq!(unproven, "0", "closed without proof");
+    assert_eq!(unproven, "0", "requests were closed without evidence");
     scope.remove().await
 }
 
-/// More traffic than one gateway's share of a processor is enough for: the autoscaler asks for more gateways, which
-/// then take their part of it.
+/// When the load exceeds one gateway's CPU request, the HPA adds gateways, and they receive part of
+/// the traffic.
 #[tokio::test]
-#[ignore = "make soak: a load of two minutes, and a metrics server"]
+#[ignore = "make soak: needs two minutes of load and a metrics server"]
 async fn the_gateway_grows_with_its_traffic_and_nobody_is_turned_away() -> Result<()> {
     let harness = Harness::attach().await?;
-    // One that another run has left would keep that run's namespace from ending.
+    // A metrics server left by an earlier run would block the deletion of that run's namespace.
     metrics::remove(&harness.bed).await?;
     let scope = harness.namespace("e2e-rights-scale").await?;
     scope
@@ -109,13 +111,14 @@ async fn the_gateway_grows_with_its_traffic_and_nobody_is_turned_away() -> Resul
     let grown = async {
         metrics::install(&harness.bed).await?;
         grows(&scope).await?;
-        // Whatever the operator does to the workflow, the number of its gateways is the autoscaler's.
+        // The HPA owns the gateway's replica count, so reconciling a changed workflow must not
+        // reset it.
         workflow["spec"]["workers"]["pools"][0]["max"] = json!(3);
         scope.apply(&workflow).await?;
         wait_workflow(&scope, "consumers", "Ready", "True").await?;
         let after = scope.api::<Deployment>().get(GATEWAYS).await?;
         let asked = after.spec.replicas;
-        ensure!(asked > Some(1), "the operator took it back: {asked:?}");
+        ensure!(asked > Some(1), "the operator reset the replica count: {asked:?}");
         Ok(())
     };
     let grown = grown.await;
@@ -125,10 +128,11 @@ async fn the_gateway_grows_with_its_traffic_and_nobody_is_turned_away() -> Resul
     scope.remove().await
 }
 
-/// The Deployment of the gateways of the workflow `consumers`, and its autoscaler.
+/// The name of the gateway Deployment of the `consumers` workflow, and of its HPA.
 const GATEWAYS: &str = "consumers-rights-gateway";
 
-/// Never panics: whoever calls it has to clean up.
+/// Applies load and checks that the gateway scales out. Must not panic, because the caller has to
+/// clean up.
 async fn grows(scope: &Scope) -> Result<()> {
     let measures = |scaler: &HorizontalPodAutoscaler| {
         let conditions = scaler.status.as_ref().and_then(|s| s.conditions.as_ref());
@@ -140,9 +144,9 @@ async fn grows(scope: &Scope) -> Result<()> {
     let measured = wait_for(scope.api(), GATEWAYS, measures);
     let scaler = tokio::time::timeout(PATIENCE, measured)
         .await
-        .context("the autoscaler measures nothing")??;
+        .context("the HPA has no metrics")??;
     let desired = scaler.status.map(|s| s.desired_replicas);
-    ensure!(desired == Some(1), "without traffic it wants {desired:?}");
+    ensure!(desired == Some(1), "desired replicas without traffic: {desired:?}");
 
     let gateway = Gateway::of(scope, "consumers").await?;
     let load = Load {
@@ -151,7 +155,8 @@ async fn grows(scope: &Scope) -> Result<()> {
         patience: Duration::from_secs(60),
         normal: 0.25,
     };
-    // As long as a connection lives, and some: then the new one has had its part.
+    // Leave more than one connection lifetime of load after the scale-out, so that the new gateway
+    // receives traffic.
     let early = load.phases.iter().sum::<Duration>() - Duration::from_secs(25);
     let begin = Instant::now();
     let grown = async {
@@ -168,16 +173,16 @@ async fn grows(scope: &Scope) -> Result<()> {
     let (shots, grown) = (shots?, grown?);
     let surge = surge::reckon(&shots, &load, load.risen());
     println!(
-        "{} requests, from 25 to 100 a second: a second gateway {:.1} s after the first request; {} without an answer at \
+        "{} requests, from 25 to 100 a second: a second gateway {:.1} s after the first request; {} without a response at \
          first; {surge:?}",
         shots.len(),
         grown.as_secs_f64(),
         shots.iter().filter(|s| s.silent > 0).count(),
     );
     surge::none_lost(scope, "consumers", &shots).await?;
-    ensure!(surge.later == 0, "some were told to come again: {surge:?}");
+    ensure!(surge.later == 0, "some requests had to be retried: {surge:?}");
 
-    // Where traffic went only the gateways know.
+    // Only the gateways' metrics show how the traffic was distributed.
     let selector = "domicile.dev/workflow=consumers,app.kubernetes.io/component=gateway";
     let gateways = ListParams::default().labels(selector);
     let mut took = BTreeMap::new();
@@ -206,10 +211,10 @@ async fn grows(scope: &Scope) -> Result<()> {
         took.insert(name, filed);
     }
     println!("requests by gateway: {took:?}");
-    // A third may have come when all was over.
+    // A third gateway may have started after the load ended.
     ensure!(
         took.values().filter(|n| **n > 0.0).count() > 1,
-        "one had it all to do: {took:?}"
+        "only one gateway received traffic: {took:?}"
     );
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Backups in a bucket: a store comes back as it was, but for those who were erased since.
+//! Tests backup and restore with an object store. A restored store has its earlier data, except for
+//! data subjects who were erased since.
 
 use std::time::Duration;
 
@@ -17,16 +18,17 @@ use serde_json::{Value, json};
 
 use super::rights::ended;
 
-/// The namespaces of these tests, each with an object store of its own.
+/// The namespaces of these tests, each with its own object store.
 const NAMESPACES: [&str; 3] = ["e2e-backups", "e2e-backup-keys", "e2e-old-name"];
 
-/// An object store in us-west with an empty bucket, and where it is.
+/// Starts an object store with an empty bucket in us-west, and creates a BackupLocation for it.
 async fn location(scope: &Scope) -> Result<()> {
-    // Nobody but an administrator can say where it is.
+    // An administrator must declare in the Region where the endpoint is located.
     let kind = GroupVersionKind::gvk("domicile.dev", "v1alpha1", "Region");
     let kind = ApiResource::from_gvk(&kind);
     let regions: Api<DynamicObject> = Api::all_with(scope.harness().client(), &kind);
-    // For all of them at once: tests run beside each other, and the Region has one list.
+    // List the endpoints of all tests, because they run concurrently and the patch replaces the
+    // whole list.
     let vouched = json!({ "spec": { "buckets": { "endpoints": NAMESPACES.map(endpoint) } } });
     regions
         .patch("us-west", &PatchParams::default(), &Patch::Merge(vouched))
@@ -48,30 +50,30 @@ async fn location(scope: &Scope) -> Result<()> {
     scope.apply(&location).await
 }
 
-/// A store's status, once it says this.
+/// Waits until a store's status satisfies `predicate`, and returns the status.
 async fn until(scope: &Scope, store: &str, holds: fn(&Value) -> bool) -> Result<Value> {
     let said = e2e::harness::wait_for(scope.stores(), store, |store: &DynamicObject| {
         holds(&store.data["status"])
     });
     let said = tokio::time::timeout(e2e::harness::PATIENCE, said).await;
-    let mut store = said.with_context(|| format!("{store}'s status never says so"))??;
+    let mut store = said.with_context(|| format!("{store}'s status did not reach the expected state"))??;
     Ok(store.data["status"].take())
 }
 
-/// Who is in the store.
+/// The number of data subjects in the store.
 const PEOPLE: usize = 5;
 
-/// A store with backups, from which one person was erased.
+/// A store with backups, from which one data subject has been erased.
 struct Backed {
     store: Value,
     workflow: Value,
-    /// Before that.
+    /// A recovery target before the erasure.
     moment: jiff::Timestamp,
-    /// The person's request, which has ended.
+    /// The ID of the closed erasure request.
     id: String,
 }
 
-/// Makes all of that.
+/// Creates the store and its workflow, waits for the first backup, and erases data subject 1.
 async fn backed(scope: &Scope) -> Result<Backed> {
     location(scope).await?;
     let one = [("us-west", 1)];
@@ -109,8 +111,9 @@ async fn backed(scope: &Scope) -> Result<Backed> {
     })
 }
 
-/// A person is erased after the moment that is restored. The new store has everybody else, and waits for a workflow by which the next
-/// one can be erased there, too.
+/// A data subject is erased after the recovery target. The restored store has all other data
+/// subjects. It stalls until a workflow lists it as a target, so that future erasures also reach
+/// it.
 #[tokio::test]
 async fn a_restored_store_has_everybody_but_who_was_erased_since() -> Result<()> {
     let harness = Harness::attach().await?;
@@ -149,7 +152,7 @@ async fn a_restored_store_has_everybody_but_who_was_erased_since() -> Result<()>
     let record = &again["restored"];
     ensure!(
         record["erased"] == 1 && record["left"] == 0,
-        "the record says {record}"
+        "unexpected restore record: {record}"
     );
     scope.client("restored", "us-west-2", "again").await?;
     assert_eq!(people::left(&scope, "restored", 1, 1).await?[..2], [0, 0]);
@@ -158,7 +161,7 @@ async fn a_restored_store_has_everybody_but_who_was_erased_since() -> Result<()>
         [PEOPLE - 1, (PEOPLE - 1) * 4]
     );
 
-    // A random moment can be restored, too, on a volume that is thrown away.
+    // Run a restore test, which restores a random point in time onto a temporary volume.
     let ask = json!({ "metadata": { "annotations": { "domicile.dev/backup": "drill" } } });
     let ask = Patch::Merge(ask);
     let stores = scope.stores();
@@ -170,13 +173,14 @@ async fn a_restored_store_has_everybody_but_who_was_erased_since() -> Result<()>
     })
     .await?;
     let drill = &tried["backup"]["lastDrill"];
-    ensure!(drill["passed"] == true, "the test restore says {drill}");
+    ensure!(drill["passed"] == true, "the restore test failed: {drill}");
     scope.leave().await
 }
 
-/// Somebody tidies up Secrets that no pod mounts, and brings this one back when the store says what is lost.
+/// A user deletes the backup keys Secret because no pod mounts it, and restores it after the store
+/// reports the loss.
 #[tokio::test]
-#[ignore = "make soak: somebody deletes a Secret that no pod mounts"]
+#[ignore = "make soak: deletes and restores the backup keys Secret"]
 async fn a_store_says_that_its_backups_keys_are_lost_until_they_are_back() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.namespace("e2e-backup-keys").await?;
@@ -208,9 +212,10 @@ async fn a_store_says_that_its_backups_keys_are_lost_until_they_are_back() -> Re
     scope.leave().await
 }
 
-/// As the manual says: the workflow goes first, since it can't have its requests elsewhere, and comes back last.
+/// Follows the manual: delete the workflow first, because its ledger cannot move to another store,
+/// and recreate it last.
 #[tokio::test]
-#[ignore = "make soak: a store that keeps requests is restored under its old name"]
+#[ignore = "make soak: restores a ledger's store under its old name"]
 async fn requests_come_back_with_the_store_that_keeps_them() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.namespace("e2e-old-name").await?;

@@ -1,4 +1,4 @@
-//! A store's certificate authority, replaced while its clients go on.
+//! Tests that a store's CA can be rotated while clients keep connecting.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::{SAMPLE, patient};
 
 #[tokio::test]
-#[ignore = "make soak: pods are brought new certificates three times"]
+#[ignore = "make soak: waits three times for pods to receive new certificates"]
 async fn an_authority_is_replaced_and_nobody_is_locked_out() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.namespace("e2e-authority").await?;
@@ -25,7 +25,7 @@ async fn an_authority_is_replaced_and_nobody_is_locked_out() -> Result<()> {
         .await?;
     let authority = || async {
         let secret = scope.api::<Secret>().get("consumers-app").await?;
-        let data = secret.data.context("an empty Secret")?;
+        let data = secret.data.context("the Secret is empty")?;
         let ca = data.get("ca.crt").context("no ca.crt")?;
         let end = "-----END CERTIFICATE-----";
         let all = String::from_utf8(ca.0.clone())?;
@@ -34,7 +34,7 @@ async fn an_authority_is_replaced_and_nobody_is_locked_out() -> Result<()> {
     };
     let old = authority().await?;
     ensure!(old.len() == 1, "{old:?}");
-    // Clients have long enough for the kubelet to bring them the new certificate.
+    // The overlap period is long enough for the kubelet to deliver the new CA to clients.
     let asked =
         json!({ "metadata": { "annotations": { "domicile.dev/rotate-authority": "15s" } } });
     scope.patch("consumers", asked).await?;
@@ -54,13 +54,15 @@ async fn an_authority_is_replaced_and_nobody_is_locked_out() -> Result<()> {
             .await
     };
     let writes = async {
-        // New sessions all the while, each verifying the server by what the pod's Secret says then.
+        // Open new sessions continuously. Each verifies the server against the CA bundle currently
+        // mounted in the pod.
         let mut slow = 0;
         for n in 1..10_000 {
             let sql = format!("insert into seen values ({n}) on conflict do nothing");
             while let Err(e) = scope.client_sql("east", &sql).await {
                 let words = format!("{e:#}");
-                // Two seconds for a session are little on a machine that is held up; its certificate is never the reason.
+                // Tolerate a few timeouts, because two seconds per session is short on a busy
+                // machine. Never tolerate a TLS or authentication error.
                 slow += 1;
                 let locked_out = ["certificate", "SSL", "authentication"];
                 ensure!(
@@ -73,7 +75,8 @@ async fn an_authority_is_replaced_and_nobody_is_locked_out() -> Result<()> {
         anyhow::Ok(())
     };
     let touches = async {
-        // The kubelet looks at a pod's Secrets about once a minute, and at once when the pod changes.
+        // The kubelet refreshes a pod's Secrets about once a minute, but immediately when the pod
+        // changes.
         let pods = scope.api::<Pod>();
         for n in 0.. {
             let patch = json!({ "metadata": { "annotations": { "e2e/touched": n.to_string() } } });
@@ -87,10 +90,10 @@ async fn an_authority_is_replaced_and_nobody_is_locked_out() -> Result<()> {
     };
     let after = tokio::select! {
         after = rotated => after?,
-        failed = touches => { failed?; anyhow::bail!("it doesn't end") }
-        broken = writes => { broken?; anyhow::bail!("it doesn't end") }
+        failed = touches => { failed?; anyhow::bail!("the rotation did not finish") }
+        broken = writes => { broken?; anyhow::bail!("the rotation did not finish") }
     };
-    println!("replaced after {:.1} s", begin.elapsed().as_secs_f64());
+    println!("rotated after {:.1} s", begin.elapsed().as_secs_f64());
     let new = authority().await?;
     ensure!(new.len() == 1 && new != old, "{new:?}");
     for key in ["term", "primary"] {
@@ -109,7 +112,7 @@ async fn an_authority_is_replaced_and_nobody_is_locked_out() -> Result<()> {
         assert_eq!(entry["trusts"], json!([signer]), "{entry}");
         assert_eq!(entry["signedBy"], signer, "{entry}");
     }
-    // Whoever connects from now on knows the new one alone: a standby that comes back, and the next primary.
+    // New connections trust only the new CA. Replace a pod to check that it can still rejoin.
     scope.replace_pod("consumers-2", Some(0)).await?;
     scope.wait_ready("consumers").await?;
     scope

@@ -1,4 +1,5 @@
-//! What an administrator declares and looks at, in a store that is full of what may not be told.
+//! Tests that declared databases and roles apply idempotently, and that diagnostics never reveal
+//! the data in a store.
 
 use anyhow::{Context as _, Result, ensure};
 use e2e::harness::{Harness, Scope, condition};
@@ -7,12 +8,13 @@ use serde_json::{Value, json};
 
 use crate::patient;
 
-/// In rows, statements and errors.
+/// A value that is placed in rows, statements and errors, and must not appear in any diagnostic
+/// output.
 const CANARY: &str = "kanarkey";
-/// How often each of two tools applies the same.
+/// How often each of two field managers applies the same spec.
 const TIMES: usize = 10;
 
-/// All that can be declared.
+/// Returns a partial spec that declares databases, roles, extensions, libraries and parameters.
 fn whole() -> Value {
     json!({
         "database": { "extensions": ["citext"] },
@@ -22,7 +24,7 @@ fn whole() -> Value {
     })
 }
 
-/// As one of several tools does.
+/// Applies the declared spec as `field_manager`, and returns the store's resulting generation.
 async fn apply(scope: &Scope, tool: &str) -> Result<Option<i64>> {
     let object = json!({
         "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore",
@@ -37,7 +39,7 @@ async fn apply(scope: &Scope, tool: &str) -> Result<Option<i64>> {
         .generation)
 }
 
-/// When PostgreSQL began, and when it read its configuration last.
+/// Returns the time at which each instance's PostgreSQL started and last loaded its configuration.
 async fn begun(scope: &Scope) -> Result<Vec<String>> {
     let sql = "select pg_postmaster_start_time(), pg_conf_load_time()";
     let mut all = Vec::new();
@@ -92,9 +94,9 @@ async fn nobody_is_told_of(scope: &Scope, primary: &str) -> Result<()> {
         format!("select {CANARY} from people"),
     ] {
         let said = scope.sql(primary, "app", &refused).await;
-        ensure!(said.is_err(), "{refused} works");
+        ensure!(said.is_err(), "{refused} unexpectedly succeeded");
     }
-    // One holds the row, and then another waits for it.
+    // One session locks the row, and a second session then blocks on it.
     let holds = format!(
         "begin; update people set name = name where name = '{CANARY}'; select pg_sleep(60)"
     );
@@ -106,12 +108,12 @@ async fn nobody_is_told_of(scope: &Scope, primary: &str) -> Result<()> {
             look(scope, primary).await
         };
         tokio::select! {
-            done = scope.sql(primary, "app", &waits) => anyhow::bail!("it didn't wait: {done:?}"),
+            done = scope.sql(primary, "app", &waits) => anyhow::bail!("the second session did not block: {done:?}"),
             looked = looked => looked,
         }
     };
     tokio::select! {
-        done = scope.sql(primary, "app", &holds) => anyhow::bail!("it ended: {done:?}"),
+        done = scope.sql(primary, "app", &holds) => anyhow::bail!("the locking session ended early: {done:?}"),
         looked = looked => looked,
     }
 }
@@ -122,13 +124,14 @@ async fn until_somebody(scope: &Scope, primary: &str, waits: &str) -> Result<()>
     Ok(())
 }
 
-/// Through everything that shows how a store is.
+/// Collects the output of every diagnostic command, log and metrics endpoint, and checks that none
+/// contains the canary.
 async fn look(scope: &Scope, primary: &str) -> Result<()> {
     let (bed, namespace) = (&scope.harness().bed, scope.namespace.as_str());
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("report.txt").display().to_string();
     let blocked = bed.domicile(&["blocked", "books", "-n", namespace]).await?;
-    ensure!(blocked.contains("people"), "nobody waits in\n{blocked}");
+    ensure!(blocked.contains("people"), "no blocked session in\n{blocked}");
     let slow = bed.domicile(&["slow", "books", "-n", namespace]).await?;
     ensure!(
         slow.contains("UPDATE people") || slow.contains("update people"),
@@ -153,7 +156,7 @@ async fn look(scope: &Scope, primary: &str) -> Result<()> {
         all.push((command[2], bed.kubectl(&command).await?));
     }
     for (what, text) in all {
-        ensure!(!text.is_empty(), "{what} says nothing");
+        ensure!(!text.is_empty(), "{what} is empty");
         ensure!(
             !text.contains(CANARY),
             "{what}, with {primary} as primary:\n{text}"

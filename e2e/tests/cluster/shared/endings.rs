@@ -1,8 +1,8 @@
-//! Closed means gone: what once ended as erased while the person was still there, and what never ended, as a privacy desk
-//! and an administrator meet it.
+//! Tests, as a privacy team and an administrator would see it, that a request closes only once the
+//! data is erased, and that no request stays open forever.
 //!
-//! What is left of a person is looked for in the tables themselves. The cases by themselves, and many more, are in the
-//! tests of connectors, worker and gateway; here they meet.
+//! The test looks for remaining data directly in the tables. The connector, worker and gateway
+//! tests cover these cases individually, and this test combines them.
 
 use std::time::{Duration, Instant};
 
@@ -16,14 +16,15 @@ use serde_json::{Value, json};
 
 use crate::standing;
 
-/// The workflow of these tests, in the store `consumers`.
+/// The name of the workflow, whose ledger is in the `consumers` store.
 const NAME: &str = "desk";
-/// The application.
+/// The name of the application's client pod.
 const APP: &str = "desk-app";
-/// How soon something is tried again whose cause was mended: the configuration reaches a worker within a minute.
+/// The time allowed for a retry after its cause is fixed. A configuration change reaches the
+/// workers within a minute.
 const SOON: Duration = Duration::from_secs(90);
 
-/// Tables as applications have them, each with something that a rule alone doesn't reach.
+/// A realistic application schema. Each table has a feature that a simple rule does not cover.
 const TABLES: &str = "
     DROP SCHEMA IF EXISTS desk CASCADE; CREATE SCHEMA desk;
     -- Written as people write.
@@ -51,7 +52,8 @@ fn person(id: &str) -> String {
     )
 }
 
-/// In how many rows a person still is, whichever column leads there.
+/// Returns the names of the tables that still contain the data subject's data in any column, or
+/// `nothing`.
 async fn left(scope: &Scope, id: &str) -> Result<String> {
     let tables = ["member", "buyer", "purchase", "ticket", "invoice", "parcel"];
     let counts: Vec<String> = tables
@@ -111,7 +113,8 @@ async fn file(desk: &mut Desk, id: &str, email: &str, more: Value) -> Result<Str
     Ok(answer.body["id"].as_str().context("no id")?.to_owned())
 }
 
-/// Waits until a request is as wanted, also while the only gateway is replaced.
+/// Waits until a request satisfies `predicate`. Tolerates errors while the only gateway pod is
+/// replaced.
 async fn until(desk: &mut Desk, id: &str, wanted: impl Fn(&Value) -> bool) -> Result<Value> {
     let begin = Instant::now();
     loop {
@@ -137,7 +140,7 @@ async fn say(desk: &mut Desk, path: &str, body: Option<&Value>) -> Result<Value>
 }
 
 #[tokio::test]
-#[ignore = "make soak: cases that the tests of gateways and workers have one by one"]
+#[ignore = "make soak: combines cases that the gateway and worker tests cover individually"]
 async fn closed_means_gone() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = standing(&harness).await?;
@@ -150,27 +153,28 @@ async fn closed_means_gone() -> Result<()> {
     let gateway = Gateway::of(&scope, NAME).await?;
     let mut desk = gateway.desk();
 
-    // As people type their own address.
+    // The email address has stray whitespace and different capitalization, as user input often
+    // does.
     let id = file(&mut desk, "c-1", " C-1@Example.com", json!({})).await?;
     let ended = until(&mut desk, &id, |r| r["closedAt"].is_string()).await?;
     assert_eq!(ended["state"], "closed", "{ended}");
     assert_eq!(
         left(&scope, "c-1").await?,
         "parcel",
-        "what no rule names stays"
+        "a table without a rule must be left unchanged"
     );
     assert_eq!(
         ended["steps"][0]["outcome"], "bounded",
-        "rows leave the files later"
+        "erased rows remain in the data files for a time"
     );
 
-    // A stranger is nobody whom we erased.
+    // A request that matches no data is not reported as an erasure.
     let id = file(&mut desk, "c-9", "nobody@example.com", json!({})).await?;
     until(&mut desk, &id, |r| r["state"] == "in-review").await?;
     let ended = say(&mut desk, &format!("/v1/requests/{id}/close"), None).await?;
     assert_eq!(ended["state"], "nobody-found", "{ended}");
 
-    // Somebody notices that parcels have names, too, while a request waits for its approval.
+    // New targets are added while a request is waiting for approval.
     let id = file(
         &mut desk,
         "c-2",
@@ -191,7 +195,8 @@ async fn closed_means_gone() -> Result<()> {
         &[target("accounts", &rules()), parcels.clone(), nowhere],
     )
     .await?;
-    // Its store says at once that the table isn't there; the workers that have the new rules say it of the target.
+    // The store reports the missing table immediately. The condition names the target only once the
+    // workers have the new rules.
     let said = |workflow: &DynamicObject| {
         let words = condition(workflow, "TargetsReady").map(|c| c.2);
         words.is_some_and(|words| words.contains("target archive"))
@@ -199,7 +204,7 @@ async fn closed_means_gone() -> Result<()> {
     let told = wait_for(workflows(&scope), NAME, said);
     tokio::time::timeout(PATIENCE, told)
         .await
-        .context("nobody says that the archive's table isn't there")??;
+        .context("TargetsReady does not report the archive's missing table")??;
     say(&mut desk, &format!("/v1/requests/{id}/approve"), None).await?;
     let waits = |r: &Value| {
         let steps = r["steps"].as_array().into_iter().flatten();
@@ -209,15 +214,16 @@ async fn closed_means_gone() -> Result<()> {
     until(&mut desk, &id, waits).await?;
     assert_eq!(left(&scope, "c-2").await?, "nothing");
 
-    // The archive is switched off, and taken out of the workflow: a person says so, and the request ends.
+    // The archive is decommissioned and removed from the workflow. The request closes once a user
+    // retires the target.
     let retire = json!({ "reason": "switched-off" });
     let refused = desk
         .exchange("POST", "/v1/targets/archive/retire", None, Some(&retire))
         .await?;
-    assert_eq!(refused.status, 409, "the workflow has it: {}", refused.body);
+    assert_eq!(refused.status, 409, "the target is still in the workflow: {}", refused.body);
     apply(&scope, &[target("accounts", &rules()), parcels.clone()]).await?;
     until(&mut desk, &id, |r| r.to_string().contains("retired")).await?;
-    // Gateway and workers each hear of it in their own time.
+    // The gateway and the workers pick up the change independently.
     let begin = Instant::now();
     while let Err(not_yet) = say(&mut desk, "/v1/targets/archive/retire", Some(&retire)).await {
         ensure!(begin.elapsed() < SOON, "{not_yet:#}");
@@ -226,7 +232,8 @@ async fn closed_means_gone() -> Result<()> {
     let ended = until(&mut desk, &id, |r| r["closedAt"].is_string()).await?;
     assert_eq!(ended["state"], "closed", "{ended}");
 
-    // A table that nobody listed refers to the person: said in words, and tried at once when a rule has it.
+    // An unlisted table references the data subject. The request reports that table, and is retried
+    // promptly once a rule covers it.
     let loans = "CREATE TABLE desk.loan (id text PRIMARY KEY, buyer_id text REFERENCES desk.buyer);
                  INSERT INTO desk.loan VALUES ('l-3', 'c-3')";
     scope.client_sql(APP, loans).await?;
@@ -240,7 +247,7 @@ async fn closed_means_gone() -> Result<()> {
     assert_eq!(left(&scope, "c-3").await?, "nothing");
 
     service_comes_back(&scope).await?;
-    // Under another address.
+    // The recreated Service has a new IP address.
     let gateway = Gateway::of(&scope, NAME).await?;
     lost_keys(&scope, &gateway).await?;
     let all = workflows(&scope);
@@ -251,10 +258,10 @@ async fn closed_means_gone() -> Result<()> {
     all.delete(NAME, &DeleteParams::default()).await?;
     tokio::time::timeout(PATIENCE, gone(all, NAME))
         .await
-        .context("the workflow stays")?
+        .context("the workflow was not deleted")?
 }
 
-/// What a workflow owns is back at once when somebody deletes it.
+/// Checks that the operator promptly recreates a deleted Service that the workflow owns.
 async fn service_comes_back(scope: &Scope) -> Result<()> {
     let services = scope.api::<Service>();
     let name = format!("{NAME}-gateway");
@@ -264,12 +271,13 @@ async fn service_comes_back(scope: &Scope) -> Result<()> {
     let begin = Instant::now();
     tokio::time::timeout(PATIENCE, wait_for(services, &name, back)).await??;
     let took = begin.elapsed();
-    // The next pass that comes by itself would take up to a minute.
-    ensure!(took < Duration::from_secs(20), "it took {took:?}");
+    // The periodic resync would take up to a minute.
+    ensure!(took < Duration::from_secs(20), "recreating the Service took {took:?}");
     Ok(())
 }
 
-/// Keys that nobody has any more: a person accepts that, open requests end as what they are, and others are taken in.
+/// After a user accepts the loss of the workflow's keys, open requests become `unreadable` and new
+/// requests are accepted.
 async fn lost_keys(scope: &Scope, gateway: &Gateway) -> Result<()> {
     let mut desk = gateway.desk();
     let waits = json!({ "needsApproval": true });

@@ -1,4 +1,4 @@
-//! Clients outside the cluster: on the machine itself, which has no part in it.
+//! Tests clients outside the Kubernetes cluster, by connecting from the host.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,17 +12,18 @@ use serde_json::json;
 
 use crate::patient;
 
-/// What somebody takes along from the cluster.
+/// Returns the data of the external connection Secret, and writes its CA certificate to `dir`.
 async fn take_along(scope: &Scope, folder: &Path) -> Result<BTreeMap<String, String>> {
     let secret = scope.api::<Secret>().get("books-external").await?;
-    let data = secret.data.context("an empty Secret")?.into_iter();
+    let data = secret.data.context("the Secret is empty")?.into_iter();
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     let data: BTreeMap<String, String> = data.map(|(k, v)| (k, text(v.0))).collect();
     std::fs::write(folder.join("ca.crt"), &data["ca.crt"])?;
     Ok(data)
 }
 
-/// Asks the primary by the string in the Secret. The names lead where the load balancers are, as ExternalDNS has it.
+/// Runs `sql` with the connection string from the Secret. Host names resolve to the load balancer
+/// addresses, as they would with ExternalDNS.
 async fn ask(
     scope: &Scope,
     secret: &BTreeMap<String, String>,
@@ -63,7 +64,7 @@ async fn clients_outside_find_the_primary_by_names_that_verify() -> Result<()> {
     let secret = take_along(&scope, folder.path()).await?;
     let ask = |sql| ask(&scope, &secret, folder.path(), sql);
     let is_primary = "select not pg_is_in_recovery(), inet_server_addr() is not null";
-    ensure!(ask(is_primary).await? == "t|t", "a standby answers");
+    ensure!(ask(is_primary).await? == "t|t", "connected to a standby");
     ask("create table seen (id int); insert into seen values (1)").await?;
 
     let primary = scope.primary("books").await?;
@@ -75,15 +76,15 @@ async fn clients_outside_find_the_primary_by_names_that_verify() -> Result<()> {
     let seen = ask("insert into seen values (2) returning (select count(*) from seen)").await?;
     ensure!(seen.starts_with('1'), "{seen}");
 
-    // By a name that nobody has given it, it is not to be trusted.
+    // TLS verification must fail for a host name that is not in the certificate.
     let mut wrong = secret.clone();
     let uri = wrong["uri"].replace("db.example.com", "db.example.net");
     wrong.insert("uri".to_owned(), uri);
     let refused = self::ask(&scope, &wrong, folder.path(), "select 1").await;
-    let words = format!("{:#}", refused.err().context("any name will do")?);
+    let words = format!("{:#}", refused.err().context("the host name was not verified")?);
     ensure!(words.contains("does not match host name"), "{words}");
 
-    // As it was before, with its data.
+    // Reverting to a plain placement removes the external Services and keeps the data.
     scope
         .patch(
             "books",

@@ -1,4 +1,5 @@
-//! A store from its creation to its end: placed, replicated, killed, deleted, taken up again, beside another of its name.
+//! Tests a store's lifecycle: placement, replication, pod loss, deletion, recreation and name
+//! conflicts.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -49,14 +50,14 @@ async fn a_store_is_placed_as_asked_and_rows_reach_every_standby() -> Result<()>
         let volume = claim
             .spec
             .and_then(|s| s.volume_name)
-            .context("an unbound claim")?;
+            .context("the PVC is unbound")?;
         let volume = Api::<PersistentVolume>::all(harness.client())
             .get(&volume)
             .await?;
         let affinity = serde_json::to_string(&volume.spec.and_then(|s| s.node_affinity))?;
         assert!(
             affinity.contains(&format!("\"{node}\"")),
-            "the volume of {name} is where its pod is: {affinity}"
+            "the volume of {name} should be on its pod's node: {affinity}"
         );
     }
 
@@ -77,7 +78,7 @@ async fn a_store_is_placed_as_asked_and_rows_reach_every_standby() -> Result<()>
         )
         .await?;
     }
-    // Through the -rw and -ro Services as well, each leading where its name says.
+    // The -rw Service must route to the primary, and the -ro Service to a standby.
     let through = |service: &str, sql: &str| {
         format!(
             "export PGPASSWORD=$(cat /etc/domicile/consumers/password); exec psql \"host={service} user=app dbname=app sslmode=verify-full sslrootcert=/etc/domicile/consumers/ca.crt\" -XAtq -c \"{sql}\""
@@ -92,7 +93,7 @@ async fn a_store_is_placed_as_asked_and_rows_reach_every_standby() -> Result<()>
         assert_eq!(got.trim(), standby, "{service}");
     }
 
-    // What the promise rests on is really in force.
+    // Check the settings on which the durability guarantee depends.
     let primary = scope.primary("consumers").await?;
     let asked = async |sql: &str| scope.sql(&primary, "postgres", sql).await;
     let rule = asked("show synchronous_standby_names").await?;
@@ -115,7 +116,7 @@ async fn a_store_is_placed_as_asked_and_rows_reach_every_standby() -> Result<()>
         "2"
     );
 
-    // Nobody gets in without TLS, and the superuser not at all over the network.
+    // Connections without TLS are rejected, as are all network connections by the superuser.
     for (options, said) in [
         ("user=app sslmode=disable", "no encryption"),
         ("user=postgres sslmode=require", "pg_hba.conf rejects"),
@@ -172,7 +173,8 @@ async fn a_standby_and_the_primary_come_back_on_their_volumes() -> Result<()> {
         let store = scope
             .wait("consumers", PATIENCE, |s| {
                 condition(s, "Ready").is_some_and(|c| c.0 == "True")
-                    // A primary that goes hands over, or is replaced; both are primary in turn.
+                    // Losing the primary causes a switchover or failover, so either us-west
+                    // instance may be the primary.
                     && s.data["status"]["primary"]
                         .as_str()
                         .is_some_and(|p| p != "consumers-3")
@@ -189,7 +191,7 @@ async fn a_standby_and_the_primary_come_back_on_their_volumes() -> Result<()> {
                 .await?,
             old
         );
-        // A write goes through with synchronous replication, and reaches the one that came back.
+        // A write commits with synchronous replication, and reaches the replaced instance.
         let primary = store.data["status"]["primary"]
             .as_str()
             .unwrap_or_default()
@@ -206,16 +208,16 @@ async fn a_standby_and_the_primary_come_back_on_their_volumes() -> Result<()> {
             .await?;
         sql_until(&scope, pod, "select count(*) from seen", &count).await?;
         println!(
-            "{pod}, grace {grace:?}: back after {:.1} s",
+            "{pod}, grace {grace:?}: recovered after {:.1} s",
             begin.elapsed().as_secs_f64()
         );
     }
     for instance in ["consumers-1", "consumers-2", "consumers-3"] {
         sql_until(&scope, instance, "select count(*) from seen", "104").await?;
     }
-    assert_eq!(claims().await?, before, "the same volumes");
+    assert_eq!(claims().await?, before, "the PVCs should be unchanged");
 
-    // A lost volume of a standby is made again by cloning.
+    // A standby that loses its volume is re-cloned.
     scope
         .api::<PersistentVolumeClaim>()
         .delete("consumers-3", &DeleteParams::default())
@@ -227,10 +229,11 @@ async fn a_standby_and_the_primary_come_back_on_their_volumes() -> Result<()> {
     scope.leave().await
 }
 
-/// Any PostgreSQL from 15 on, in an image made from another Debian with an older C library; and an image of
-/// another major version ends no pod, and the store says so until the image is set back.
+/// Runs PostgreSQL 15 from an image based on an older Debian and C library. Changing to another
+/// major version must not replace any pod, and the store reports the error until the image is
+/// reverted.
 #[tokio::test]
-#[ignore = "make soak: a store of another version that changes its image twice"]
+#[ignore = "make soak: runs an older PostgreSQL and changes its image twice"]
 async fn an_older_postgresql_serves_and_another_major_version_is_refused() -> Result<()> {
     let harness = Harness::attach().await?;
     let older = e2e::images::older_postgres().await?;
@@ -260,10 +263,10 @@ async fn an_older_postgresql_serves_and_another_major_version_is_refused() -> Re
         .await?;
     let (_, _, message) = condition(&store, "Stalled").context("no Stalled condition")?;
     ensure!(message.contains("keep running postgres:15"), "{message}");
-    ensure!(pods().await? == before, "a pod was ended for it");
+    ensure!(pods().await? == before, "the image change replaced a pod");
     ensure!(
         condition(&store, "Available").is_some_and(|c| c.0 == "True"),
-        "it serves all the while: {:#}",
+        "the store should remain available: {:#}",
         store.data["status"]
     );
     scope
@@ -282,7 +285,7 @@ async fn an_older_postgresql_serves_and_another_major_version_is_refused() -> Re
     scope.remove().await
 }
 
-/// Of two instances, which have a witness.
+/// Uses two instances, so that the store has a witness.
 #[tokio::test]
 async fn a_deleted_store_leaves_its_volumes_to_the_next_or_nothing_as_asked() -> Result<()> {
     let harness = Harness::attach().await?;
@@ -301,7 +304,8 @@ async fn a_deleted_store_leaves_its_volumes_to_the_next_or_nothing_as_asked() ->
             "create table seen (id int); insert into seen values (42)",
         )
         .await?;
-    // Without either of the two no commit is acknowledged. A client that tries again would do so for minutes.
+    // Commits need both instances, so the PDB must reject the eviction. Disable retries, which
+    // would otherwise continue for minutes.
     let mut once = e2e::control::config(&harness.bed.kubeconfig()).await?;
     once.default_retry = false;
     let pods: Api<Pod> = Api::namespaced(Client::try_from(once)?, &scope.namespace);
@@ -315,18 +319,18 @@ async fn a_deleted_store_leaves_its_volumes_to_the_next_or_nothing_as_asked() ->
     assert_eq!(
         scope.owned::<PersistentVolumeClaim>("consumers").await?,
         volumes,
-        "the volumes stay"
+        "the PVCs should be retained"
     );
 
     scope.apply(&manifest).await?;
     let store = scope.wait_ready("consumers").await?;
     ensure!(
         store.data["status"]["term"].as_i64() > term,
-        "a later term: {}",
+        "expected a later term: {}",
         store.data["status"]
     );
     sql_until(&scope, "consumers-1", "select id from seen", "42").await?;
-    // A new Secret was made meanwhile; its password works.
+    // The recreated store has a new Secret, whose password must work.
     scope.client("east", "us-east-1", "consumers").await?;
     ensure!(scope.client_sql("east", "select current_user").await? == "app");
 
@@ -337,9 +341,10 @@ async fn a_deleted_store_leaves_its_volumes_to_the_next_or_nothing_as_asked() ->
     scope.leave().await
 }
 
-/// What the old one had is still going then, and its pods take the new one for their own.
+/// The old store's objects are still terminating when the new store is created, and the old pods
+/// mistake the new store for their own.
 #[tokio::test]
-#[ignore = "make soak: three stores, one after the other"]
+#[ignore = "make soak: creates three stores in sequence"]
 async fn a_store_that_is_deleted_with_its_volumes_and_applied_at_once_begins_anew() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.namespace("e2e-anew").await?;
@@ -353,18 +358,18 @@ async fn a_store_that_is_deleted_with_its_volumes_and_applied_at_once_begins_ane
         let primary = scope.primary("consumers").await?;
         let old = "select count(*) from pg_tables where tablename = 'seen'";
         let found = scope.sql(&primary, "app", old).await?;
-        ensure!(found == "0", "the {time}th store has the data of before");
+        ensure!(found == "0", "the store in round {time} has the previous store's data");
         scope
             .sql(&primary, "app", "create table seen (id int)")
             .await?;
-        // In the background: the store is gone before its pods.
+        // Background deletion removes the store before its pods.
         let stores = scope.stores();
         stores.delete("consumers", &DeleteParams::default()).await?;
         let uid = store.uid().context("no uid")?;
         let gone = await_condition(stores, "consumers", is_deleted(&uid));
         tokio::time::timeout(PATIENCE, gone)
             .await
-            .context("the store isn't gone")??;
+            .context("the store was not deleted")??;
     }
     nothing_left(&scope, "consumers").await?;
     scope.leave().await
@@ -374,7 +379,7 @@ async fn a_store_that_is_deleted_with_its_volumes_and_applied_at_once_begins_ane
 async fn two_stores_of_one_name_live_side_by_side_and_a_taken_name_is_said() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.namespace("e2e-taken").await?;
-    // Somebody else's object has a name that the store needs.
+    // An unrelated Service has a name that the store needs.
     scope
         .apply(&json!({
             "apiVersion": "v1", "kind": "Service",
@@ -402,9 +407,10 @@ async fn two_stores_of_one_name_live_side_by_side_and_a_taken_name_is_said() -> 
             .spec
             .and_then(|s| s.ports)
             .is_some_and(|p| p[0].port == 1),
-        "left alone"
+        "the operator modified the unrelated Service"
     );
-    // It goes; the store comes up by itself, beside the other of its name.
+    // Once that Service is deleted, the store starts, independently of the store with the same name
+    // in another namespace.
     services
         .delete("consumers-rw", &DeleteParams::default())
         .await?;
@@ -436,7 +442,7 @@ async fn what_is_outside_its_policy_is_refused_at_admission_with_region_and_basi
         (workflow, "region eu-central is not permitted for Worker"),
     ] {
         let refused = scope.apply(&manifest).await;
-        let words = format!("{:#}", refused.err().context("it was accepted")?);
+        let words = format!("{:#}", refused.err().context("the violating object was accepted")?);
         ensure!(words.contains(wanted), "{words}");
     }
     scope.leave().await

@@ -1,4 +1,4 @@
-//! PostgreSQL parameters that are changed while a store runs.
+//! Tests changes to PostgreSQL parameters on a running store.
 
 use anyhow::{Result, ensure};
 use e2e::harness::{Harness, instances};
@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use crate::patient;
 
-/// As a pipeline does it: change, wait for Ready, go on.
+/// Mirrors a deployment pipeline, which changes a parameter and continues as soon as the store is
+/// `Ready`.
 #[tokio::test]
 async fn a_changed_parameter_is_in_force_once_the_store_is_ready() -> Result<()> {
     let harness = Harness::attach().await?;
@@ -29,10 +30,10 @@ async fn a_changed_parameter_is_in_force_once_the_store_is_ready() -> Result<()>
     let handed_over = scope.primary("books").await?;
     ensure!(
         handed_over != primary,
-        "of two, one hand-over makes the other one primary"
+        "the rolling restart should switch over exactly once"
     );
 
-    // No node here keeps huge pages. One copy tries, and the primary serves on.
+    // The nodes have no huge pages. One standby fails to restart, and the primary keeps serving.
     ask(json!({ "huge_pages": "on" })).await?;
     scope
         .wait_condition("books", "Ready", "False", "ParametersRefused")

@@ -1,4 +1,4 @@
-//! A pooler in front of a store.
+//! Tests a store's connection pooler.
 
 use anyhow::{Context as _, Result, ensure};
 use e2e::failover::inject::promote;
@@ -6,14 +6,14 @@ use e2e::harness::{Harness, PATIENCE, gone};
 use k8s_openapi::api::apps::v1::Deployment;
 use serde_json::json;
 
-/// Sessions of their own, each with one row after the other. It fails if a single one does.
+/// Inserts rows from four concurrent sessions for 15 seconds, and fails if any insert fails.
 const LOAD: &str = "echo 'insert into seen values (1);' | pgbench --no-vacuum --client=4 --time=15 --file=/dev/stdin \"$URI\" 2>&1";
 
 /// Interrupts six statements and counts the canceled ones. The Service sends each cancel request to a random pooler. They run one
 /// at a time, because PgBouncer cannot deliver a cancel request while its pool waits for a connection.
 const CANCEL: &str = "for i in 1 2 3 4 5 6; do timeout -s INT 5 psql \"$URI\" -c 'select pg_sleep(30)' 2>&1; done | grep -c 'canceling statement'";
 
-/// The primary hands over while applications write, and none of them notices.
+/// Switches over while clients write through the pooler. No client may see an error.
 #[tokio::test]
 async fn applications_behind_a_pooler_notice_no_hand_over() -> Result<()> {
     let harness = Harness::attach().await?;
@@ -58,7 +58,7 @@ async fn applications_behind_a_pooler_notice_no_hand_over() -> Result<()> {
     };
     let (said, handed_over) = tokio::join!(load, hand_over);
     handed_over?;
-    let said = said.context("a client noticed")?;
+    let said = said.context("a client saw an error")?;
     ensure!(!said.contains("aborted"), "{said}");
     println!("{said}");
 

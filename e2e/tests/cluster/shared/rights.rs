@@ -1,7 +1,8 @@
-//! Requests of people: filed over HTTP, carried to PostgreSQL and Redis, proven, while things die.
+//! Tests privacy requests end to end: submitted over HTTP, executed in PostgreSQL and Redis, and
+//! verified, including during failures.
 //!
-//! What is left of a person is looked for in the tables and keys themselves, and what the ledger says is read as the
-//! superuser: nothing of the product's own code judges the product.
+//! The tests look for remaining data directly in the tables and keys, and read the ledger as the
+//! superuser. They do not rely on Domicile's own code to verify Domicile.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,7 +20,7 @@ use serde_json::{Value, json};
 
 use crate::{SAMPLE, standing};
 
-/// The workflow over the store `consumers` of a namespace.
+/// Creates a workflow for the `consumers` store, waits until it is ready, and returns its gateway.
 async fn workflow(scope: &Scope) -> Result<Gateway> {
     let workflow = people::workflow(&scope.namespace, "consumers", POLICY, "us-west");
     scope.apply(&workflow).await?;
@@ -27,7 +28,8 @@ async fn workflow(scope: &Scope) -> Result<Gateway> {
     Gateway::of(scope, "consumers").await
 }
 
-/// Waits until every one of these requests has ended in this state; the gateway's word, which is then checked elsewhere.
+/// Waits until the gateway reports every request as closed in `state`, and returns the responses by
+/// ID. Callers verify the data separately.
 pub async fn ended(
     gateway: &Gateway,
     ids: &[String],
@@ -86,7 +88,7 @@ async fn deletions_end_with_proof_while_traffic_quadruples_and_the_primary_dies(
     crowd(&scope).await?;
     let gateway = workflow(&scope).await?;
 
-    // One alone, to see it happen at once.
+    // Start with a single request, to observe its latency.
     let begin = Instant::now();
     let mut desk = gateway.desk();
     let first = desk
@@ -100,17 +102,18 @@ async fn deletions_end_with_proof_while_traffic_quadruples_and_the_primary_dies(
     )
     .await?;
     println!(
-        "one request, filed to closed: {:.3} s",
+        "one request, submitted to closed: {:.3} s",
         begin.elapsed().as_secs_f64()
     );
     let now = DeleteParams::default().grace_period(0);
     scope.api::<Pod>().delete(CROWD, &now).await?;
     while scope.client_sql("app", "SELECT 1").await.is_err() {
-        ensure!(begin.elapsed() < PATIENCE, "abandoned sessions stay");
+        ensure!(begin.elapsed() < PATIENCE, "the abandoned sessions were not closed");
     }
     assert_eq!(people::left(&scope, "app", 1, 1).await?, [0, 0, 0]);
 
-    // The same key is the same request, and another content under it is refused.
+    // Reusing an idempotency key returns the same request. Reusing it with a different body is a
+    // conflict.
     let again = desk
         .file("first", &people::deletion(1), Duration::from_secs(30))
         .await?;
@@ -125,7 +128,7 @@ async fn deletions_end_with_proof_while_traffic_quadruples_and_the_primary_dies(
         .await?;
     assert_eq!(other.status, 409, "{}", other.body);
 
-    // Many, and more and more of them, while the primary's pod is killed.
+    // Ramp up the load while the primary's pod is killed.
     let load = Load {
         rates: (15.0, 60.0),
         phases: [2, 4, 2].map(Duration::from_secs),
@@ -134,9 +137,9 @@ async fn deletions_end_with_proof_while_traffic_quadruples_and_the_primary_dies(
     };
     let outcome =
         surge::with_failover(&scope, "consumers", &gateway, load, "person", |n| n + 2).await?;
-    // How many is a bench's matter (`make bench-rights`), not a test's: machines are shared.
+    // Only print the count. Test machines are shared, so `make bench-rights` measures it.
     println!(
-        "{} requests were told to come again, and did",
+        "{} requests had to be retried",
         outcome.surge.later
     );
     let mut ids: Vec<String> = outcome.shots.into_iter().map(|s| s.id).collect();
@@ -149,13 +152,13 @@ async fn deletions_end_with_proof_while_traffic_quadruples_and_the_primary_dies(
         begin.elapsed().as_secs_f64()
     );
 
-    // Looked for where the data is, not where the product says.
+    // Verify in the targets themselves, not in Domicile's responses.
     assert_eq!(people::left(&scope, "app", 1, leaving).await?, [0, 0, 0]);
     let others = PEOPLE - leaving;
     assert_eq!(
         people::left(&scope, "app", leaving + 1, PEOPLE).await?,
         [others, others * 4, others * 2],
-        "somebody else's data was deleted"
+        "another data subject's data was deleted"
     );
     for (id, request) in &all {
         let steps = request["steps"].as_array().context("no steps")?;
@@ -176,11 +179,11 @@ async fn deletions_end_with_proof_while_traffic_quadruples_and_the_primary_dies(
     scope.leave().await
 }
 
-/// The pod of clients that take every place.
+/// The name of the client pod that occupies all connection slots.
 const CROWD: &str = "crowd";
 
-/// An application has abandoned its sessions in the middle of a transaction each, and goes on opening more. Whoever carries
-/// people's requests has yet to begin, and has to be let in all the same.
+/// Simulates an application that abandons its sessions mid-transaction and keeps opening more. The
+/// gateways and workers start later, and must still be able to connect.
 async fn crowd(scope: &Scope) -> Result<()> {
     const COME: &str = "for i in $(seq 100); do \
         (while :; do psql \"$URI\" -c BEGIN -c '\\! sleep 600'; sleep 1; done) >/dev/null 2>&1 </dev/null & done";
@@ -192,14 +195,14 @@ async fn crowd(scope: &Scope) -> Result<()> {
             Err(e) if format!("{e:#}").contains("remaining connection slots are reserved") => {
                 return Ok(());
             }
-            _ => ensure!(begin.elapsed() < PATIENCE, "there are always places left"),
+            _ => ensure!(begin.elapsed() < PATIENCE, "the connection slots were never exhausted"),
         }
     }
 }
 
-/// No identifier is in any log, event, object or ledger column.
+/// Checks that no identifier appears in any pod log, the workflow object or the ledger.
 async fn no_canary(scope: &Scope) -> Result<()> {
-    // Person 217's session key and the number as an identifier's value.
+    // The canaries are the email domain, and the session key and customer ID of data subject 217.
     let mut places: BTreeMap<String, String> = BTreeMap::new();
     let pods = scope.api::<Pod>();
     for pod in pods.list(&ListParams::default()).await? {
@@ -224,11 +227,11 @@ async fn no_canary(scope: &Scope) -> Result<()> {
     .await?;
     ensure!(
         rows.len() > 1000,
-        "the ledger is empty: nothing was looked at"
+        "the ledger dump is empty, so the check would be meaningless"
     );
     places.insert("ledger".into(), rows);
     for (place, text) in places {
-        // A process of PostgreSQL's may have that number, too.
+        // A PostgreSQL process may happen to have PID 217.
         let text = text.replace("\"pid\":\"217\"", "");
         for canary in [
             "canary.example",
@@ -243,10 +246,11 @@ async fn no_canary(scope: &Scope) -> Result<()> {
     Ok(())
 }
 
-/// A table that is made later loses nothing meanwhile, hostile values are values, and whoever could be two people is nobody's
-/// until a person has looked.
+/// A request for a missing table completes once the table is created. Injection attempts are
+/// treated as literal values. An identifier that could match two data subjects keeps its request
+/// open for review.
 #[tokio::test]
-#[ignore = "make soak: hostile values, and a table that is made later"]
+#[ignore = "make soak: tests injection attempts and a table that is created later"]
 async fn what_cannot_be_done_yet_stays_open_and_nobody_else_is_deleted() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = standing(&harness).await?;
@@ -256,7 +260,8 @@ async fn what_cannot_be_done_yet_stays_open_and_nobody_else_is_deleted() -> Resu
     scope.client_sql("app", tables).await?;
     let gateway = workflow(&scope).await?;
     let mut desk = gateway.desk();
-    // The ledger outlives its workflow: of an earlier run it knows these keys, and what became of them.
+    // The ledger outlives its workflow and remembers the idempotency keys of earlier runs, so make
+    // the keys unique.
     let run = jiff::Timestamp::now().as_second();
     let id = desk
         .file(
@@ -269,7 +274,7 @@ async fn what_cannot_be_done_yet_stays_open_and_nobody_else_is_deleted() -> Resu
     stays_open(&mut desk, &id, erased).await?;
     people::plant(&scope, "app", 20).await?;
     ended(&gateway, std::slice::from_ref(&id), "closed", PATIENCE).await?;
-    // Sessions that were begun after theirs had ended are no part of the request.
+    // Sessions that were created after the Redis step finished are not covered by the request.
     assert_eq!(people::left(&scope, "app", 7, 7).await?[..2], [0, 0]);
 
     let hostile = ["4'; DROP TABLE customer; --", "*", "?", "[0-9]", "5 OR 1=1"];
@@ -292,7 +297,7 @@ async fn what_cannot_be_done_yet_stays_open_and_nobody_else_is_deleted() -> Resu
     assert_eq!(people::left(&scope, "app", 1, 6).await?, [6, 24, 12]);
     assert_eq!(people::left(&scope, "app", 8, 20).await?, [13, 52, 26]);
 
-    // The API server knows no such token.
+    // Tokens that the API server does not recognize are rejected.
     for token in ["", "not.a.token"] {
         let mut stranger = gateway.with_token(token).desk();
         let request = people::deletion(3);
@@ -302,23 +307,25 @@ async fn what_cannot_be_done_yet_stays_open_and_nobody_else_is_deleted() -> Resu
         assert_eq!(answer.status, 401, "{}", answer.body);
     }
 
-    // The open request holds the workflow, and with it its namespace, until a person gives the word.
+    // The open request blocks the deletion of the workflow, and so of its namespace, until a user
+    // abandons the request.
     let all = workflows(&scope);
     all.delete("consumers", &DeleteParams::default()).await?;
     let held = |w: &DynamicObject| condition(w, "Ready").is_some_and(|c| c.1 == "RequestsOpen");
     tokio::time::timeout(PATIENCE, wait_for(all.clone(), "consumers", held))
         .await
-        .context("nobody says that a request holds it")??;
+        .context("the Ready condition does not report the open request")??;
     let word =
         json!({ "metadata": { "annotations": { "domicile.dev/abandon-requests": "true" } } });
     all.patch("consumers", &PatchParams::default(), &Patch::Merge(word))
         .await?;
     tokio::time::timeout(PATIENCE, gone(all, "consumers"))
         .await
-        .context("the workflow stays")?
+        .context("the workflow was not deleted")?
 }
 
-/// Waits until a step of an open request is as `wanted`.
+/// Waits until a step of the request satisfies `predicate`, and asserts that the request stays open
+/// meanwhile.
 async fn stays_open(desk: &mut Desk, id: &str, wanted: impl Fn(&Value) -> bool) -> Result<()> {
     let begin = Instant::now();
     loop {

@@ -1,4 +1,4 @@
-//! A store whose data outgrows its volume.
+//! Tests automatic volume expansion for a store whose data outgrows its volume.
 
 use std::time::{Duration, Instant};
 
@@ -10,13 +10,14 @@ use serde_json::json;
 
 use crate::patient;
 
-/// What comes in one go, in rows of 8 KiB that nothing makes smaller, and how often: more than the first volume has.
+/// Each row takes 8 KiB and is stored uncompressed. All batches together exceed the initial volume
+/// size.
 const ROWS: u32 = 8192;
 const TIMES: u32 = 28;
-/// That makes a gibibyte in a minute.
+/// Results in a write rate of 1 GiB per minute.
 const EVERY: Duration = Duration::from_millis(3750);
 
-/// A load of data at a gibibyte a minute. Nobody changes the store meanwhile, and no statement fails.
+/// Writes 1 GiB per minute. No statement may fail, although the store's spec is not changed.
 #[tokio::test]
 #[ignore = "make soak: writes for two minutes"]
 async fn a_volume_grows_before_it_is_full() -> Result<()> {

@@ -1,4 +1,5 @@
-//! As many workers as the deadlines need: a burst brings them, its end lets them go, and what can't be read changes nothing.
+//! Tests worker autoscaling: a burst of requests scales out, an empty backlog scales in, and an
+//! unreadable backlog changes nothing.
 
 use std::time::Duration;
 
@@ -12,17 +13,17 @@ use serde_json::{Value, json};
 
 use crate::standing;
 
-/// The workflow, in the store `consumers`.
+/// The name of the workflow, whose ledger is in the `consumers` store.
 const NAME: &str = "burst";
-/// The application.
+/// The name of the application's client pod.
 const APP: &str = "burst-app";
 const WORKERS: &str = "burst-rights-worker-us-west";
-/// Between two looks at how much is open.
 const PAUSE: Duration = Duration::from_millis(200);
-/// People who leave at once.
+/// The number of deletion requests that are submitted at once.
 const PEOPLE: usize = 800;
 
-/// Each row takes its time to go, as where much hangs on it: one worker doesn't keep up with a burst.
+/// A trigger slows down each deletion, as many dependent rows would, so that one worker cannot keep
+/// up with the burst.
 const TABLE: &str = "
     DROP SCHEMA IF EXISTS burst CASCADE; CREATE SCHEMA burst;
     CREATE TABLE burst.member (id text PRIMARY KEY);
@@ -40,7 +41,7 @@ fn workflow(scope: &Scope) -> Value {
             "targets": [{ "name": "members", "type": "PostgreSQL", "postgresql": {
                 "storeRef": { "name": "consumers" }, "erase": [{ "table": "burst.member", "where": { "id": "customerId" } }],
             } }],
-            // The store is other tests', too.
+            // Other tests create tables in the same store.
             "acceptedOmissions": [
                 { "target": "members", "omission": "purchase", "reason": "ErasedOtherwise", "because": "by another workflow" },
             ],
@@ -65,11 +66,12 @@ async fn leave(scope: &Scope, desk: &mut Desk, run: &str) -> Result<()> {
         .exchange("POST", "/v1/requests/bulk", None, Some(&body))
         .await?;
     let accepted = &answer.body["accepted"];
-    ensure!(*accepted == PEOPLE, "{accepted} are accepted");
+    ensure!(*accepted == PEOPLE, "{accepted} requests were accepted");
     Ok(())
 }
 
-/// Waits until so many workers are asked for.
+/// Waits until the worker Deployment's `spec.replicas` satisfies `predicate`, and returns that
+/// count.
 async fn until_asked(scope: &Scope, what: &str, wanted: impl Fn(i32) -> bool) -> Result<i32> {
     let asked = |d: &Deployment| d.spec.replicas.unwrap_or(1);
     let found = wait_for(scope.api::<Deployment>(), WORKERS, |d| wanted(asked(d)));
@@ -98,15 +100,16 @@ async fn a_burst_brings_workers_and_its_end_lets_them_go() -> Result<()> {
         pool["desired"].as_i64() > Some(1) && pool["reason"].is_string()
     });
     let told = tokio::time::timeout(PATIENCE, told).await;
-    told.context("the status doesn't say why there are several")??;
+    told.context("the status gives no reason for the scale-out")??;
 
-    // Nobody can say what is due: everything stays, also when all is done.
+    // While the backlog cannot be read, the replica count must stay unchanged, even after all
+    // requests are done.
     let primary = scope.primary("consumers").await?;
     let database = format!("rights-{NAME}");
     let hide = "ALTER FUNCTION observer.demand() RENAME TO hidden";
     scope.sql(&primary, &database, hide).await?;
     wait_workflow(&scope, NAME, "BacklogKnown", "False").await?;
-    until("all requests are closed", PATIENCE, PAUSE, || async {
+    until("all requests to close", PATIENCE, PAUSE, || async {
         let mut desk = gateway.desk();
         let counts = desk.exchange("GET", "/v1/counts", None, None).await?;
         ensure!(counts.body["open"] == 0, "{}", counts.body);
@@ -118,7 +121,7 @@ async fn a_burst_brings_workers_and_its_end_lets_them_go() -> Result<()> {
         .await?;
     assert_eq!(left, "0");
     let kept = until_asked(&scope, "any", |_| true).await?;
-    ensure!(kept > 1, "lowered to {kept} for want of an answer");
+    ensure!(kept > 1, "scaled in to {kept} while the backlog was unknown");
     let back = "ALTER FUNCTION observer.hidden() RENAME TO demand";
     scope.sql(&primary, &database, back).await?;
     wait_workflow(&scope, NAME, "BacklogKnown", "True").await?;
