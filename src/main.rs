@@ -264,16 +264,16 @@ enum Command {
     Operator(operator::Args),
     /// Run the instance manager (as PID 1 of a store pod).
     #[command(hide = true)]
-    Instance(Box<instance::Args>),
+    Instance(Box<instance::InstanceArgs>),
     /// Run the gateway, which accepts privacy requests for a RightsWorkflow (in a gateway pod).
     #[command(hide = true)]
     Gateway(Box<rights::gateway::Args>),
     /// Upload a store's WAL and base backups to a bucket (started by the instance manager).
     #[command(hide = true)]
-    Archive(instance::archiving::Args),
+    Archive(instance::archiving::ArchiveArgs),
     /// Restore the data directory from a backup (as an init container of a store's first primary).
     #[command(hide = true)]
-    Restore(instance::restore::Args),
+    Restore(instance::restore::RestoreArgs),
     /// Stop PostgreSQL if the instance manager hangs (started by the instance manager).
     #[command(hide = true)]
     Watchdog,

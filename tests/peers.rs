@@ -19,7 +19,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use domicile::instance::peers::{LIMIT, PeerEvent, Peers, PeersConfig};
+use domicile::instance::peers::{MAX_MESSAGE_BYTES, PeerEvent, Peers, PeersConfig};
 use domicile::shared::tls::Certificate;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -147,10 +147,10 @@ impl Node {
         let (sender, events) = mpsc::channel(room);
         let config = PeersConfig {
             store: "s".into(),
-            me: name.into(),
+            instance: name.into(),
             listen: at,
             advertise: at,
-            detection: DETECTION,
+            detection_timeout: DETECTION,
         };
         Self {
             peers: Peers::start(config, receiver, sender).unwrap(),
@@ -191,7 +191,7 @@ impl Node {
     /// Waits until `peer` is reported down and returns the reason.
     async fn until_down(&mut self, peer: &str) -> String {
         loop {
-            if let PeerEvent::Down { name, why } = self.event().await
+            if let PeerEvent::Down { name, reason: why } = self.event().await
                 && name == peer
             {
                 return why;
@@ -250,13 +250,13 @@ async fn messages_arrive_under_the_senders_certified_name() {
     let (mut a, mut b) = pair(&net, &authority).await;
     assert!(a.peers.send("s-2", b"one"));
     assert!(a.peers.send("s-2", b""));
-    assert!(b.peers.send("s-1", &vec![7; LIMIT]));
-    assert!(!a.peers.send("s-2", &vec![7; LIMIT + 1]), "too long");
+    assert!(b.peers.send("s-1", &vec![7; MAX_MESSAGE_BYTES]));
+    assert!(!a.peers.send("s-2", &vec![7; MAX_MESSAGE_BYTES + 1]), "too long");
     assert!(!a.peers.send("s-3", b"nobody"));
     assert!(!a.peers.send("s-1", b"itself"));
     assert_eq!(b.message().await, ("s-1".into(), b"one".to_vec()));
     assert_eq!(b.message().await, ("s-1".into(), Vec::new()));
-    assert_eq!(a.message().await, ("s-2".into(), vec![7; LIMIT]));
+    assert_eq!(a.message().await, ("s-2".into(), vec![7; MAX_MESSAGE_BYTES]));
     // A shutdown releases the port immediately.
     a.peers.shutdown().await;
     TcpListener::bind(net.at(1)).await.unwrap();
@@ -594,7 +594,7 @@ async fn a_frame_that_is_too_long_ends_its_connection_only() {
     let client = authority.client("s-3");
     let mut stream = hello(&client, net.at(1), "s-1").await.unwrap();
     stream
-        .write_u32(u32::try_from(LIMIT + 1).unwrap())
+        .write_u32(u32::try_from(MAX_MESSAGE_BYTES + 1).unwrap())
         .await
         .unwrap();
     stream.flush().await.unwrap();
@@ -644,7 +644,7 @@ async fn a_peer_that_never_reads_harms_nobody() {
     a.until_up("s-3").await;
     c.until_up("s-1").await;
     let before = rss_kib();
-    let body = vec![1; LIMIT];
+    let body = vec![1; MAX_MESSAGE_BYTES];
     let mut longest = Duration::ZERO;
     for round in 0..300u32 {
         let begun = Instant::now();

@@ -12,7 +12,7 @@ use domicile_api::names::{self, env, paths};
 
 /// Runs and supervises PostgreSQL as PID 1 of a store's pod.
 #[derive(clap::Args, Clone, Debug)]
-pub struct Args {
+pub struct InstanceArgs {
     /// Name of the store.
     #[arg(long, env = env::STORE)]
     pub store: String,
@@ -56,7 +56,7 @@ pub struct Args {
 
 /// An instance's identity, paths, ports and timeouts.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub struct InstanceConfig {
     /// Name of the store.
     pub store: String,
     /// Namespace of the store.
@@ -70,7 +70,7 @@ pub struct Config {
     /// Mount path of the data volume.
     pub volume: PathBuf,
     /// In-memory directory for sockets, private keys and configuration files.
-    pub run: PathBuf,
+    pub run_dir: PathBuf,
     /// Directory with ca.crt, tls.crt and tls.key.
     pub tls: PathBuf,
     /// Directory with the application's username and password.
@@ -94,65 +94,65 @@ pub struct Config {
     /// Static addresses for the host names of remote instances. They take precedence over DNS.
     pub hosts: BTreeMap<String, IpAddr>,
     /// Path of this executable, used to start the watchdog and the archiver.
-    pub program: PathBuf,
-    pub timing: Timing,
+    pub executable: PathBuf,
+    pub timing: InstanceTiming,
 }
 
 /// Intervals and timeouts of the instance manager.
 #[derive(Clone, Copy, Debug)]
-pub struct Timing {
+pub struct InstanceTiming {
     /// Interval for polling a running PostgreSQL.
-    pub tick: Duration,
+    pub poll_interval: Duration,
     /// Interval for polling PostgreSQL while it starts.
-    pub starting_tick: Duration,
+    pub startup_poll_interval: Duration,
     /// Interval for checking certificates, credentials and PostgreSQL's resource usage.
-    pub files: Duration,
+    pub file_poll_interval: Duration,
     /// How long to wait for the API server before using the store that is cached on the volume.
-    pub remember_after: Duration,
+    pub use_cached_store_after: Duration,
     /// Timeout for the manager's SQL statements.
-    pub statement: Duration,
+    pub statement_timeout: Duration,
     /// How long a standby waits before it is re-cloned, once the primary has removed WAL that it
     /// needs.
     pub stranded_after: Duration,
     /// How long a clone may make no progress.
-    pub clone_stall: Duration,
+    pub clone_stall_timeout: Duration,
     /// Delay after the first failure. It doubles with each further failure.
     pub backoff: Duration,
     /// Maximum delay after failures.
     pub backoff_max: Duration,
     /// Time after which a graceful shutdown escalates to an immediate one.
-    pub stop: Duration,
+    pub shutdown_timeout: Duration,
     /// Interval for checking for remnants of erased rows in files, and for WAL that slots retain
     /// needlessly.
-    pub residue: Duration,
+    pub residue_check_interval: Duration,
     /// Round-trip time from which an instance counts as distant, so that the relay keeps a
     /// connection to it ready for a failover.
-    pub far: Duration,
+    pub relay_rtt_threshold: Duration,
 }
 
-impl Default for Timing {
+impl Default for InstanceTiming {
     fn default() -> Self {
         Self {
-            tick: Duration::from_secs(1),
-            starting_tick: Duration::from_millis(100),
-            files: Duration::from_secs(10),
-            remember_after: Duration::from_secs(3),
-            statement: Duration::from_secs(3),
+            poll_interval: Duration::from_secs(1),
+            startup_poll_interval: Duration::from_millis(100),
+            file_poll_interval: Duration::from_secs(10),
+            use_cached_store_after: Duration::from_secs(3),
+            statement_timeout: Duration::from_secs(3),
             stranded_after: Duration::from_secs(60),
-            clone_stall: Duration::from_secs(300),
+            clone_stall_timeout: Duration::from_secs(300),
             backoff: Duration::from_secs(1),
             backoff_max: Duration::from_secs(30),
-            stop: Duration::from_secs(45),
-            residue: Duration::from_secs(30),
+            shutdown_timeout: Duration::from_secs(45),
+            residue_check_interval: Duration::from_secs(30),
             // Zones are 1 to 2 ms apart, and the closest regions about 10 ms.
-            far: Duration::from_millis(10),
+            relay_rtt_threshold: Duration::from_millis(10),
         }
     }
 }
 
-impl From<Args> for Config {
-    fn from(args: Args) -> Self {
-        let any: IpAddr = match args.address {
+impl From<InstanceArgs> for InstanceConfig {
+    fn from(args: InstanceArgs) -> Self {
+        let unspecified: IpAddr = match args.address {
             IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
             IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
         };
@@ -163,7 +163,7 @@ impl From<Args> for Config {
             address: args.address,
             disk: args.disk,
             volume: args.volume,
-            run: args.run_dir,
+            run_dir: args.run_dir,
             tls: args.tls,
             app: args.app,
             roles: args.roles,
@@ -172,11 +172,11 @@ impl From<Args> for Config {
             bin: args.bin,
             listen: "*".to_owned(),
             port: names::POSTGRES_PORT,
-            http: SocketAddr::new(any, names::HTTP_PORT),
-            peers: SocketAddr::new(any, names::PEER_PORT),
+            http: SocketAddr::new(unspecified, names::HTTP_PORT),
+            peers: SocketAddr::new(unspecified, names::PEER_PORT),
             hosts: BTreeMap::new(),
-            program: "/proc/self/exe".into(),
-            timing: Timing::default(),
+            executable: "/proc/self/exe".into(),
+            timing: InstanceTiming::default(),
         }
     }
 }

@@ -27,19 +27,19 @@ use tokio_postgres::Client;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use crate::postgres::session::{Link, Session, without_words};
-use crate::postgres::settings::SEALED_FOR;
+use crate::postgres::session::{LocalConnection, Session, redact_error};
+use crate::postgres::settings::JOURNAL_RECIPIENT_SETTING;
 use crate::workflows::PostgresSocket;
 use domicile_api::PrivacyDataStore;
 use domicile_api::names::drills::{CONNECTIONS, GROUP_ROLE, is_run};
 use domicile_api::names::rights::{Role, role};
 use domicile_api::privacy_data_store::RightsAccess;
 
-const PAUSE: Duration = Duration::from_secs(5);
-const CONNECT: Duration = Duration::from_secs(5);
+const RETRY_BACKOFF: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout is long because a checkpoint is slow on a large, busy server. It is set on the
 /// server so that an abandoned statement ends there too.
-const OPTIONS: &str = "-c statement_timeout=300s";
+const SESSION_OPTIONS: &str = "-c statement_timeout=300s";
 
 /// A drill's role, and the state of its database.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,12 +49,12 @@ pub struct DrillDatabase {
     /// Whether the database exists and `PUBLIC` has no access to it.
     pub complete: bool,
     /// Whether the database is ready for a shadow workflow.
-    pub twin: bool,
+    pub shadow_ready: bool,
 }
 
 /// Lists drills by their role, which is created first and dropped last. Revoking access from
 /// `PUBLIC` is the last step of creation.
-const THERE: &str = "SELECT DISTINCT m.rolname::text, EXISTS (SELECT FROM pg_database d \
+const LIST_DRILL_DATABASES_SQL: &str = "SELECT DISTINCT m.rolname::text, EXISTS (SELECT FROM pg_database d \
       WHERE d.datname = m.rolname AND d.datdba = m.oid AND d.datacl IS NOT NULL), \
       ARRAY(SELECT x.grantee::regrole::text FROM pg_database d, aclexplode(d.datacl) x \
         WHERE d.datname = m.rolname AND d.datdba = m.oid AND x.privilege_type = 'CONNECT' AND x.grantee <> 0) \
@@ -62,28 +62,28 @@ const THERE: &str = "SELECT DISTINCT m.rolname::text, EXISTS (SELECT FROM pg_dat
     WHERE a.roleid = (SELECT oid FROM pg_roles WHERE rolname = $1::text::name) ORDER BY 1";
 
 /// Returns the drills that have a role or a database in PostgreSQL.
-pub async fn read(session: &Session) -> anyhow::Result<Vec<DrillDatabase>> {
-    let mut all = Vec::new();
-    for row in session.ask(THERE, &[GROUP_ROLE]).await? {
+pub async fn list_databases(session: &Session) -> anyhow::Result<Vec<DrillDatabase>> {
+    let mut databases = Vec::new();
+    for row in session.query(LIST_DRILL_DATABASES_SQL, &[GROUP_ROLE]).await? {
         let run: String = row.try_get(0)?;
         if is_run(&run) {
             let complete = row.try_get(1)?;
-            let enter: Vec<String> = row.try_get(2)?;
+            let grantees: Vec<String> = row.try_get(2)?;
             let gateway = format!("\"{}\"", role(&run, Role::Gateway));
-            let twin = enter.contains(&gateway);
-            all.push(DrillDatabase {
+            let shadow_ready = grantees.contains(&gateway);
+            databases.push(DrillDatabase {
                 run,
                 complete,
-                twin,
+                shadow_ready,
             });
         }
     }
-    Ok(all)
+    Ok(databases)
 }
 
 /// Returns the runs that the store's status lists.
 #[must_use]
-pub fn wanted(store: &PrivacyDataStore) -> Vec<String> {
+pub fn desired_runs(store: &PrivacyDataStore) -> Vec<String> {
     let mut runs = store.status.as_ref().map_or(vec![], |s| s.drills.clone());
     // The CRD schema rejects other names, but an object can predate the schema.
     runs.retain(|run| is_run(run));
@@ -93,35 +93,35 @@ pub fn wanted(store: &PrivacyDataStore) -> Vec<String> {
 /// Returns the runs to report as present. A database that is still being created is excluded, and
 /// one that is being dropped is included.
 #[must_use]
-pub fn reported(there: &[DrillDatabase], wanted: &[String]) -> Vec<String> {
-    there
+pub fn reported_runs(existing: &[DrillDatabase], desired: &[String]) -> Vec<String> {
+    existing
         .iter()
-        .filter(|d| d.complete || !wanted.contains(&d.run))
+        .filter(|d| d.complete || !desired.contains(&d.run))
         .map(|d| d.run.clone())
         .collect()
 }
 
 /// The changes that are needed to reach the desired state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Due {
-    make: Vec<String>,
-    twins: Vec<RightsAccess>,
+struct PendingChanges {
+    create: Vec<String>,
+    shadows: Vec<RightsAccess>,
     remove: Vec<String>,
 }
 
-fn due(there: &[DrillDatabase], wanted: &[String], twins: &[RightsAccess]) -> Due {
-    let has_twin = |run: &String| there.iter().any(|d| d.twin && d.run == *run);
-    let complete = |run: &String| there.iter().any(|d| d.complete && d.run == *run);
-    Due {
-        make: wanted.iter().filter(|r| !complete(r)).cloned().collect(),
-        twins: twins
+fn pending_changes(existing: &[DrillDatabase], desired: &[String], shadows: &[RightsAccess]) -> PendingChanges {
+    let has_shadow = |run: &String| existing.iter().any(|d| d.shadow_ready && d.run == *run);
+    let complete = |run: &String| existing.iter().any(|d| d.complete && d.run == *run);
+    PendingChanges {
+        create: desired.iter().filter(|r| !complete(r)).cloned().collect(),
+        shadows: shadows
             .iter()
-            .filter(|t| !has_twin(&t.workflow))
+            .filter(|t| !has_shadow(&t.workflow))
             .cloned()
             .collect(),
-        remove: there
+        remove: existing
             .iter()
-            .filter(|d| !wanted.contains(&d.run))
+            .filter(|d| !desired.contains(&d.run))
             .map(|d| d.run.clone())
             .collect(),
     }
@@ -129,134 +129,134 @@ fn due(there: &[DrillDatabase], wanted: &[String], twins: &[RightsAccess]) -> Du
 
 /// Creates and drops drill databases in a background task.
 #[derive(Debug, Default)]
-pub struct DrillKeeper {
-    work: Option<AbortOnDropHandle<anyhow::Result<()>>>,
+pub struct DrillReconciler {
+    task: Option<AbortOnDropHandle<anyhow::Result<()>>>,
     not_before: Option<Instant>,
-    trouble: Option<String>,
+    error: Option<String>,
 }
 
-impl DrillKeeper {
+impl DrillReconciler {
     /// Returns why a database could not be created or dropped.
     #[must_use]
-    pub fn trouble(&self) -> Option<&str> {
-        self.trouble.as_deref()
+    pub fn error(&self) -> Option<&str> {
+        self.error.as_deref()
     }
 
     /// Collects the result of a finished task, or starts a task if changes are pending.
-    pub fn turn(
+    pub fn tick(
         &mut self,
-        (wanted, twins): (&[String], &[RightsAccess]),
-        there: &[DrillDatabase],
+        (desired, shadows): (&[String], &[RightsAccess]),
+        existing: &[DrillDatabase],
         socket: &PostgresSocket,
         now: Instant,
     ) {
-        if let Some(work) = self.work.take_if(|work| work.is_finished()) {
-            let done = match work.now_or_never() {
-                Some(Ok(done)) => done,
+        if let Some(task) = self.task.take_if(|task| task.is_finished()) {
+            let result = match task.now_or_never() {
+                Some(Ok(result)) => result,
                 _ => Err(anyhow::anyhow!(
                     "the task that manages failover drill databases exited unexpectedly"
                 )),
             };
-            self.note(done, now);
+            self.record_result(result, now);
             // `existing` may have been read before the task finished.
             return;
         }
-        let due = due(there, wanted, twins);
-        if due == Due::default() {
-            self.trouble = None;
-        } else if self.work.is_none() && self.not_before.is_none_or(|at| now >= at) {
-            let work = carry_out(due, socket.clone());
-            self.work = Some(AbortOnDropHandle::new(tokio::spawn(work)));
+        let changes = pending_changes(existing, desired, shadows);
+        if changes == PendingChanges::default() {
+            self.error = None;
+        } else if self.task.is_none() && self.not_before.is_none_or(|at| now >= at) {
+            let task = apply_changes(changes, socket.clone());
+            self.task = Some(AbortOnDropHandle::new(tokio::spawn(task)));
         }
     }
 
-    fn note(&mut self, done: anyhow::Result<()>, now: Instant) {
-        let trouble = done.err().map(|e| format!("{e:#}"));
-        if let Some(words) = &trouble
-            && self.trouble != trouble
+    fn record_result(&mut self, result: anyhow::Result<()>, now: Instant) {
+        let error = result.err().map(|e| format!("{e:#}"));
+        if let Some(message) = &error
+            && self.error != error
         {
-            warn!("{words}");
+            warn!("{message}");
         }
-        self.not_before = trouble.is_some().then(|| now + PAUSE);
-        self.trouble = trouble;
+        self.not_before = error.is_some().then(|| now + RETRY_BACKOFF);
+        self.error = error;
     }
 }
 
 /// Applies all changes and returns the first error. One failure does not block the other changes.
-async fn carry_out(due: Due, socket: PostgresSocket) -> anyhow::Result<()> {
-    let link = Link::connect(&socket.run, socket.port, "postgres", OPTIONS, CONNECT);
-    let link = link
+async fn apply_changes(changes: PendingChanges, socket: PostgresSocket) -> anyhow::Result<()> {
+    let connection = LocalConnection::connect(&socket.run_dir, socket.port, "postgres", SESSION_OPTIONS, CONNECT_TIMEOUT);
+    let connection = connection
         .await
         .context("failed to connect to PostgreSQL to manage failover drill databases")?;
-    let mut done = Ok(());
-    for run in &due.make {
-        let made = make(&link.client, run).await;
-        done = done
-            .and(made.with_context(|| format!("failed to create failover drill database {run}")));
+    let mut result = Ok(());
+    for run in &changes.create {
+        let created = ensure_database(&connection.client, run).await;
+        result = result
+            .and(created.with_context(|| format!("failed to create failover drill database {run}")));
     }
-    for twin in &due.twins {
-        let made = twin::make(&link.client, &socket, twin).await;
-        done = done.and(made.with_context(|| {
-            let run = &twin.workflow;
+    for shadow in &changes.shadows {
+        let created = twin::ensure(&connection.client, &socket, shadow).await;
+        result = result.and(created.with_context(|| {
+            let run = &shadow.workflow;
             format!("failed to prepare failover drill database {run} for privacy requests")
         }));
     }
-    for run in &due.remove {
-        let dropped = remove(&link.client, run).await;
-        done = done.and(dropped.with_context(|| {
+    for run in &changes.remove {
+        let dropped = drop_database(&connection.client, run).await;
+        result = result.and(dropped.with_context(|| {
             format!("failed to drop database or role {run} of a finished failover drill")
         }));
     }
-    done
+    result
 }
 
 /// Selects whether the role is in the drill group, whether it exists at all, and whether it owns a
 /// database of the same name.
-const STATE: &str = "SELECT EXISTS (SELECT FROM pg_auth_members a JOIN pg_roles g ON g.oid = a.roleid \
+const RUN_STATE_SQL: &str = "SELECT EXISTS (SELECT FROM pg_auth_members a JOIN pg_roles g ON g.oid = a.roleid \
         WHERE a.member = r.oid AND g.rolname = $2::text::name), r.oid IS NOT NULL, \
       EXISTS (SELECT FROM pg_database d WHERE d.datname = $1::text::name AND d.datdba = r.oid) \
     FROM (SELECT $1::text::name AS name) run LEFT JOIN pg_roles r ON r.rolname = run.name";
 
-struct State {
-    ours: bool,
+struct RunState {
+    is_drill_role: bool,
     /// Whether a role of this name exists, even if it is not a drill's.
-    role: bool,
+    role_exists: bool,
     /// Whether the database exists and the role owns it.
-    database: bool,
+    database_exists: bool,
 }
 
-async fn state(client: &Client, run: &str) -> anyhow::Result<State> {
-    let row = client.query_one(STATE, &[&run, &GROUP_ROLE]).await;
-    let row = row.map_err(|e| without_words(&e))?;
-    Ok(State {
-        ours: row.try_get(0)?,
-        role: row.try_get(1)?,
-        database: row.try_get(2)?,
+async fn query_run_state(client: &Client, run: &str) -> anyhow::Result<RunState> {
+    let row = client.query_one(RUN_STATE_SQL, &[&run, &GROUP_ROLE]).await;
+    let row = row.map_err(|e| redact_error(&e))?;
+    Ok(RunState {
+        is_drill_role: row.try_get(0)?,
+        role_exists: row.try_get(1)?,
+        database_exists: row.try_get(2)?,
     })
 }
 
 /// Creates a run's role and database if they are missing. The role owns the database, which
 /// identifies both as a drill's.
-async fn make(client: &Client, run: &str) -> anyhow::Result<()> {
-    let state = state(client, run).await?;
+async fn ensure_database(client: &Client, run: &str) -> anyhow::Result<()> {
+    let state = query_run_state(client, run).await?;
     anyhow::ensure!(
-        state.ours || !state.role,
+        state.is_drill_role || !state.role_exists,
         "a role with this name already exists and does not belong to a drill"
     );
     let (name, group) = (escape_identifier(run), escape_identifier(GROUP_ROLE));
-    if !state.role {
-        let missing = format!(
+    if !state.role_exists {
+        let create_group = format!(
             "BEGIN IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = {}) THEN CREATE ROLE {group} NOLOGIN; END IF; END",
             escape_literal(GROUP_ROLE)
         );
         // A simple query runs as one transaction, so the role never exists outside the group.
         let sql = format!(
             "DO {}; CREATE ROLE {name} LOGIN PASSWORD NULL CONNECTION LIMIT {CONNECTIONS} IN ROLE {group}",
-            escape_literal(&missing)
+            escape_literal(&create_group)
         );
         execute(client, &sql).await?;
     }
-    if !state.database {
+    if !state.database_exists {
         info!(run, "creating the database of a failover drill");
         execute(
             client,
@@ -267,66 +267,66 @@ async fn make(client: &Client, run: &str) -> anyhow::Result<()> {
     // The data subjects in this database are synthetic, so their erasures must not reach the
     // erasure journal in the bucket.
     let sql = format!(
-        "ALTER DATABASE {name} SET {SEALED_FOR} = ''; REVOKE ALL ON DATABASE {name} FROM PUBLIC"
+        "ALTER DATABASE {name} SET {JOURNAL_RECIPIENT_SETTING} = ''; REVOKE ALL ON DATABASE {name} FROM PUBLIC"
     );
     execute(client, &sql).await
 }
 
 /// Drops the database, terminating its sessions, and then the role. A database of that name with
 /// another owner is kept.
-async fn remove(client: &Client, run: &str) -> anyhow::Result<()> {
-    let state = state(client, run).await?;
-    if !state.ours {
+async fn drop_database(client: &Client, run: &str) -> anyhow::Result<()> {
+    let state = query_run_state(client, run).await?;
+    if !state.is_drill_role {
         return Ok(());
     }
     let name = escape_identifier(run);
-    if state.database {
+    if state.database_exists {
         info!(run, "dropping the database of a finished failover drill");
         execute(client, &format!("DROP DATABASE {name} WITH (FORCE)")).await?;
     }
-    twin::remove(client, run).await?;
+    twin::drop_roles(client, run).await?;
     execute(client, &format!("DROP ROLE {name}")).await
 }
 
 async fn execute(client: &Client, sql: &str) -> anyhow::Result<()> {
-    let done = client.batch_execute(sql).await;
-    done.map_err(|e| without_words(&e))
+    let result = client.batch_execute(sql).await;
+    result.map_err(|e| redact_error(&e))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn there(run: &str, complete: bool) -> DrillDatabase {
+    fn drill_database(run: &str, complete: bool) -> DrillDatabase {
         DrillDatabase {
             run: run.into(),
             complete,
-            twin: false,
+            shadow_ready: false,
         }
     }
 
     #[test]
-    fn what_is_named_is_made_and_what_is_not_is_dropped() {
-        let wanted = ["drill-0000000a", "drill-0000000b", "drill-0000000c"].map(str::to_owned);
-        let seen = [
-            there("drill-0000000a", true),
-            there("drill-0000000b", false),
-            there("drill-0000000d", true),
-            there("drill-0000000e", false),
+    fn creates_listed_and_drops_unlisted_databases() {
+        let desired = ["drill-0000000a", "drill-0000000b", "drill-0000000c"].map(str::to_owned);
+        let existing = [
+            drill_database("drill-0000000a", true),
+            drill_database("drill-0000000b", false),
+            drill_database("drill-0000000d", true),
+            drill_database("drill-0000000e", false),
         ];
-        let todo = due(&seen, &wanted, &[]);
-        assert_eq!(todo.make, ["drill-0000000b", "drill-0000000c"]);
-        assert_eq!(todo.remove, ["drill-0000000d", "drill-0000000e"]);
+        let changes = pending_changes(&existing, &desired, &[]);
+        assert_eq!(changes.create, ["drill-0000000b", "drill-0000000c"]);
+        assert_eq!(changes.remove, ["drill-0000000d", "drill-0000000e"]);
         // A database is reported only once it is complete, and until it is fully dropped.
         assert_eq!(
-            reported(&seen, &wanted),
+            reported_runs(&existing, &desired),
             ["drill-0000000a", "drill-0000000d", "drill-0000000e"]
         );
-        assert_eq!(due(&seen[..1], &wanted[..1], &[]), Due::default());
+        assert_eq!(pending_changes(&existing[..1], &desired[..1], &[]), PendingChanges::default());
     }
 
     #[test]
-    fn only_names_of_runs_are_wanted() {
+    fn ignores_names_that_are_not_drill_runs() {
         let store = |drills: &[&str]| -> PrivacyDataStore {
             serde_json::from_value(serde_json::json!({
                 "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "metadata": {"name": "s"},
@@ -335,7 +335,7 @@ mod tests {
             }))
             .unwrap()
         };
-        let named = wanted(&store(&["app", "drill-0badf00d", "drill-x", "postgres"]));
-        assert_eq!(named, ["drill-0badf00d"]);
+        let runs = desired_runs(&store(&["app", "drill-0badf00d", "drill-x", "postgres"]));
+        assert_eq!(runs, ["drill-0badf00d"]);
     }
 }

@@ -18,14 +18,14 @@ use domicile_shared::files;
 pub fn install(target: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(target)
         .with_context(|| format!("failed to create directory {}", target.display()))?;
-    let program =
+    let executable =
         std::fs::read("/proc/self/exe").context("failed to read the running executable")?;
     let (user, group) = (geteuid().as_raw(), getegid().as_raw());
     for (name, content, mode) in [
-        ("passwd", passwd(user, group).into_bytes(), 0o644),
-        ("group", groups(group).into_bytes(), 0o644),
+        ("passwd", passwd_file(user, group).into_bytes(), 0o644),
+        ("group", group_file(group).into_bytes(), 0o644),
         // Written last, so that its presence implies that the other files exist.
-        ("domicile", program, 0o755),
+        ("domicile", executable, 0o755),
     ] {
         let path = target.join(name);
         files::replace_durably(&path, &content, mode)
@@ -34,7 +34,7 @@ pub fn install(target: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn passwd(user: u32, group: u32) -> String {
+fn passwd_file(user: u32, group: u32) -> String {
     format!(
         "root:x:0:0:root:/root:/sbin/nologin\n\
          {SUPERUSER}:x:{user}:{group}:PostgreSQL:{}:/sbin/nologin\n\
@@ -43,7 +43,7 @@ fn passwd(user: u32, group: u32) -> String {
     )
 }
 
-fn groups(group: u32) -> String {
+fn group_file(group: u32) -> String {
     // OpenShift assigns GID 0, which then has two entries. The first one wins.
     format!("root:x:0:\n{SUPERUSER}:x:{group}:\nnobody:x:65534:\n")
 }
@@ -54,19 +54,19 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
-    fn the_program_and_the_names_are_there() {
+    fn installs_executable_passwd_and_group() {
         let dir = tempfile::tempdir().unwrap();
         let target = dir.path().join("bin");
         for _ in 0..2 {
             install(&target).unwrap();
         }
-        let program = target.join("domicile");
+        let executable = target.join("domicile");
         assert_eq!(
-            std::fs::metadata(&program).unwrap().permissions().mode() & 0o777,
+            std::fs::metadata(&executable).unwrap().permissions().mode() & 0o777,
             0o755
         );
         assert_eq!(
-            std::fs::metadata(&program).unwrap().len(),
+            std::fs::metadata(&executable).unwrap().len(),
             std::fs::metadata("/proc/self/exe").unwrap().len()
         );
         assert!(target.join("passwd").exists() && target.join("group").exists());
@@ -74,12 +74,12 @@ mod tests {
     }
 
     #[test]
-    fn whoever_runs_it_has_a_name() {
+    fn any_uid_resolves_to_postgres() {
         for (user, group) in [(10001, 10001), (1_000_660_000, 0)] {
-            let passwd = passwd(user, group);
+            let passwd = passwd_file(user, group);
             let name = super::super::postgres::hba::user_name(&passwd, user);
             assert_eq!(name.as_deref(), Some("postgres"), "{passwd}");
-            assert!(groups(group).contains(&format!(":x:{group}:")));
+            assert!(group_file(group).contains(&format!(":x:{group}:")));
         }
     }
 }

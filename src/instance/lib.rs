@@ -41,51 +41,51 @@ pub mod residue;
 pub mod restore;
 pub mod workflows;
 
-pub use config::{Args, Config};
+pub use config::{InstanceArgs, InstanceConfig};
 pub use install::install;
 
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tracing::info;
 
-use postgres::postmaster::Stop;
+use postgres::postmaster::ShutdownMode;
 
 /// Runs an instance until it receives a signal. SIGTERM and SIGINT stop PostgreSQL gracefully, and
 /// SIGQUIT stops it immediately.
 ///
 /// Fails only during startup, for example if the volume is not writable or a port is in use. Later
 /// errors are reported and retried.
-pub async fn run(config: Config) -> anyhow::Result<()> {
-    let (stop, stopping) = watch::channel(None);
+pub async fn run(config: InstanceConfig) -> anyhow::Result<()> {
+    let (stop_tx, stop_rx) = watch::channel(None);
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut quit = signal(SignalKind::quit())?;
     tokio::spawn(async move {
         loop {
-            let how = tokio::select! {
-                _ = terminate.recv() => Stop::Fast,
-                _ = interrupt.recv() => Stop::Fast,
-                _ = quit.recv() => Stop::Immediate,
+            let mode = tokio::select! {
+                _ = terminate.recv() => ShutdownMode::Fast,
+                _ = interrupt.recv() => ShutdownMode::Fast,
+                _ = quit.recv() => ShutdownMode::Immediate,
             };
-            info!(?how, "received a shutdown signal");
+            info!(how = ?mode, "received a shutdown signal");
             // A graceful shutdown request does not downgrade an earlier immediate one.
-            stop.send_modify(|now| {
-                if *now != Some(Stop::Immediate) {
-                    *now = Some(how);
+            stop_tx.send_modify(|current| {
+                if *current != Some(ShutdownMode::Immediate) {
+                    *current = Some(mode);
                 }
             });
         }
     });
     let (api, _tasks) = apiserver::connect(&config);
-    Box::pin(run_with(config, api, stopping)).await
+    Box::pin(run_with(config, api, stop_rx)).await
 }
 
 /// Like [`run`], but with the API server channels and the shutdown signal supplied by the caller,
 /// for tests.
 pub async fn run_with(
-    config: Config,
-    api: apiserver::store_view::Api,
-    stop: watch::Receiver<Option<Stop>>,
+    config: InstanceConfig,
+    api: apiserver::store_view::ApiChannels,
+    stop: watch::Receiver<Option<ShutdownMode>>,
 ) -> anyhow::Result<()> {
     let listener = tokio::net::TcpListener::bind(config.http).await?;
     let (manager, view) = manager::Manager::new(config, api, stop)?;

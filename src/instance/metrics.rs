@@ -17,8 +17,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use self::usage::UsageMetrics;
-use crate::archiving::orders::ArchivingState;
-use crate::postgres::usage::Usage;
+use crate::archiving::orders::ArchiverStatus;
+use crate::postgres::usage::ResourceUsage;
 use domicile_api::instance_status::Status;
 use domicile_api::privacy_data_store::InstanceRole;
 
@@ -42,7 +42,7 @@ struct WorkLabels {
     work: &'static str,
 }
 
-type Float = Gauge<f64, AtomicU64>;
+type FloatGauge = Gauge<f64, AtomicU64>;
 
 /// The metrics registry of an instance.
 pub struct Metrics {
@@ -52,25 +52,25 @@ pub struct Metrics {
     durable: Gauge,
     term: Gauge,
     lag_bytes: Family<StandbyLabels, Gauge>,
-    lag_seconds: Family<StandbyLabels, Float>,
+    lag_seconds: Family<StandbyLabels, FloatGauge>,
     replay_lag_bytes: Gauge,
     acks_needed: Gauge,
     acks_present: Gauge,
     promotions: Counter,
-    milestones: Family<MilestoneLabels, Float>,
+    milestones: Family<MilestoneLabels, FloatGauge>,
     starts: Counter,
     crashes: Counter,
     client_errors: Counter,
-    strangers_cut: Counter,
-    work_seconds: Family<WorkLabels, Float>,
+    unauthorized_clients_terminated: Counter,
+    job_seconds: Family<WorkLabels, FloatGauge>,
     free_bytes: Gauge,
     size_bytes: Gauge,
     archive_sent: Counter,
     /// The byte count that the current WAL archiver last reported.
-    archive_noted: AtomicU64,
-    archive_behind: Gauge,
-    archive_fails: Gauge,
-    idle_parameters: Gauge,
+    last_archive_sent: AtomicU64,
+    archive_lag_bytes: Gauge,
+    archive_failing: Gauge,
+    parameters_not_applied: Gauge,
     usage: UsageMetrics,
 }
 
@@ -98,15 +98,15 @@ impl Default for Metrics {
             starts: Counter::default(),
             crashes: Counter::default(),
             client_errors: Counter::default(),
-            strangers_cut: Counter::default(),
-            work_seconds: Family::default(),
+            unauthorized_clients_terminated: Counter::default(),
+            job_seconds: Family::default(),
             free_bytes: Gauge::default(),
             size_bytes: Gauge::default(),
             archive_sent: Counter::default(),
-            archive_noted: AtomicU64::default(),
-            archive_behind: Gauge::default(),
-            archive_fails: Gauge::default(),
-            idle_parameters: Gauge::default(),
+            last_archive_sent: AtomicU64::default(),
+            archive_lag_bytes: Gauge::default(),
+            archive_failing: Gauge::default(),
+            parameters_not_applied: Gauge::default(),
             usage: UsageMetrics::default(),
             registry: Registry::default(),
         };
@@ -174,7 +174,7 @@ impl Default for Metrics {
         r.register(
             "strangers_cut",
             "Connections of unauthorized replication clients that were terminated",
-            m.strangers_cut.clone(),
+            m.unauthorized_clients_terminated.clone(),
         );
         r.register(
             "client_errors",
@@ -185,7 +185,7 @@ impl Default for Metrics {
             "work_duration",
             "Duration of the last data directory job of each type, such as initdb, clone or rewind",
             Unit::Seconds,
-            m.work_seconds.clone(),
+            m.job_seconds.clone(),
         );
         r.register_with_unit(
             "volume_free",
@@ -209,45 +209,45 @@ impl Default for Metrics {
             "archive_behind",
             "WAL not yet archived to the backup bucket (primary only)",
             Unit::Bytes,
-            m.archive_behind.clone(),
+            m.archive_lag_bytes.clone(),
         );
         r.register(
             "archive_fails",
             "1 if WAL archiving is failing",
-            m.archive_fails.clone(),
+            m.archive_failing.clone(),
         );
         r.register(
             "parameters_not_in_force",
             "PostgreSQL parameters that are pending a restart or could not be applied",
-            m.idle_parameters.clone(),
+            m.parameters_not_applied.clone(),
         );
         r.register_collector(Box::new(m.usage.clone()));
         Self { registry: r, ..m }
     }
 }
 
-fn int(n: u64) -> i64 {
+fn saturating_i64(n: u64) -> i64 {
     i64::try_from(n).unwrap_or(i64::MAX)
 }
 
 impl Metrics {
     /// Updates the role, readiness and replication metrics from the instance's status.
-    pub fn observe(&self, status: &Status, acks_present: usize) {
+    pub fn record_status(&self, status: &Status, acks_present: usize) {
         for (role, name) in [
             (InstanceRole::Starting, "Starting"),
             (InstanceRole::Primary, "Primary"),
             (InstanceRole::Standby, "Standby"),
             (InstanceRole::Failed, "Failed"),
         ] {
-            let is = i64::from(status.role == role);
-            self.role.get_or_create(&RoleLabels { role: name }).set(is);
+            let is_current = i64::from(status.role == role);
+            self.role.get_or_create(&RoleLabels { role: name }).set(is_current);
         }
         self.ready.set(i64::from(status.ready));
         self.durable.set(i64::from(status.durable));
         self.term.set(status.term.unwrap_or(0));
         let needed = status.synchronous.as_ref().map_or(0, |s| s.acks);
-        self.acks_needed.set(int(needed as u64));
-        self.acks_present.set(int(acks_present as u64));
+        self.acks_needed.set(saturating_i64(needed as u64));
+        self.acks_present.set(saturating_i64(acks_present as u64));
         self.lag_bytes.clear();
         self.lag_seconds.clear();
         for r in &status.replication {
@@ -264,90 +264,90 @@ impl Metrics {
     }
 
     /// Records the promotion of this instance and the duration of each failover stage.
-    pub fn promoted(&self, failover: &super::agent::Failover) {
+    pub fn record_promotion(&self, failover: &super::agent::FailoverMilestones) {
         self.promotions.inc();
         // Clear first, so that a milestone that this failover lacks does not keep the value of an
         // earlier one.
         self.milestones.clear();
-        let Some(begun) = failover.detected else {
+        let Some(detected_at) = failover.detected_at else {
             return;
         };
         for (milestone, at) in [
-            ("fenced", failover.fenced),
-            ("elected", failover.elected),
-            ("promoted", failover.promoted),
+            ("fenced", failover.fenced_at),
+            ("elected", failover.elected_at),
+            ("promoted", failover.promoted_at),
         ] {
             if let Some(at) = at {
                 self.milestones
                     .get_or_create(&MilestoneLabels { milestone })
-                    .set(at.duration_since(begun).as_secs_f64());
+                    .set(at.duration_since(detected_at).as_secs_f64());
             }
         }
     }
 
     /// Records the time from failure detection until clients were routed to this instance.
-    pub fn routed(&self, seconds: f64) {
+    pub fn record_routed(&self, seconds: f64) {
         let milestone = "routed";
         self.milestones
             .get_or_create(&MilestoneLabels { milestone })
             .set(seconds);
     }
 
-    pub fn started(&self) {
+    pub fn record_postgres_start(&self) {
         self.starts.inc();
     }
 
-    pub fn crashed(&self) {
+    pub fn record_postgres_crash(&self) {
         self.crashes.inc();
     }
 
     /// Counts a terminated connection of an unauthorized replication client.
-    pub fn cut_stranger(&self) {
-        self.strangers_cut.inc();
+    pub fn record_unauthorized_client(&self) {
+        self.unauthorized_clients_terminated.inc();
     }
 
     /// Advances the client error counter to the running total `errors`.
-    pub fn clients(&self, errors: u64) {
+    pub fn record_client_errors(&self, errors: u64) {
         self.client_errors
             .inc_by(errors.saturating_sub(self.client_errors.get()));
     }
 
-    pub fn worked(&self, work: &'static str, took: Duration) {
-        self.work_seconds
+    pub fn record_job_duration(&self, work: &'static str, duration: Duration) {
+        self.job_seconds
             .get_or_create(&WorkLabels { work })
-            .set(took.as_secs_f64());
+            .set(duration.as_secs_f64());
     }
 
-    pub fn archived(&self, state: &ArchivingState) {
-        let before = self.archive_noted.swap(state.sent, Ordering::Relaxed);
+    pub fn record_archiving(&self, state: &ArchiverStatus) {
+        let previous = self.last_archive_sent.swap(state.sent, Ordering::Relaxed);
         // An archiver that restarts after a failure counts from zero.
-        let more = state.sent.checked_sub(before).unwrap_or(state.sent);
-        self.archive_sent.inc_by(more);
-        self.archive_behind.set(int(state.behind));
-        self.archive_fails.set(i64::from(state.trouble.is_some()));
+        let delta = state.sent.checked_sub(previous).unwrap_or(state.sent);
+        self.archive_sent.inc_by(delta);
+        self.archive_lag_bytes.set(saturating_i64(state.behind));
+        self.archive_failing.set(i64::from(state.error.is_some()));
     }
 
     /// Updates PostgreSQL's resource usage (`None` while it does not respond) and the number of
     /// parameters that are not applied.
-    pub fn uses(&self, usage: Option<&Usage>, idle_parameters: usize) {
-        self.usage.observe(usage);
-        self.idle_parameters.set(int(idle_parameters as u64));
+    pub fn record_usage(&self, usage: Option<&ResourceUsage>, parameters_not_applied: usize) {
+        self.usage.set_usage(usage);
+        self.parameters_not_applied.set(saturating_i64(parameters_not_applied as u64));
     }
 
     /// Sets the certificate's expiry time, in seconds since the Unix epoch.
-    pub fn certified(&self, ends: Option<i64>) {
-        self.usage.certified(ends);
+    pub fn set_certificate_expiry(&self, expiry: Option<i64>) {
+        self.usage.set_certificate_expiry(expiry);
     }
 
     /// Sets the free and total size of the volume, in bytes.
-    pub fn space(&self, free: u64, size: u64) {
-        self.free_bytes.set(int(free));
-        self.size_bytes.set(int(size));
+    pub fn set_volume_space(&self, free: u64, size: u64) {
+        self.free_bytes.set(saturating_i64(free));
+        self.size_bytes.set(saturating_i64(size));
     }
 
     /// Renders all metrics in OpenMetrics text format.
     #[must_use]
-    pub fn text(&self) -> String {
+    pub fn render(&self) -> String {
         let mut out = String::new();
         // Writing to a String can't fail.
         let _ = encode(&mut out, &self.registry);
@@ -358,11 +358,11 @@ impl Metrics {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::postgres::usage::HeldLog;
+    use crate::postgres::usage::RetainedWal;
     use domicile_api::instance_status::Replica;
 
     #[test]
-    fn what_is_shown() {
+    fn renders_status_and_counter_metrics() {
         let metrics = Metrics::default();
         let status = Status {
             role: InstanceRole::Primary,
@@ -374,16 +374,16 @@ mod tests {
             }],
             ..Status::default()
         };
-        metrics.observe(&status, 1);
-        metrics.clients(3);
-        metrics.clients(3);
+        metrics.record_status(&status, 1);
+        metrics.record_client_errors(3);
+        metrics.record_client_errors(3);
         for sent in [5, 7, 1, 2] {
-            metrics.archived(&ArchivingState {
+            metrics.record_archiving(&ArchiverStatus {
                 sent,
-                ..ArchivingState::default()
+                ..ArchiverStatus::default()
             });
         }
-        let text = metrics.text();
+        let text = metrics.render();
         for line in [
             "domicile_instance_archive_sent_bytes_total 9",
             "domicile_instance_role{role=\"Primary\"} 1",
@@ -395,29 +395,29 @@ mod tests {
             assert!(text.contains(line), "{line} in\n{text}");
         }
         // The series of a removed standby disappear.
-        metrics.observe(&Status::default(), 0);
-        assert!(!metrics.text().contains("s-2"));
+        metrics.record_status(&Status::default(), 0);
+        assert!(!metrics.render().contains("s-2"));
     }
 
-    fn usage() -> Usage {
-        Usage {
+    fn sample_usage() -> ResourceUsage {
+        ResourceUsage {
             connections: 7,
-            oldest_transaction: 1.5,
-            number_age: Some(9),
+            oldest_transaction_seconds: 1.5,
+            xid_age: Some(9),
             deadlocks: 2,
-            slots: HeldLog {
+            slots: RetainedWal {
                 bytes: [("s_2".to_owned(), 5)].into(),
-                unread: 1,
+                inactive: 1,
             },
-            ..Usage::default()
+            ..ResourceUsage::default()
         }
     }
 
     #[test]
-    fn a_server_that_does_not_answer_has_no_numbers() {
+    fn omits_usage_metrics_while_server_is_unresponsive() {
         let metrics = Metrics::default();
-        metrics.uses(Some(&usage()), 0);
-        let text = metrics.text();
+        metrics.record_usage(Some(&sample_usage()), 0);
+        let text = metrics.render();
         for line in [
             "domicile_instance_connections_used 7",
             "domicile_instance_oldest_transaction_seconds 1.5",
@@ -428,20 +428,20 @@ mod tests {
         ] {
             assert!(text.contains(&format!("\n{line}\n")), "{line} in\n{text}");
         }
-        metrics.uses(None, 3);
-        let text = metrics.text();
-        for gone in ["connections", "oldest", "transaction", "deadlocks", "slot"] {
-            let gone = format!("domicile_instance_{gone}");
-            assert!(!text.contains(&gone), "{gone} in\n{text}");
+        metrics.record_usage(None, 3);
+        let text = metrics.render();
+        for absent in ["connections", "oldest", "transaction", "deadlocks", "slot"] {
+            let absent = format!("domicile_instance_{absent}");
+            assert!(!text.contains(&absent), "{absent} in\n{text}");
         }
         assert!(text.contains("domicile_instance_parameters_not_in_force 3"));
     }
 
     /// Returns the names of all metrics, without the `_total` suffix of counters.
-    fn names() -> Vec<String> {
+    fn metric_names() -> Vec<String> {
         let metrics = Metrics::default();
-        metrics.uses(Some(&usage()), 0);
-        metrics.certified(Some(1_800_000_000));
+        metrics.record_usage(Some(&sample_usage()), 0);
+        metrics.set_certificate_expiry(Some(1_800_000_000));
         let status = Status {
             replication: vec![Replica {
                 lag_seconds: Some(0.5),
@@ -449,8 +449,8 @@ mod tests {
             }],
             ..Status::default()
         };
-        metrics.observe(&status, 0);
-        let text = metrics.text();
+        metrics.record_status(&status, 0);
+        let text = metrics.render();
         let lines = text.lines().filter_map(|l| l.strip_prefix("# HELP "));
         let names = lines.filter_map(|l| l.split(' ').next());
         names.map(str::to_owned).collect()
@@ -459,20 +459,20 @@ mod tests {
     #[test]
     fn every_metric_is_documented() {
         let doc = include_str!("../../docs/metrics.md");
-        for name in names() {
+        for name in metric_names() {
             assert!(doc.contains(&name), "{name} is missing in docs/metrics.md");
         }
     }
 
     /// An alert or dashboard panel on a nonexistent metric would silently show nothing.
     #[test]
-    fn alerts_and_panels_name_metrics_that_there_are() {
-        let names = names();
+    fn alerts_and_dashboards_use_existing_metrics() {
+        let names = metric_names();
         let alerts = include_str!("../../charts/domicile/files/alerts/stores.yaml");
-        let board = include_str!("../../charts/domicile/files/dashboards/stores.json");
-        for text in [alerts, board] {
-            let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-            let used = words.filter(|w| w.starts_with("domicile_instance_"));
+        let dashboard = include_str!("../../charts/domicile/files/dashboards/stores.json");
+        for text in [alerts, dashboard] {
+            let tokens = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+            let used = tokens.filter(|w| w.starts_with("domicile_instance_"));
             let used: Vec<&str> = used
                 .map(|w| w.strip_suffix("_total").unwrap_or(w))
                 .collect();

@@ -14,19 +14,19 @@ use tokio::time::sleep;
 use crate::postgres::session::Session;
 
 /// A pooler that has not polled for this long is considered gone.
-const SILENCE: Duration = Duration::from_secs(1);
+const POOLER_EXPIRY: Duration = Duration::from_secs(1);
 /// More than any store has. The limit is needed because polls are not authenticated.
-const MOST: usize = 64;
+const MAX_POOLERS: usize = 64;
 /// The maximum time to wait for poolers to pause and for sessions to become idle.
-const LONGEST: Duration = Duration::from_secs(1);
-const PAUSE: Duration = Duration::from_millis(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-const BUSY: &str = "SELECT 1 FROM pg_stat_activity WHERE backend_type = 'client backend' AND state <> 'idle' AND pid <> pg_backend_pid()";
+const BUSY_SESSIONS_SQL: &str = "SELECT 1 FROM pg_stat_activity WHERE backend_type = 'client backend' AND state <> 'idle' AND pid <> pg_backend_pid()";
 
 /// The query parameters of a pooler's poll.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct PoolerWord {
+pub struct PoolerPoll {
     /// The pooler's unique ID.
     pub pooler: u64,
     /// Whether its clients' transactions have finished and it starts no new ones.
@@ -35,78 +35,78 @@ pub struct PoolerWord {
 
 /// The poolers that poll this instance. Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub struct Poolers(Arc<Mutex<PoolersHeard>>);
+pub struct Poolers(Arc<Mutex<PoolersState>>);
 
 #[derive(Debug, Default)]
-struct PoolersHeard {
+struct PoolersState {
     /// By pooler ID: the time of its last poll, and whether it has paused for the pending
     /// switchover.
-    asked: BTreeMap<u64, (Instant, bool)>,
-    leaves: bool,
+    last_polls: BTreeMap<u64, (Instant, bool)>,
+    switchover_pending: bool,
 }
 
-impl PoolersHeard {
-    fn forget_silent(&mut self) {
-        self.asked.retain(|_, (at, _)| at.elapsed() < SILENCE);
+impl PoolersState {
+    fn remove_expired(&mut self) {
+        self.last_polls.retain(|_, (at, _)| at.elapsed() < POOLER_EXPIRY);
     }
 
     fn have_all_paused(&self) -> bool {
-        self.asked.values().all(|(_, paused)| *paused)
+        self.last_polls.values().all(|(_, paused)| *paused)
     }
 }
 
 /// A guard that announces a pending switchover to poolers until it is dropped.
 #[derive(Debug)]
-pub struct Notice(Poolers);
+pub struct SwitchoverNotice(Poolers);
 
-impl Drop for Notice {
+impl Drop for SwitchoverNotice {
     fn drop(&mut self) {
-        self.0.heard().leaves = false;
+        self.0.state().switchover_pending = false;
     }
 }
 
 impl Poolers {
-    fn heard(&self) -> MutexGuard<'_, PoolersHeard> {
+    fn state(&self) -> MutexGuard<'_, PoolersState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a pooler's poll and returns whether a switchover is pending.
     #[must_use]
-    pub fn answer(&self, word: PoolerWord) -> bool {
-        let mut heard = self.heard();
-        if !heard.leaves {
-            heard.forget_silent();
+    pub fn handle_poll(&self, poll: PoolerPoll) -> bool {
+        let mut state = self.state();
+        if !state.switchover_pending {
+            state.remove_expired();
         }
-        if heard.asked.len() < MOST || heard.asked.contains_key(&word.pooler) {
-            let paused = word.paused && heard.leaves;
-            heard.asked.insert(word.pooler, (Instant::now(), paused));
+        if state.last_polls.len() < MAX_POOLERS || state.last_polls.contains_key(&poll.pooler) {
+            let paused = poll.paused && state.switchover_pending;
+            state.last_polls.insert(poll.pooler, (Instant::now(), paused));
         }
-        heard.leaves
+        state.switchover_pending
     }
 
     /// Announces a switchover, then waits until all poolers have paused and, if `session` is given,
     /// no client session is busy. Returns `None` if no pooler is polling.
-    pub async fn give_notice(&self, session: Option<&Session>) -> Option<Notice> {
-        let begun = Instant::now();
+    pub async fn announce_switchover(&self, session: Option<&Session>) -> Option<SwitchoverNotice> {
+        let started_at = Instant::now();
         {
-            let mut heard = self.heard();
-            heard.forget_silent();
-            if heard.asked.is_empty() {
+            let mut state = self.state();
+            state.remove_expired();
+            if state.last_polls.is_empty() {
                 return None;
             }
-            heard.leaves = true;
+            state.switchover_pending = true;
         }
-        let notice = Notice(self.clone());
+        let notice = SwitchoverNotice(self.clone());
         // Idle sessions alone prove nothing, because they are also idle while their pooler is
         // starved of CPU.
-        while begun.elapsed() < LONGEST && !self.heard().have_all_paused() {
-            sleep(PAUSE).await;
+        while started_at.elapsed() < DRAIN_TIMEOUT && !self.state().have_all_paused() {
+            sleep(DRAIN_POLL_INTERVAL).await;
         }
-        while begun.elapsed() < LONGEST
+        while started_at.elapsed() < DRAIN_TIMEOUT
             && let Some(session) = session
-            && session.any(BUSY, &[]).await.unwrap_or(false)
+            && session.query_exists(BUSY_SESSIONS_SQL, &[]).await.unwrap_or(false)
         {
-            sleep(PAUSE).await;
+            sleep(DRAIN_POLL_INTERVAL).await;
         }
         Some(notice)
     }
@@ -117,17 +117,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_hand_over_waits_until_each_pooler_that_listens_has_paused() {
+    async fn switchover_waits_until_all_poolers_have_paused() {
         let poolers = Poolers::default();
-        let ask = |pooler, paused| poolers.answer(PoolerWord { pooler, paused });
-        assert!(poolers.give_notice(None).await.is_none());
+        let send_poll = |pooler, paused| poolers.handle_poll(PoolerPoll { pooler, paused });
+        assert!(poolers.announce_switchover(None).await.is_none());
         // The second pooler is still paused from an earlier switchover.
-        assert!(!ask(1, false) && !ask(2, true));
-        let mut notice = std::pin::pin!(poolers.give_notice(None));
+        assert!(!send_poll(1, false) && !send_poll(2, true));
+        let mut notice = std::pin::pin!(poolers.announce_switchover(None));
         assert!(futures::poll!(&mut notice).is_pending());
-        assert!(ask(1, true) && !poolers.heard().have_all_paused());
-        assert!(ask(2, true) && poolers.heard().have_all_paused());
+        assert!(send_poll(1, true) && !poolers.state().have_all_paused());
+        assert!(send_poll(2, true) && poolers.state().have_all_paused());
         drop(notice.await.unwrap());
-        assert!(!ask(1, true));
+        assert!(!send_poll(1, true));
     }
 }

@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::metrics::Metrics;
-use super::poolers::PoolerWord;
+use super::poolers::PoolerPoll;
 use domicile_api::instance_status::Status;
 use domicile_api::pooling::{PRIMARY, PrimaryWord};
 use domicile_shared::http::serve_routes;
@@ -24,12 +24,12 @@ use domicile_shared::telemetry;
 
 /// The control loop counts as stalled if its last tick is older than this. All waits within a tick
 /// have much shorter timeouts.
-pub const STUCK_AFTER: Duration = Duration::from_secs(30);
+pub const STALL_THRESHOLD: Duration = Duration::from_secs(30);
 
 /// The state that the control loop publishes after each tick.
 #[derive(Clone, Debug)]
-pub struct Published {
-    pub turn: Instant,
+pub struct StatusSnapshot {
+    pub last_tick: Instant,
     /// `Ok` if the instance is ready, otherwise the reason why it is not.
     pub ready: Result<(), String>,
     /// The response of `/status`.
@@ -38,15 +38,15 @@ pub struct Published {
 
 /// The state that the handlers share.
 #[derive(Clone)]
-pub struct View {
+pub struct ProbeState {
     /// Computes the response to a pooler's poll.
-    pub primary: Arc<dyn Fn(PoolerWord) -> PrimaryWord + Send + Sync>,
+    pub primary: Arc<dyn Fn(PoolerPoll) -> PrimaryWord + Send + Sync>,
     /// The control loop's latest snapshot.
-    pub published: watch::Receiver<Published>,
+    pub snapshot: watch::Receiver<StatusSnapshot>,
     pub metrics: Arc<Metrics>,
 }
 
-pub fn router(view: View) -> Router {
+pub fn router(state: ProbeState) -> Router {
     Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
@@ -54,19 +54,19 @@ pub fn router(view: View) -> Router {
         .route("/metrics", get(metrics))
         .route("/status", get(status))
         .route(PRIMARY, get(primary))
-        .with_state(view)
+        .with_state(state)
 }
 
-fn answer(result: Result<&str, String>) -> Response {
+fn probe_response(result: Result<&str, String>) -> Response {
     match result {
         Ok(text) => (StatusCode::OK, format!("{text}\n")).into_response(),
-        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
     }
 }
 
-async fn livez(State(view): State<View>) -> Response {
-    let age = view.published.borrow().turn.elapsed();
-    answer(if age < STUCK_AFTER {
+async fn livez(State(state): State<ProbeState>) -> Response {
+    let age = state.snapshot.borrow().last_tick.elapsed();
+    probe_response(if age < STALL_THRESHOLD {
         Ok("alive")
     } else {
         Err(format!(
@@ -76,37 +76,37 @@ async fn livez(State(view): State<View>) -> Response {
     })
 }
 
-async fn readyz(State(view): State<View>) -> Response {
-    let published = view.published.borrow().clone();
-    answer(if published.turn.elapsed() >= STUCK_AFTER {
+async fn readyz(State(state): State<ProbeState>) -> Response {
+    let snapshot = state.snapshot.borrow().clone();
+    probe_response(if snapshot.last_tick.elapsed() >= STALL_THRESHOLD {
         Err("the control loop of the instance manager is stalled".to_owned())
     } else {
-        published.ready.map(|()| "ready")
+        snapshot.ready.map(|()| "ready")
     })
 }
 
 /// Succeeds as soon as the control loop runs. Cloning or recovery can take hours, and killing the
 /// container would only restart it. A clone that makes no progress times out by itself, and other
 /// blockers are reported in the status.
-async fn startupz(view: State<View>) -> Response {
-    livez(view).await
+async fn startupz(state: State<ProbeState>) -> Response {
+    livez(state).await
 }
 
-async fn metrics(State(view): State<View>) -> Response {
-    telemetry::metrics(view.metrics.text())
+async fn metrics(State(state): State<ProbeState>) -> Response {
+    telemetry::metrics(state.metrics.render())
 }
 
-async fn status(State(view): State<View>) -> Response {
-    axum::Json(view.published.borrow().status.clone()).into_response()
+async fn status(State(state): State<ProbeState>) -> Response {
+    axum::Json(state.snapshot.borrow().status.clone()).into_response()
 }
 
-async fn primary(State(view): State<View>, Query(word): Query<PoolerWord>) -> Response {
-    axum::Json((view.primary)(word)).into_response()
+async fn primary(State(state): State<ProbeState>, Query(params): Query<PoolerPoll>) -> Response {
+    axum::Json((state.primary)(params)).into_response()
 }
 
 /// Serves the endpoints until the future is dropped.
-pub async fn serve(listener: TcpListener, view: View) {
-    serve_routes(listener, router(view)).await;
+pub async fn serve(listener: TcpListener, state: ProbeState) {
+    serve_routes(listener, router(state)).await;
 }
 
 #[cfg(test)]
@@ -115,51 +115,51 @@ mod tests {
     use axum::body::{Body, to_bytes};
     use axum::http::Request;
 
-    async fn ask(published: Published, path: &str) -> (u16, String) {
+    async fn http_get(snapshot: StatusSnapshot, path: &str) -> (u16, String) {
         use tower::ServiceExt as _;
-        let (_tx, published) = watch::channel(published);
-        let view = View {
+        let (_tx, snapshot) = watch::channel(snapshot);
+        let state = ProbeState {
             primary: Arc::new(|_| PrimaryWord::default()),
-            published,
+            snapshot,
             metrics: Arc::new(Metrics::default()),
         };
         let request = Request::get(path).body(Body::empty()).unwrap();
-        let response = router(view).oneshot(request).await.unwrap();
+        let response = router(state).oneshot(request).await.unwrap();
         let status = response.status().as_u16();
         let body = to_bytes(response.into_body(), 1 << 20).await.unwrap();
         (status, String::from_utf8(body.to_vec()).unwrap())
     }
 
-    fn published() -> Published {
-        Published {
-            turn: Instant::now(),
+    fn unready_snapshot() -> StatusSnapshot {
+        StatusSnapshot {
+            last_tick: Instant::now(),
             ready: Err("streams from nobody".into()),
             status: Status::default(),
         }
     }
 
     #[tokio::test]
-    async fn probes_say_what_the_last_turn_left() {
-        assert_eq!(ask(published(), "/livez").await.0, 200);
+    async fn probes_reflect_last_published_snapshot() {
+        assert_eq!(http_get(unready_snapshot(), "/livez").await.0, 200);
         assert_eq!(
-            ask(published(), "/readyz").await,
+            http_get(unready_snapshot(), "/readyz").await,
             (503, "streams from nobody\n".into())
         );
-        assert_eq!(ask(published(), "/startupz").await.0, 200);
-        let old = Published {
-            turn: Instant::now().checked_sub(STUCK_AFTER).unwrap(),
+        assert_eq!(http_get(unready_snapshot(), "/startupz").await.0, 200);
+        let stale = StatusSnapshot {
+            last_tick: Instant::now().checked_sub(STALL_THRESHOLD).unwrap(),
             ready: Ok(()),
-            ..published()
+            ..unready_snapshot()
         };
-        assert_eq!(ask(old.clone(), "/livez").await.0, 503);
-        assert_eq!(ask(old, "/readyz").await.0, 503);
-        assert!(ask(published(), "/metrics").await.1.contains("# EOF"));
+        assert_eq!(http_get(stale.clone(), "/livez").await.0, 503);
+        assert_eq!(http_get(stale, "/readyz").await.0, 503);
+        assert!(http_get(unready_snapshot(), "/metrics").await.1.contains("# EOF"));
         assert!(
-            ask(published(), "/status")
+            http_get(unready_snapshot(), "/status")
                 .await
                 .1
                 .contains("\"role\":\"Starting\"")
         );
-        assert_eq!(ask(published(), "/other").await.0, 404);
+        assert_eq!(http_get(unready_snapshot(), "/other").await.0, 404);
     }
 }

@@ -13,7 +13,7 @@ pub const CANARY: &str = "Kanarkey";
 pub async fn asked(node: &Node, database: &str, sql: &str) -> String {
     let mut command = in_pod(database, sql);
     let host = command.iter_mut().find(|part| part.starts_with("PGHOST="));
-    *host.unwrap() = format!("PGHOST={}", node.config.run.display());
+    *host.unwrap() = format!("PGHOST={}", node.config.run_dir.display());
     let mut run = tokio::process::Command::new(&command[0]);
     run.args(&command[1..]).env("PGPORT", PORT.to_string());
     let path = std::env::var("PATH").unwrap();

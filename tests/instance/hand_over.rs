@@ -2,7 +2,7 @@
 
 use domicile::api::labels::PROMOTE;
 use domicile::api::privacy_data_store::InstanceRole;
-use domicile::instance::postgres::proc::Proc;
+use domicile::instance::postgres::proc::ProcessId;
 use nix::sys::signal::Signal;
 
 use crate::bed::writer::Writer;
@@ -11,9 +11,9 @@ use crate::bounded;
 use crate::failover::{back, finish, of, settled, stop, table, until_rows};
 
 /// Returns the standby's startup process, which replays WAL.
-async fn replay_of(standby: &Node) -> Proc {
+async fn replay_of(standby: &Node) -> ProcessId {
     let pid = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'";
-    Proc::of(standby.sql(pid).await.unwrap().parse().unwrap()).unwrap()
+    ProcessId::from_pid(standby.sql(pid).await.unwrap().parse().unwrap()).unwrap()
 }
 
 /// Returns the primary's timeline, which increases with every promotion.

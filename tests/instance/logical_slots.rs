@@ -2,7 +2,7 @@
 
 use domicile::api::labels::PROMOTE;
 use domicile::api::privacy_data_store::InstanceRole;
-use domicile::instance::postgres::proc::Proc;
+use domicile::instance::postgres::proc::ProcessId;
 use domicile::instance::replication::receiver;
 use nix::sys::signal::Signal;
 
@@ -117,8 +117,8 @@ async fn survives_switchover_and_failover(bed: Bed, far_apart: bool) {
     assert_eq!(lost_slots(primary), None);
 
     // The consumer does not receive a change that no standby has.
-    let pid = receiver::process(u32::try_from(standby.postmaster().unwrap()).unwrap()).unwrap();
-    let wal_receiver = Proc::of(u32::try_from(pid).unwrap()).unwrap();
+    let pid = receiver::find_pid(u32::try_from(standby.postmaster().unwrap()).unwrap()).unwrap();
+    let wal_receiver = ProcessId::from_pid(u32::try_from(pid).unwrap()).unwrap();
     wal_receiver.signal(Signal::SIGSTOP).unwrap();
     let unreplicated = "SET synchronous_commit = local; INSERT INTO t VALUES (3)";
     primary.sql_in("app", unreplicated).await.unwrap();
@@ -133,7 +133,7 @@ async fn survives_switchover_and_failover(bed: Bed, far_apart: bool) {
     assert_eq!(consume.await.as_deref(), Ok("3"));
 
     // A standby that streams without its slot, as after some elections, is reconnected with it.
-    let path = standby.config.run.join("conf/upstream.conf");
+    let path = standby.config.run_dir.join("conf/upstream.conf");
     let without_slot = std::fs::read_to_string(&path).unwrap() + "primary_slot_name = ''\n";
     std::fs::write(&path, &without_slot).unwrap();
     standby.sql("SELECT pg_reload_conf()").await.unwrap();
@@ -175,7 +175,7 @@ async fn an_ordinary_slot_is_reported_lost_and_dropped_on_the_former_primary() {
         let _consumer = tokio::process::Command::new(bin().join("pg_recvlogical"))
             .args(["--start", "--no-loop", "--slot=plain", "--file=/dev/null"])
             .args(["-d", "app", "-U", "postgres", "-p", &PORT.to_string(), "-h"])
-            .arg(&node(&nodes, old).config.run)
+            .arg(&node(&nodes, old).config.run_dir)
             .kill_on_drop(true)
             .spawn()
             .unwrap();

@@ -27,7 +27,7 @@ use crate::bed::{Bed, Node, PORT, bin, until};
 use crate::minio::Minio;
 use crate::subnet::Subnet;
 use domicile::backup::layout::parse_lsn;
-use domicile::instance::archiving::orders::read_state;
+use domicile::instance::archiving::orders::read_status;
 
 /// The results file named by `DOMICILE_FIGURES`, which scripts/bench sets.
 static FIGURES: OnceLock<File> = OnceLock::new();
@@ -116,7 +116,7 @@ async fn archive_ratio(runs: usize) -> Figure {
         // Poll the archiver's state file, because listing the bucket repeatedly would distort the
         // measurement.
         until("the WAL is archived", async || {
-            let state = read_state(&node.config.run);
+            let state = read_status(&node.config.run_dir);
             state.is_some_and(|state| state.archived >= Some(end))
         })
         .await;
@@ -197,7 +197,7 @@ async fn local_copy(node: &Node, folder: &Path) {
         .args(["-X", "none", "-c", "fast", "-U", "postgres", "-D"])
         .arg(folder)
         .args(["-p", &PORT.to_string(), "-h"])
-        .arg(&node.config.run)
+        .arg(&node.config.run_dir)
         .kill_on_drop(true);
     assert!(command.status().await.unwrap().success());
 }
@@ -208,7 +208,7 @@ async fn pgbench(node: &Node, arguments: &[&str]) -> f64 {
     command
         .args(arguments)
         .args(["-U", "postgres", "-p", &PORT.to_string(), "-h"])
-        .arg(&node.config.run)
+        .arg(&node.config.run_dir)
         .arg("postgres");
     let output = command.output().await.unwrap();
     let said = String::from_utf8(output.stdout).unwrap();

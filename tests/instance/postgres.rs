@@ -340,7 +340,7 @@ async fn a_bad_parameter_costs_itself_and_nothing_else() {
         for (asked, message) in [("120", None), ("110", Some("max_connections stays at 120"))] {
             let fingerprint = bed.parameters(&[("max_connections", asked)]);
             until("the value is in postgresql.conf", async || {
-                let path = node.config.run.join("conf/postgresql.conf");
+                let path = node.config.run_dir.join("conf/postgresql.conf");
                 let line = format!("max_connections = '{asked}'\n");
                 std::fs::read_to_string(path).is_ok_and(|conf| conf.contains(&line))
             })
@@ -439,7 +439,7 @@ async fn what_somebody_does_to_the_roles_by_sql_is_put_back() {
         // derive their SCRAM keys again.
         let kept = "SELECT xmin::text || rolpassword FROM pg_authid WHERE rolname = 'app'";
         let before = node.sql(kept).await;
-        tokio::time::sleep(node.config.timing.files * 3).await;
+        tokio::time::sleep(node.config.timing.file_poll_interval * 3).await;
         assert_eq!(node.sql(kept).await, before);
         assert!(!logged().contains("known-to-me"));
         node.stop().await;

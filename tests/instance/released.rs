@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use domicile::failover::Message;
-use domicile::instance::agent::witness::{Said, Witness};
+use domicile::instance::agent::witness::{WitnessEvent, WitnessClient};
 use domicile::instance::clusters::bucket_witness::BucketWitness;
 
 use crate::backup::FOLDER;
@@ -17,12 +17,12 @@ use crate::subnet::Subnet;
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Sends the request until the witness responds, as an instance does.
-async fn request(witness: &mut Witness, voter: &str, request: Message<String>) -> Message<String> {
+async fn request(witness: &mut WitnessClient, voter: &str, request: Message<String>) -> Message<String> {
     let mut response = None;
     until("the witness responds", async || {
-        witness.ask(voter.to_owned(), request.clone());
-        let event = tokio::time::timeout(RESPONSE_TIMEOUT, witness.said()).await;
-        if let Ok(Said::Answer { message, .. }) = event {
+        witness.send(voter.to_owned(), request.clone());
+        let event = tokio::time::timeout(RESPONSE_TIMEOUT, witness.next_event()).await;
+        if let Ok(WitnessEvent::Response { message, .. }) = event {
             response = Some(message);
         }
         response.is_some()
@@ -44,7 +44,7 @@ async fn a_bucket_witness_of_19dc5ed_keeps_its_promise() {
     minio.mount(FOLDER, "", secret.path());
     let api_server = Arc::new(crate::bed::witness::Witness::default());
     let storage = BucketWitness::start(secret.path().to_owned(), "s-101", api_server);
-    let mut witness = Witness::start("s-101/b".to_owned(), Arc::new(storage));
+    let mut witness = WitnessClient::start("s-101/b".to_owned(), Arc::new(storage));
 
     let object: serde_json::Value = serde_json::from_str(object).unwrap();
     let voter = format!("witness/{}", object["metadata"]["uid"].as_str().unwrap());

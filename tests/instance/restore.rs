@@ -287,7 +287,7 @@ pub async fn erase_all(node: &Node, table: &str, names: &[String]) {
 /// Like [`erase_all`], with the given erasure rules in JSON.
 pub async fn erase_by(node: &Node, rules: &str, names: &[String]) {
     let socket = Socket {
-        folder: node.config.run.clone(),
+        folder: node.config.run_dir.clone(),
         port: PORT,
         database: "app".into(),
         role: "postgres".into(),

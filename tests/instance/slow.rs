@@ -4,7 +4,7 @@ use std::path::Path;
 
 use domicile::cli::slow::{DATABASE, QUERY, STATE, check, render};
 use domicile::instance::postgres::programs;
-use domicile::instance::postgres::reaper::Children;
+use domicile::instance::postgres::reaper::ChildRegistry;
 use domicile::instance::postgres::statements::LIBRARY;
 
 use crate::bed::{Bed, bin, logged, until};
@@ -60,10 +60,10 @@ async fn an_image_says_which_libraries_it_has() {
     for program in ["postgres", "initdb"] {
         std::os::unix::fs::symlink(bin().join(program), folder.path().join(program)).unwrap();
     }
-    let children = Children::default();
+    let children = ChildRegistry::default();
     let found = async |dir: &Path| programs::find(Some(dir), None, &children).await.unwrap();
     let whole = found(&bin()).await;
-    assert!(whole.have_library(LIBRARY));
-    assert!(!whole.have_library("pg_nothing") && !whole.have_library("../lib/plpgsql"));
-    assert!(!found(folder.path()).await.have_library(LIBRARY));
+    assert!(whole.has_library(LIBRARY));
+    assert!(!whole.has_library("pg_nothing") && !whole.has_library("../lib/plpgsql"));
+    assert!(!found(folder.path()).await.has_library(LIBRARY));
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use domicile::api::labels::STAND_STILL;
-use domicile::instance::postgres::proc::Proc;
+use domicile::instance::postgres::proc::ProcessId;
 use nix::sys::signal::Signal;
 
 use crate::bed::writer::{Writer, connect};
@@ -32,19 +32,19 @@ fn take_back(bed: &Bed) {
 
 /// Returns whether every live process is stopped. A backend whose session has just closed may have
 /// exited, but the postmaster, the oldest process, must still exist.
-fn stands(all: &BTreeSet<Proc>) -> bool {
-    let standing = |p: &Proc| p.stat().is_some_and(|s| s.state == 'T');
-    let postmaster = all.iter().min_by_key(|p| (p.started, p.pid)).unwrap();
-    standing(postmaster) && all.iter().all(|p| standing(p) || !p.alive())
+fn stands(all: &BTreeSet<ProcessId>) -> bool {
+    let standing = |p: &ProcessId| p.stat().is_some_and(|s| s.state == 'T');
+    let postmaster = all.iter().min_by_key(|p| (p.start_time, p.pid)).unwrap();
+    standing(postmaster) && all.iter().all(|p| standing(p) || !p.is_alive())
 }
 
-async fn until_stands(all: &BTreeSet<Proc>) {
+async fn until_stands(all: &BTreeSet<ProcessId>) {
     until("all PostgreSQL processes are stopped", async || stands(all)).await;
 }
 
-async fn until_gone(all: &BTreeSet<Proc>) {
+async fn until_gone(all: &BTreeSet<ProcessId>) {
     until("all PostgreSQL processes have exited", async || {
-        all.iter().all(|p| !p.alive())
+        all.iter().all(|p| !p.is_alive())
     })
     .await;
 }
@@ -125,7 +125,7 @@ async fn a_lost_zone_loses_its_postgresql_and_comes_back_at_the_end() {
         let writing = Writer::start(&bed, 3);
         until_rows(&nodes, leader, 50).await;
         let lost = [leader, (leader + 1) % 3];
-        let all: BTreeSet<Proc> = lost
+        let all: BTreeSet<ProcessId> = lost
             .iter()
             .flat_map(|i| family(nodes[*i].as_ref().unwrap()))
             .collect();

@@ -30,7 +30,7 @@ async fn temporary_files_do_not_count_towards_volume_growth() {
     };
     let volume = InstanceVolume::open(&root).unwrap();
     let write_8_mib = |name: &str| {
-        let path = volume.data().join(name);
+        let path = volume.pgdata().join(name);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, vec![1; 8 << 20]).unwrap();
     };

@@ -5,9 +5,9 @@ use std::io::Read as _;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use domicile::instance::postgres::kill::{Family, stop_now};
-use domicile::instance::postgres::proc::{self, Proc};
-use domicile::instance::postgres::reaper::Children;
+use domicile::instance::postgres::kill::{ProcessTree, stop_immediately};
+use domicile::instance::postgres::proc::{self, ProcessId};
+use domicile::instance::postgres::reaper::ChildRegistry;
 use domicile::instance::postgres::watchdog::{Watchdog, WatchdogEvent, process};
 use domicile::shared::clock::boottime_ms;
 use nix::sys::signal::Signal;
@@ -27,7 +27,7 @@ const SOON: Duration = Duration::from_secs(120);
 /// A shell with two children that stands in for a postmaster.
 struct Tree {
     child: Child,
-    all: BTreeSet<Proc>,
+    all: BTreeSet<ProcessId>,
     _dir: tempfile::TempDir,
 }
 
@@ -42,8 +42,8 @@ impl Tree {
             .unwrap();
         let mut up = [0; 3];
         child.stdout.as_mut().unwrap().read_exact(&mut up).unwrap();
-        let root = Proc::of(child.id()).unwrap();
-        let all = Family::of(root).living().unwrap();
+        let root = ProcessId::from_pid(child.id()).unwrap();
+        let all = ProcessTree::new(root).live_processes().unwrap();
         assert_eq!(all.len(), 3);
         Self {
             child,
@@ -52,8 +52,8 @@ impl Tree {
         }
     }
 
-    fn root(&self) -> Proc {
-        Proc::of(self.child.id()).unwrap()
+    fn root(&self) -> ProcessId {
+        ProcessId::from_pid(self.child.id()).unwrap()
     }
 
     fn signal(&self, signal: Signal) {
@@ -63,7 +63,7 @@ impl Tree {
     }
 
     fn living(&self) -> usize {
-        self.all.iter().filter(|p| p.alive()).count()
+        self.all.iter().filter(|p| p.is_alive()).count()
     }
 
     async fn until_gone(&self) -> Duration {
@@ -84,7 +84,7 @@ impl Drop for Tree {
 }
 
 fn start() -> Watchdog {
-    Watchdog::start(&Children::default(), &program()).unwrap()
+    Watchdog::start(&ChildRegistry::default(), &program()).unwrap()
 }
 
 /// Waits until the watchdog has killed all processes, and returns how many there were. Returns
@@ -92,10 +92,10 @@ fn start() -> Watchdog {
 async fn killed(watchdog: &mut Watchdog) -> Option<u32> {
     let mut again = false;
     loop {
-        match watchdog.event().await {
+        match watchdog.next_event().await {
             WatchdogEvent::Killed(count) => return (!again).then_some(count),
-            WatchdogEvent::Left(_) => again = true,
-            WatchdogEvent::Ended(why) => panic!("the watchdog exited: {why}"),
+            WatchdogEvent::StillAlive(_) => again = true,
+            WatchdogEvent::Exited(why) => panic!("the watchdog exited: {why}"),
         }
     }
 }
@@ -108,7 +108,7 @@ async fn a_renewed_deadline_lets_live_and_a_passed_one_ends_all() {
         let mut deadline = 0;
         for _ in 0..10 {
             deadline = boottime_ms() + 2000;
-            watchdog.guard(tree.root(), deadline).unwrap();
+            watchdog.arm(tree.root(), deadline).unwrap();
             tokio::time::sleep(Duration::from_millis(250)).await;
             assert_eq!(tree.living(), 3, "renewed in time");
         }
@@ -120,7 +120,7 @@ async fn a_renewed_deadline_lets_live_and_a_passed_one_ends_all() {
         assert!(watchdog.pid().is_some(), "the watchdog keeps running for the next postmaster");
 
         let next = Tree::new();
-        watchdog.guard(next.root(), boottime_ms() + 100).unwrap();
+        watchdog.arm(next.root(), boottime_ms() + 100).unwrap();
         next.until_gone().await;
         assert!(killed(&mut watchdog).await.is_none_or(|count| count == 3));
     })
@@ -132,12 +132,12 @@ async fn a_released_one_lives_on_also_when_the_manager_goes() {
     bounded(async {
         let tree = Tree::new();
         let mut watchdog = start();
-        watchdog.guard(tree.root(), boottime_ms() + 100).unwrap();
-        watchdog.release().unwrap();
+        watchdog.arm(tree.root(), boottime_ms() + 100).unwrap();
+        watchdog.disarm().unwrap();
         tokio::time::sleep(Duration::from_millis(200)).await;
-        let process = Proc::of(watchdog.pid().unwrap()).unwrap();
+        let process = ProcessId::from_pid(watchdog.pid().unwrap()).unwrap();
         drop(watchdog);
-        until("the watchdog has exited", async || !process.alive()).await;
+        until("the watchdog has exited", async || !process.is_alive()).await;
         assert_eq!(tree.living(), 3);
     })
     .await;
@@ -147,9 +147,9 @@ async fn a_released_one_lives_on_also_when_the_manager_goes() {
 async fn a_killed_manager_takes_the_primary_along() {
     bounded(async {
         let tree = Tree::new();
-        let Proc { pid, started } = tree.root();
+        let ProcessId { pid, start_time: started } = tree.root();
         let text = format!("serve {pid} {started} {}", boottime_ms() + 3_600_000);
-        let record = String::from_utf8(process::record(&text).to_vec()).unwrap();
+        let record = String::from_utf8(process::encode_record(&text).to_vec()).unwrap();
         // Stand in for the instance manager with a process that sends this record and then hangs.
         let mut manager = Command::new("sh")
             .args(["-c", "printf %s \"$1\"; exec sleep 1000", "sh", &record])
@@ -179,13 +179,13 @@ async fn frozen_past_the_deadline_and_thawed_it_ends_at_once() {
     bounded(async {
         let tree = Tree::new();
         let mut watchdog = start();
-        let process = Proc::of(watchdog.pid().unwrap()).unwrap();
-        watchdog.guard(tree.root(), boottime_ms() + 2000).unwrap();
+        let process = ProcessId::from_pid(watchdog.pid().unwrap()).unwrap();
+        watchdog.arm(tree.root(), boottime_ms() + 2000).unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
         process.signal(Signal::SIGSTOP).unwrap();
         tree.signal(Signal::SIGSTOP);
         // This renewal stays unread until the watchdog resumes, and has expired by then.
-        watchdog.guard(tree.root(), boottime_ms() + 300).unwrap();
+        watchdog.arm(tree.root(), boottime_ms() + 300).unwrap();
         tokio::time::sleep(Duration::from_millis(2500)).await;
         assert_eq!(tree.living(), 3, "a frozen watchdog kills nothing");
         tree.signal(Signal::SIGCONT);
@@ -198,11 +198,11 @@ async fn frozen_past_the_deadline_and_thawed_it_ends_at_once() {
         // Only the watchdog is frozen and the manager keeps renewing. On resume, the watchdog
         // honors the pending renewal.
         let tree = Tree::new();
-        watchdog.guard(tree.root(), boottime_ms() + 2000).unwrap();
+        watchdog.arm(tree.root(), boottime_ms() + 2000).unwrap();
         tokio::time::sleep(Duration::from_millis(50)).await;
         process.signal(Signal::SIGSTOP).unwrap();
         tokio::time::sleep(Duration::from_millis(2200)).await;
-        watchdog.guard(tree.root(), boottime_ms() + 60_000).unwrap();
+        watchdog.arm(tree.root(), boottime_ms() + 60_000).unwrap();
         process.signal(Signal::SIGCONT).unwrap();
         tokio::time::sleep(Duration::from_millis(200)).await;
         assert_eq!(tree.living(), 3);
@@ -215,12 +215,12 @@ async fn another_process_under_the_number_is_left_alone() {
     bounded(async {
         let tree = Tree::new();
         let mut watchdog = start();
-        let other = Proc {
-            started: tree.root().started - 1,
+        let other = ProcessId {
+            start_time: tree.root().start_time - 1,
             ..tree.root()
         };
-        watchdog.guard(other, boottime_ms()).unwrap();
-        assert_eq!(watchdog.event().await, WatchdogEvent::Killed(0));
+        watchdog.arm(other, boottime_ms()).unwrap();
+        assert_eq!(watchdog.next_event().await, WatchdogEvent::Killed(0));
         assert_eq!(tree.living(), 3);
     })
     .await;
@@ -231,8 +231,8 @@ async fn a_watchdog_that_hangs_or_dies_is_noticed_and_replaced() {
     bounded(async {
         let tree = Tree::new();
         let mut watchdog = start();
-        let first = Proc::of(watchdog.pid().unwrap()).unwrap();
-        let renew = |w: &mut Watchdog| w.guard(tree.root(), boottime_ms() + 60_000);
+        let first = ProcessId::from_pid(watchdog.pid().unwrap()).unwrap();
+        let renew = |w: &mut Watchdog| w.arm(tree.root(), boottime_ms() + 60_000);
         renew(&mut watchdog).unwrap();
         first.signal(Signal::SIGSTOP).unwrap();
         let missed = (0..1000)
@@ -243,17 +243,17 @@ async fn a_watchdog_that_hangs_or_dies_is_noticed_and_replaced() {
         let full = renew(&mut watchdog).unwrap_err();
         assert_eq!(full.kind(), std::io::ErrorKind::WouldBlock);
         watchdog.restart().unwrap();
-        until("the old watchdog has exited", async || !first.alive()).await;
+        until("the old watchdog has exited", async || !first.is_alive()).await;
         assert_eq!(tree.living(), 3);
 
-        let second = Proc::of(watchdog.pid().unwrap()).unwrap();
+        let second = ProcessId::from_pid(watchdog.pid().unwrap()).unwrap();
         assert_ne!(first, second);
         second.signal(Signal::SIGKILL).unwrap();
-        assert!(matches!(watchdog.event().await, WatchdogEvent::Ended(_)));
+        assert!(matches!(watchdog.next_event().await, WatchdogEvent::Exited(_)));
         assert!(renew(&mut watchdog).is_err());
         watchdog.restart().unwrap();
         // The replacement watchdog guards the same postmaster.
-        let third = Proc::of(watchdog.pid().unwrap()).unwrap();
+        let third = ProcessId::from_pid(watchdog.pid().unwrap()).unwrap();
         until("the new watchdog is waiting", async || {
             third.stat().is_some_and(|s| s.state == 'S')
         })
@@ -283,22 +283,22 @@ async fn busy(node: &Node, count: usize) {
     .await;
 }
 
-fn family(node: &Node) -> (Proc, BTreeSet<Proc>) {
-    let postmaster = Proc::of(u32::try_from(node.postmaster().unwrap()).unwrap()).unwrap();
-    let all = Family::of(postmaster).living().unwrap();
+fn family(node: &Node) -> (ProcessId, BTreeSet<ProcessId>) {
+    let postmaster = ProcessId::from_pid(u32::try_from(node.postmaster().unwrap()).unwrap()).unwrap();
+    let all = ProcessTree::new(postmaster).live_processes().unwrap();
     assert!(all.len() > 4);
     (postmaster, all)
 }
 
 /// Lists the live processes whose working directory is PGDATA, independently of the code under
 /// test.
-fn remaining(node: &Node, but: &BTreeSet<Proc>) -> Vec<Proc> {
+fn remaining(node: &Node, but: &BTreeSet<ProcessId>) -> Vec<ProcessId> {
     let data = node.config.volume.join("data");
-    proc::all()
+    proc::list_processes()
         .unwrap()
         .into_iter()
         .filter(|(p, stat)| {
-            !stat.ended()
+            !stat.has_exited()
                 && !but.contains(p)
                 && std::fs::read_link(format!("/proc/{}/cwd", p.pid)).is_ok_and(|cwd| cwd == data)
         })
@@ -315,9 +315,9 @@ async fn a_real_postgresql_ends_at_its_deadline_with_all_its_sessions() {
         bed.until_ready(1).await;
         busy(&primary, 3).await;
         let (postmaster, all) = family(&primary);
-        let mut watchdog = Watchdog::start(&Children::default(), &program).unwrap();
+        let mut watchdog = Watchdog::start(&ChildRegistry::default(), &program).unwrap();
         let deadline = boottime_ms() + 300;
-        watchdog.guard(postmaster, deadline).unwrap();
+        watchdog.arm(postmaster, deadline).unwrap();
         let count = killed(&mut watchdog).await;
         let late = boottime_ms() - deadline;
         println!("{count:?} processes killed, reported {late} ms after the deadline");
@@ -325,7 +325,7 @@ async fn a_real_postgresql_ends_at_its_deadline_with_all_its_sessions() {
         // Expect the three sessions, the postmaster and its background processes. The test's own
         // polling session may have exited.
         assert!(count.is_none_or(|count| count >= 7));
-        assert!(all.iter().all(|p| !p.alive()));
+        assert!(all.iter().all(|p| !p.is_alive()));
         // The instance manager restarts PostgreSQL, and the watchdog leaves the new postmaster
         // alone.
         until("PostgreSQL is restarted", async || primary.sql("SELECT 1").await.is_ok()).await;
@@ -347,7 +347,7 @@ async fn nothing_of_postgresql_is_left_after_stop_now() {
             .await;
             busy(&primary, 2).await;
             let (postmaster, all) = family(&primary);
-            let mut family = Family::of(postmaster);
+            let mut family = ProcessTree::new(postmaster);
             match how {
                 "frozen" => postmaster.signal(Signal::SIGSTOP).unwrap(),
                 "orphans" => {
@@ -356,7 +356,7 @@ async fn nothing_of_postgresql_is_left_after_stop_now() {
                     // reports that PostgreSQL has exited.
                     let begun = Instant::now();
                     until("all PostgreSQL processes have exited", async || {
-                        all.iter().all(|p| !p.alive())
+                        all.iter().all(|p| !p.is_alive())
                     })
                     .await;
                     println!(
@@ -366,12 +366,12 @@ async fn nothing_of_postgresql_is_left_after_stop_now() {
                 }
                 _ => {}
             }
-            let took = stop_now(&mut family, SOON).await.unwrap();
+            let took = stop_immediately(&mut family, SOON).await.unwrap();
             println!("{how}: nothing left after {took:?}");
-            assert!(all.iter().all(|p| !p.alive()), "{how}");
+            assert!(all.iter().all(|p| !p.is_alive()), "{how}");
             // Newer processes belong to the postmaster that the instance manager has started since.
             let mut left = remaining(&primary, &BTreeSet::new());
-            left.retain(|p| p.started <= postmaster.started || all.contains(p));
+            left.retain(|p| p.start_time <= postmaster.start_time || all.contains(p));
             assert_eq!(left, Vec::new(), "{how}");
             until("PostgreSQL is restarted", async || primary.sql("SELECT 1").await.is_ok()).await;
             primary.stop().await;

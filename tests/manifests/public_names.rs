@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use domicile::failover::Message;
-use domicile::instance::clusters::word::ClusterWord;
+use domicile::instance::clusters::word::ClusterReport;
 use regex::Regex;
 use serde_json::Value;
 
@@ -271,7 +271,7 @@ fn add_json_keys(names: &mut Names, path: &str, value: &Value) {
 /// Decodes one sample of each message that released instances send, and adds the keys with which the current code encodes it.
 fn add_peer_messages(names: &mut Names) {
     for sample in read("tests/manifests/released/peer-messages.jsonl").lines() {
-        let encoded = match ClusterWord::decode(sample.as_bytes()) {
+        let encoded = match ClusterReport::decode(sample.as_bytes()) {
             Some(cluster_status) => cluster_status.encode(),
             None => {
                 let message: Message<String> = serde_json::from_str(sample)

@@ -12,50 +12,50 @@ use tracing::warn;
 
 use super::postgres::LocalPostgres;
 use crate::postgres::kill;
-use crate::postgres::proc::Proc;
+use crate::postgres::proc::ProcessId;
 use crate::postgres::processes;
 use crate::postgres::session::Session;
 use crate::postgres::wal;
 use domicile_failover::Lsn;
 
-const PAUSE: Duration = Duration::from_millis(2);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The primary's WAL sender processes. During shutdown, each exits once its standby has confirmed
 /// the last record.
 #[derive(Default)]
-struct Senders {
+struct WalSenders {
     /// The sender that serves the successor, until its exit has been observed.
-    heir: Option<Proc>,
-    others: Vec<Proc>,
+    successor: Option<ProcessId>,
+    others: Vec<ProcessId>,
     /// The senders that serve logical replication consumers.
-    logical: Vec<Proc>,
+    logical: Vec<ProcessId>,
 }
 
-impl Senders {
-    async fn read(session: &Session, heir: Option<&str>) -> anyhow::Result<Self> {
-        let mut all = Self::default();
-        for row in session.rows(SENDERS).await? {
-            let Some(sender) = Proc::of(u32::try_from(row.try_get::<_, i32>(0)?)?) else {
+impl WalSenders {
+    async fn query(session: &Session, successor: Option<&str>) -> anyhow::Result<Self> {
+        let mut senders = Self::default();
+        for row in session.query_all(WAL_SENDERS_SQL).await? {
+            let Some(sender) = ProcessId::from_pid(u32::try_from(row.try_get::<_, i32>(0)?)?) else {
                 continue;
             };
             if row.try_get(2)? {
-                all.logical.push(sender);
-            } else if Some(row.try_get::<_, &str>(1)?) == heir {
-                all.heir = Some(sender);
+                senders.logical.push(sender);
+            } else if Some(row.try_get::<_, &str>(1)?) == successor {
+                senders.successor = Some(sender);
             } else {
-                all.others.push(sender);
+                senders.others.push(sender);
             }
         }
-        Ok(all)
+        Ok(senders)
     }
 
     /// Terminates the other senders once the successor has all WAL. A distant or stalled standby
     /// would otherwise delay the shutdown.
-    fn dismiss(&mut self, complete: impl FnOnce() -> bool) {
-        if self.heir.take_if(|heir| !heir.alive()).is_none() {
+    fn terminate_others_when_done(&mut self, is_wal_complete: impl FnOnce() -> bool) {
+        if self.successor.take_if(|successor| !successor.is_alive()).is_none() {
             return;
         }
-        if !complete() {
+        if !is_wal_complete() {
             // The successor's connection broke before the shutdown checkpoint was written, so wait
             // for all standbys.
             return;
@@ -71,67 +71,67 @@ impl Senders {
 impl LocalPostgres {
     /// Shuts down PostgreSQL so that `successor` (or every connected standby, if there is none)
     /// receives all WAL. Returns the end of the WAL if the shutdown was clean.
-    pub async fn stop_cleanly(&self, limit: Duration, heir: Option<String>) -> Option<Lsn> {
-        let begun = Instant::now();
-        let mut senders = Senders::default();
+    pub async fn shut_down_cleanly(&self, timeout: Duration, successor: Option<String>) -> Option<Lsn> {
+        let started_at = Instant::now();
+        let mut senders = WalSenders::default();
         let _notice = {
-            let mut last = None;
-            let mut held = self.session.lock().await;
-            if let Ok(session) = self.connected(&mut held).await {
-                senders = Senders::read(session, heir.as_deref())
+            let mut usable_session = None;
+            let mut session_guard = self.session.lock().await;
+            if let Ok(session) = self.ensure_session(&mut session_guard).await {
+                senders = WalSenders::query(session, successor.as_deref())
                     .await
                     .unwrap_or_default();
                 // Checkpoint now to shorten the shutdown checkpoint, during which clients cannot
                 // connect. This is the last statement because a checkpoint that times out still
                 // blocks the session.
-                let done = session.execute_within("CHECKPOINT", limit / 2).await;
-                last = done.is_ok().then_some(session);
+                let checkpoint = session.execute_with_timeout("CHECKPOINT", timeout / 2).await;
+                usable_session = checkpoint.is_ok().then_some(session);
             }
-            let notice = self.poolers.give_notice(last).await;
-            *held = None;
+            let notice = self.poolers.announce_switchover(usable_session).await;
+            *session_guard = None;
             notice
         };
-        let stopped = self.server.stops(None);
-        let Some(mut family) = stopped.filter(|f| f.postmaster().alive()) else {
-            return wal::clean_end(&self.data);
+        let stopped = self.server.begin_agent_stop(None);
+        let Some(mut process_tree) = stopped.filter(|f| f.postmaster().is_alive()) else {
+            return wal::shutdown_end_lsn(&self.data_dir);
         };
-        let process = family.postmaster();
+        let process = process_tree.postmaster();
         let _ = process.signal(Signal::SIGINT);
         // The shutdown checkpoint would wait until each logical consumer has confirmed everything, which some never do. They resume
         // from their slots.
         for sender in &senders.logical {
             let _ = sender.signal(Signal::SIGTERM);
         }
-        while process.alive() {
-            if begun.elapsed() >= limit {
-                warn!(timeout = ?limit, "fast shutdown of PostgreSQL timed out; forcing an immediate shutdown");
-                let _ = self.stop_now().await;
+        while process.is_alive() {
+            if started_at.elapsed() >= timeout {
+                warn!(timeout = ?timeout, "fast shutdown of PostgreSQL timed out; forcing an immediate shutdown");
+                let _ = self.stop_immediately().await;
                 return None;
             }
-            senders.dismiss(|| wal::clean_end(&self.data).is_some());
-            if self.is_all_but_over(process)
-                && let Err(e) = kill::finish(&mut family, limit).await
+            senders.terminate_others_when_done(|| wal::shutdown_end_lsn(&self.data_dir).is_some());
+            if self.has_only_unauthenticated_backends(process)
+                && let Err(e) = kill::kill_all(&mut process_tree, timeout).await
             {
                 warn!(
                     error = format!("{e:#}"),
                     "failed to kill the remaining PostgreSQL processes"
                 );
             }
-            sleep(PAUSE).await;
+            sleep(EXIT_POLL_INTERVAL).await;
         }
-        wal::clean_end(&self.data)
+        wal::shutdown_end_lsn(&self.data_dir)
     }
 
     /// Returns whether all WAL is on disk and on the standbys, and the only remaining backends
     /// belong to clients that connected during the shutdown. PostgreSQL rejects such a client only
     /// after receiving its startup packet. That is slow for a distant client and takes a minute for
     /// a silent one, during which the store would have no primary.
-    fn is_all_but_over(&self, postmaster: Proc) -> bool {
+    fn has_only_unauthenticated_backends(&self, postmaster: ProcessId) -> bool {
         // If the processes cannot be listed, let the shutdown take its normal course.
-        wal::clean_end(&self.data).is_some() && processes::only_unnamed(postmaster).unwrap_or(false)
+        wal::shutdown_end_lsn(&self.data_dir).is_some() && processes::has_only_untitled_children(postmaster).unwrap_or(false)
     }
 }
 
 /// Only a logical WAL sender is connected to a database.
-const SENDERS: &str = "SELECT pid, r.application_name, a.datid IS NOT NULL FROM pg_stat_replication r JOIN pg_stat_activity a USING (pid) \
+const WAL_SENDERS_SQL: &str = "SELECT pid, r.application_name, a.datid IS NOT NULL FROM pg_stat_replication r JOIN pg_stat_activity a USING (pid) \
     WHERE r.state = 'streaming' OR a.datid IS NOT NULL";

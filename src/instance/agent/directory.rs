@@ -15,17 +15,17 @@ use domicile_failover::{Durability, Timing};
 
 /// The agent's knowledge of the store and its instances.
 #[derive(Default)]
-pub(super) struct Directory {
+pub(super) struct PeerDirectory {
     store: Option<Arc<PrivacyDataStore>>,
     /// The most recently learned address of each instance, from any source.
     addresses: BTreeMap<String, IpAddr>,
     /// The address of each instance according to the store's status.
-    listed: BTreeMap<String, IpAddr>,
+    status_addresses: BTreeMap<String, IpAddr>,
     /// `failover.detectionSeconds` of each remote cluster.
-    detections_elsewhere: Vec<u32>,
+    remote_detection_seconds: Vec<u32>,
 }
 
-impl Directory {
+impl PeerDirectory {
     pub(super) fn store(&self) -> Option<Arc<PrivacyDataStore>> {
         self.store.clone()
     }
@@ -39,7 +39,7 @@ impl Directory {
         let mut moved = Vec::new();
         for entry in new.status.iter().flat_map(|s| &s.instances) {
             if let Some(address) = entry.address.as_deref().and_then(|a| a.parse().ok())
-                && self.listed.insert(entry.name.clone(), address) != Some(address)
+                && self.status_addresses.insert(entry.name.clone(), address) != Some(address)
             {
                 moved.push((entry.name.clone(), address));
             }
@@ -48,7 +48,7 @@ impl Directory {
     }
 
     /// Records an instance's address, and returns whether it changed.
-    pub(super) fn learn(&mut self, instance: &str, address: IpAddr) -> bool {
+    pub(super) fn set_address(&mut self, instance: &str, address: IpAddr) -> bool {
         self.addresses.insert(instance.to_owned(), address) != Some(address)
     }
 
@@ -69,10 +69,10 @@ impl Directory {
     pub(super) fn peers(&self, me: &str, port: u16) -> BTreeMap<String, BTreeSet<SocketAddr>> {
         let others = self.addresses.iter().filter(|(name, _)| *name != me);
         others
-            .map(|(name, said)| {
-                let all = self.listed.get(name).into_iter().chain([said]);
-                let all = all.map(|address| SocketAddr::new(*address, port));
-                (name.clone(), all.collect())
+            .map(|(name, learned)| {
+                let candidates = self.status_addresses.get(name).into_iter().chain([learned]);
+                let candidates = candidates.map(|address| SocketAddr::new(*address, port));
+                (name.clone(), candidates.collect())
             })
             .collect()
     }
@@ -85,28 +85,28 @@ impl Directory {
     }
 
     /// Returns `failover.detectionSeconds` of the local cluster and of each remote cluster.
-    fn detections(&self) -> impl Iterator<Item = u32> {
+    fn all_detection_seconds(&self) -> impl Iterator<Item = u32> {
         let store = self.store.as_deref();
-        let own = store.map(|s| s.spec.failover.detection_seconds);
-        let own = own.and_then(|seconds| u32::try_from(seconds).ok());
-        own.into_iter()
-            .chain(self.detections_elsewhere.iter().copied())
+        let local = store.map(|s| s.spec.failover.detection_seconds);
+        let local = local.and_then(|seconds| u32::try_from(seconds).ok());
+        local.into_iter()
+            .chain(self.remote_detection_seconds.iter().copied())
     }
 
-    pub(super) fn note_detections(&mut self, elsewhere: Vec<u32>) {
-        self.detections_elsewhere = elsewhere;
+    pub(super) fn set_remote_detection_seconds(&mut self, seconds: Vec<u32>) {
+        self.remote_detection_seconds = seconds;
     }
 
     /// Returns the longest detection time of all clusters, so that no standby gives up on a primary
     /// that uses a longer one.
     pub(super) fn detection_seconds(&self) -> u32 {
-        self.detections().max().unwrap_or(3)
+        self.all_detection_seconds().max().unwrap_or(3)
     }
 
     pub(super) fn timing(&self) -> Timing {
         let milliseconds = |seconds: u32| u64::from(seconds) * 1_000;
         let longest = self.detection_seconds();
-        let shortest = self.detections().min().unwrap_or(longest);
+        let shortest = self.all_detection_seconds().min().unwrap_or(longest);
         Timing::new(milliseconds(longest)).beside(milliseconds(shortest))
     }
 }

@@ -14,32 +14,32 @@ use crate::postgres::settings;
 use domicile_failover::{Local, Role, held};
 
 /// The election winner that this instance expects to follow.
-pub(super) struct Expected {
+pub(super) struct ExpectedUpstream {
     term: u64,
     since: Instant,
     /// Whether a WAL receiver has been started and is waiting for the promotion.
-    waits: bool,
+    receiver_waiting: bool,
 }
 
 impl Agent {
     /// Returns the term and voter ID of the primary that is about to be promoted, if this instance
     /// has accepted its configuration and has no upstream.
-    fn successor(&self) -> Option<(u64, &String)> {
+    fn elected_primary(&self) -> Option<(u64, &String)> {
         let durable = self.node.durable();
-        let c = durable.configuration.as_ref()?;
-        let idle = !self.operations.running() && !self.operations.waiting();
-        let cut = matches!(self.node.local(), Local::Standing { .. })
+        let configuration = durable.configuration.as_ref()?;
+        let idle = !self.operations.is_running() && !self.operations.has_queued();
+        let detached = matches!(self.node.local(), Local::Standing { .. })
             && *self.node.role() == Role::Voter
             && !durable.rebuilding;
-        let next = c.term == durable.promised
-            && durable.coordinator.as_ref() == Some(&c.primary)
-            && c.primary != self.postgres.me
-            && !self.node.knows_dead(c.term);
-        (idle && cut && next).then_some((c.term, &c.primary))
+        let promotion_pending = configuration.term == durable.promised
+            && durable.coordinator.as_ref() == Some(&configuration.primary)
+            && configuration.primary != self.postgres.me
+            && !self.node.knows_dead(configuration.term);
+        (idle && detached && promotion_pending).then_some((configuration.term, &configuration.primary))
     }
 
     /// Returns the last timeline of the local WAL.
-    fn timeline(&self) -> Option<u32> {
+    fn last_timeline(&self) -> Option<u32> {
         let Local::Standing { end } = self.node.local() else {
             return None;
         };
@@ -50,27 +50,27 @@ impl Agent {
     /// Starts a WAL receiver for the elected primary, once per term, and stops it if the promotion
     /// does not happen.
     pub(super) fn prepare_receiver(&mut self) {
-        let next = self.successor().map(|(term, who)| (term, who.clone()));
-        let waits = self.following.expected.as_ref().is_some_and(|e| e.waits);
-        let begun = match (&next, &self.following.expected) {
+        let elected = self.elected_primary().map(|(term, voter)| (term, voter.clone()));
+        let was_waiting = self.following.expected.as_ref().is_some_and(|e| e.receiver_waiting);
+        let is_waiting = match (&elected, &self.following.expected) {
             (None, _) => false,
             // Wait about as long as a promotion may take. After a slower promotion, the standby
             // follows the primary in the usual way.
             (Some((term, _)), Some(e)) if e.term == *term => {
-                waits
+                was_waiting
                     && e.since.elapsed() < Duration::from_millis(self.directory.timing().promotion)
             }
-            (Some((term, who)), _) => {
-                let begun = self.begin_for(who);
-                self.following.expected = Some(Expected {
+            (Some((term, voter)), _) => {
+                let is_waiting = self.start_early_receiver(voter);
+                self.following.expected = Some(ExpectedUpstream {
                     term: *term,
                     since: Instant::now(),
-                    waits: begun,
+                    receiver_waiting: is_waiting,
                 });
-                begun
+                is_waiting
             }
         };
-        if waits && !begun {
+        if was_waiting && !is_waiting {
             if let Err(e) = self.postgres.remove_upstream() {
                 debug!(
                     error = format!("{e:#}"),
@@ -78,14 +78,14 @@ impl Agent {
                 );
             }
             if let Some(expected) = &mut self.following.expected {
-                expected.waits = false;
+                expected.receiver_waiting = false;
             }
         }
     }
 
     /// Starts a WAL receiver for `voter` if that instance is distant. Returns whether one was
     /// started.
-    fn begin_for(&self, voter: &str) -> bool {
+    fn start_early_receiver(&self, voter: &str) -> bool {
         let Some(upstream) = self
             .directory
             .upstream(voter_names::instance_of(voter), self.config.port)
@@ -93,8 +93,8 @@ impl Agent {
             return false;
         };
         let timeout = settings::replication_timeout(self.directory.detection_seconds());
-        let begun = self.postgres.expect(&upstream, timeout, self.timeline());
-        begun.unwrap_or_else(|e| {
+        let started = self.postgres.start_early_receiver(&upstream, timeout, self.last_timeline());
+        started.unwrap_or_else(|e| {
             debug!(
                 voter,
                 error = format!("{e:#}"),

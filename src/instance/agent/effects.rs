@@ -9,21 +9,21 @@ use std::time::Duration;
 use tracing::{error, info, warn};
 
 use super::envelope::Envelope;
-use super::following::Following;
+use super::following::UpstreamState;
 use super::operations::Operation;
 use super::{Agent, voter_names};
 use domicile_failover::{Durable, Effect, Message, Story};
 
 impl Agent {
-    pub(super) async fn carry_out(&mut self, effect: Effect<String>) {
+    pub(super) async fn apply_effect(&mut self, effect: Effect<String>) {
         match effect {
             Effect::Persist(state) => self.persist(state).await,
             Effect::Send(to, message) => self.send(to, message),
             Effect::Cut => {
-                self.following = Following::default();
-                self.operations.cut(&mut self.postgres).await;
+                self.following = UpstreamState::default();
+                self.operations.cancel_and_detach(&mut self.postgres).await;
             }
-            Effect::Follow(upstream) => self.begin_following(&upstream),
+            Effect::Follow(upstream) => self.start_following(&upstream),
             Effect::Rebuild { from, .. } => {
                 info!(
                     from,
@@ -31,24 +31,24 @@ impl Agent {
                 );
                 self.following.upstream = None;
             }
-            Effect::Enforce(rule) => self.operations.push(Operation::Enforce(rule)),
+            Effect::Enforce(rule) => self.operations.push(Operation::EnforceQuorum(rule)),
             Effect::Promote => self.operations.push(Operation::Promote),
             Effect::Serve { until } => {
-                if let Some(postmaster) = self.postgres.server.process() {
-                    self.postgres.server.may_serve(until);
+                if let Some(postmaster) = self.postgres.server.live_postmaster() {
+                    self.postgres.server.set_lease_deadline(until);
                     self.lease_guard.extend(postmaster, until);
                 }
             }
             Effect::StopCleanly => {
-                let heir = self.node.heir().cloned();
-                self.operations.push(Operation::StopCleanly(heir));
+                let successor = self.node.heir().cloned();
+                self.operations.push(Operation::ShutDownCleanly(successor));
             }
-            Effect::Tell(story) => {
-                if matches!(story, Story::Promoted { .. }) {
-                    self.polls.forget_standbys();
-                    self.departure.note_promoted();
+            Effect::Tell(milestone) => {
+                if matches!(milestone, Story::Promoted { .. }) {
+                    self.polls.reset_standbys();
+                    self.shutdown_state.record_promoted();
                 }
-                self.story.record(story, self.node.durable().at().0);
+                self.failover_tracker.record(milestone, self.node.durable().at().0);
             }
         }
     }
@@ -71,7 +71,7 @@ impl Agent {
 
     fn send(&self, to: String, message: Message<String>) {
         if voter_names::is_witness(&to) {
-            return self.witness.ask(to, message);
+            return self.witness.send(to, message);
         }
         let name = voter_names::instance_of(&to).to_owned();
         let envelope = Envelope {

@@ -33,23 +33,23 @@ mod tests {
     use std::net::Ipv6Addr;
 
     use super::*;
-    use crate::peers::LIMIT;
+    use crate::peers::MAX_MESSAGE_BYTES;
     use domicile_failover::{Configuration, Copy, Durability, Era, KEPT, Rule};
 
     /// Limits imposed by the schema of the store's status.
-    const VOTERS: usize = 32;
-    const NAME: usize = 128;
+    const MAX_VOTERS: usize = 32;
+    const MAX_NAME_LEN: usize = 128;
 
     #[test]
-    fn the_longest_message_fits_a_frame() {
-        let voters: BTreeSet<String> = (0..VOTERS).map(|n| format!("{n:0>NAME$}")).collect();
-        let one = voters.first().unwrap().clone();
+    fn largest_message_fits_in_frame() {
+        let voters: BTreeSet<String> = (0..MAX_VOTERS).map(|n| format!("{n:0>MAX_NAME_LEN$}")).collect();
+        let voter = voters.first().unwrap().clone();
         let configuration = Configuration {
             term: u64::MAX,
             version: u64::MAX,
-            primary: one.clone(),
+            primary: voter.clone(),
             voters: voters.clone(),
-            witness: Some(one.clone()),
+            witness: Some(voter.clone()),
             sync: Rule {
                 members: voters.clone(),
                 acks: usize::MAX,
@@ -85,19 +85,19 @@ mod tests {
         ];
         for message in longest {
             let envelope = Envelope {
-                from: one.clone(),
-                to: one.clone(),
+                from: voter.clone(),
+                to: voter.clone(),
                 address: Ipv6Addr::from(u128::MAX).into(),
                 message,
             };
             let body = envelope.encode().unwrap();
-            assert!(body.len() * 2 < LIMIT, "{} bytes", body.len());
+            assert!(body.len() * 2 < MAX_MESSAGE_BYTES, "{} bytes", body.len());
             assert!(Envelope::decode(&body).unwrap().message == envelope.message);
         }
     }
 
     #[test]
-    fn the_envelope_of_19dc5ed_is_decoded_and_encoded_unchanged() {
+    fn round_trips_envelope_from_commit_19dc5ed() {
         let body = br#"{"from":"s-1/a","to":"s-2/b","address":"192.0.2.1","message":{"PreVote":{"term":8}}}"#;
         assert_eq!(Envelope::decode(body).unwrap().encode().unwrap(), body);
     }

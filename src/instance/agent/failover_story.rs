@@ -5,61 +5,61 @@
 use jiff::Timestamp;
 use tracing::{info, warn};
 
-use super::view::Failover;
+use super::view::FailoverMilestones;
 use super::voter_names;
 use domicile_api::privacy_data_store::failover_reasons;
 use domicile_failover::{Message, Story, Term};
 
 /// The failover in progress, and the last failover that made this instance the primary.
 #[derive(Default)]
-pub(super) struct FailoverStory {
-    current: Failover,
-    last: Option<Failover>,
+pub(super) struct FailoverTracker {
+    current: FailoverMilestones,
+    last: Option<FailoverMilestones>,
     /// Why no election is being held, or why the last one failed.
-    stuck: Option<&'static str>,
+    stall_reason: Option<&'static str>,
     /// Whether the primary has announced a switchover.
-    hand_over_announced: bool,
+    switchover_announced: bool,
 }
 
-impl FailoverStory {
+impl FailoverTracker {
     /// Tracks, from the primary's messages, whether its step-down is a switchover.
-    pub(super) fn hear(&mut self, message: &Message<String>) {
+    pub(super) fn observe_message(&mut self, message: &Message<String>) {
         match message {
-            Message::Farewell { successor, .. } => self.hand_over_announced = successor.is_some(),
+            Message::Farewell { successor, .. } => self.switchover_announced = successor.is_some(),
             // Any earlier announcement came from a previous primary's switchover.
-            Message::Heartbeat { .. } | Message::Ending { .. } => self.hand_over_announced = false,
+            Message::Heartbeat { .. } | Message::Ending { .. } => self.switchover_announced = false,
             _ => {}
         }
     }
 
-    pub(super) fn note_primary(&mut self) {
-        self.stuck = None;
+    pub(super) fn clear_stall_reason(&mut self) {
+        self.stall_reason = None;
     }
 
     /// Returns the last failover that made this instance the primary.
-    pub(super) fn last(&self) -> Option<&Failover> {
+    pub(super) fn last(&self) -> Option<&FailoverMilestones> {
         self.last.as_ref()
     }
 
-    pub(super) fn stuck(&self) -> Option<&'static str> {
-        self.stuck
+    pub(super) fn stall_reason(&self) -> Option<&'static str> {
+        self.stall_reason
     }
 
     /// Records and logs a milestone. `term` is the term of this instance's configuration.
-    pub(super) fn record(&mut self, story: Story<String>, term: Term) {
+    pub(super) fn record(&mut self, milestone: Story<String>, term: Term) {
         let now = Some(Timestamp::now());
-        match story {
+        match milestone {
             Story::Detected { primary, direct } => {
-                let reason = self.reason(term, direct);
+                let reason = self.failover_reason(term, direct);
                 info!(
                     primary,
                     reason, "no active primary; a new one must be elected"
                 );
-                self.current = Failover {
-                    previous: primary.map(|p| voter_names::instance_of(&p).to_owned()),
+                self.current = FailoverMilestones {
+                    previous_primary: primary.map(|p| voter_names::instance_of(&p).to_owned()),
                     reason,
-                    detected: now,
-                    ..Failover::default()
+                    detected_at: now,
+                    ..FailoverMilestones::default()
                 };
             }
             Story::Fenced { term } => {
@@ -67,39 +67,39 @@ impl FailoverStory {
                     term,
                     "the former primary is fenced: enough voters no longer accept it as the primary"
                 );
-                self.current.fenced = now;
+                self.current.fenced_at = now;
             }
             Story::Elected { term } => {
                 info!(term, "elected as primary by a majority of voters");
-                self.current.elected = now;
+                self.current.elected_at = now;
             }
             Story::Promoted { term } => {
                 info!(term, "promoted to primary");
-                self.current.promoted = now;
+                self.current.promoted_at = now;
                 self.current.term = term;
-                self.hand_over_announced = false;
+                self.switchover_announced = false;
                 self.last = Some(std::mem::take(&mut self.current));
-                self.stuck = None;
+                self.stall_reason = None;
             }
-            Story::SteppedDown { term, why } => {
+            Story::SteppedDown { term, why: cause } => {
                 // The watchdog stays on guard until PostgreSQL is gone: this process may be frozen before that.
-                warn!(term, reason = why, "stepping down as primary");
+                warn!(term, reason = cause, "stepping down as primary");
             }
-            Story::Stuck(why) => {
-                if self.stuck != Some(why) {
-                    info!(reason = why, "no new primary was elected");
+            Story::Stuck(cause) => {
+                if self.stall_reason != Some(cause) {
+                    info!(reason = cause, "no new primary was elected");
                 }
-                self.stuck = Some(why);
+                self.stall_reason = Some(cause);
             }
         }
     }
 
     /// Returns the reason for the failover, as the API names it. `direct` means that the primary's
     /// failure was observed, rather than inferred from a timeout.
-    fn reason(&self, term: Term, direct: bool) -> &'static str {
+    fn failover_reason(&self, term: Term, direct: bool) -> &'static str {
         if term <= 1 {
             failover_reasons::FOUNDING
-        } else if self.hand_over_announced {
+        } else if self.switchover_announced {
             failover_reasons::HAND_OVER
         } else if direct {
             failover_reasons::PRIMARY_DEAD

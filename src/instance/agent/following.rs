@@ -4,49 +4,49 @@
 
 use tracing::warn;
 
-use super::early_receiver::Expected;
+use super::early_receiver::ExpectedUpstream;
 use super::{Agent, voter_names};
 use crate::postgres::conninfo::Upstream;
 use crate::postgres::settings;
-use crate::replication::relay::{Level, Other};
+use crate::replication::relay::{LocalWalEnd, RelayPeer};
 use domicile_failover::Local;
 use domicile_shared::clock::boottime_ms;
 
 /// The standby's configured or pending upstream.
 #[derive(Default)]
-pub(super) struct Following {
+pub(super) struct UpstreamState {
     /// The upstream that PostgreSQL is configured with.
     pub(super) upstream: Option<Upstream>,
     /// The elected primary that this instance will follow once it is promoted.
-    pub(super) expected: Option<Expected>,
+    pub(super) expected: Option<ExpectedUpstream>,
     /// The end of the local WAL when configuring the upstream failed. No WAL has been received
     /// since.
-    copy_end: Option<Level>,
+    wal_end: Option<LocalWalEnd>,
 }
 
 impl Agent {
     /// Makes `voter` the upstream.
-    pub(super) fn begin_following(&mut self, voter: &str) {
-        let copy_end = self.copy_end();
-        self.following = Following {
-            copy_end,
-            ..Following::default()
+    pub(super) fn start_following(&mut self, voter: &str) {
+        let wal_end = self.local_wal_end();
+        self.following = UpstreamState {
+            wal_end,
+            ..UpstreamState::default()
         };
-        self.follow(voter, copy_end);
+        self.follow(voter, wal_end);
     }
 
     /// Configures the upstream if an earlier attempt failed because its address was unknown or
     /// PostgreSQL was not running.
-    pub(super) fn follow_at_last(&mut self) {
-        if !self.operations.running()
+    pub(super) fn retry_pending_follow(&mut self) {
+        if !self.operations.is_running()
             && self.following.upstream.is_none()
             && let Local::Following { upstream, .. } = self.node.local()
-            && self.postgres.server.process().is_some()
+            && self.postgres.server.live_postmaster().is_some()
         {
             let voter = upstream.clone();
             let instance = voter_names::instance_of(&voter);
             if self.directory.addresses().contains_key(instance) {
-                self.follow(&voter, self.following.copy_end);
+                self.follow(&voter, self.following.wal_end);
             }
         }
     }
@@ -64,7 +64,7 @@ impl Agent {
 
     /// Reconnects a WAL receiver that started without its slot during an election, if its upstream is the serving primary by now.
     pub(super) fn follow_with_slot(&mut self) {
-        if !self.operations.running()
+        if !self.operations.is_running()
             && self.following.upstream.is_some()
             && let Local::Following { upstream, .. } = self.node.local()
             && self.node.primary(boottime_ms()) == Some(upstream)
@@ -76,7 +76,7 @@ impl Agent {
 
     /// Points PostgreSQL at `voter`. Pass `wal_end` only if it is certain: WAL that was received in
     /// the meantime may end in a partial record.
-    fn follow(&mut self, voter: &str, copy_end: Option<Level>) {
+    fn follow(&mut self, voter: &str, wal_end: Option<LocalWalEnd>) {
         let instance = voter_names::instance_of(voter);
         let (Some(upstream), Some(certificate)) = (
             self.directory.upstream(instance, self.config.port),
@@ -92,17 +92,17 @@ impl Agent {
         // Only a serving primary is certain to have a slot for every standby. A catch-up source or
         // a primary that is not yet promoted may be too new to have one, and would reject a request
         // for a missing slot.
-        let slot = self
+        let use_slot = self
             .node
             .primary(boottime_ms())
             .is_some_and(|p| voter_names::instance_of(p) == instance);
         match self
             .postgres
-            .follow(&certificate, &upstream, timeout, slot, copy_end)
+            .follow(&certificate, &upstream, timeout, use_slot, wal_end)
         {
             Ok(()) => {
                 self.following.upstream = Some(upstream);
-                self.following.copy_end = None;
+                self.following.wal_end = None;
             }
             Err(e) => warn!(
                 error = format!("{e:#}"),
@@ -113,30 +113,30 @@ impl Agent {
 
     /// Returns the end of the local WAL, and the timeline on which the upstream continues from
     /// there.
-    fn copy_end(&self) -> Option<Level> {
+    fn local_wal_end(&self) -> Option<LocalWalEnd> {
         let Local::Following { end, .. } = self.node.local() else {
             return None;
         };
-        Level::of(&self.node.durable().history, *end)
+        LocalWalEnd::from_history(&self.node.durable().history, *end)
     }
 
     /// Tells the relay to open connections in advance to the instances that could become the
     /// upstream.
-    pub(super) fn prepare_sessions(&self) {
+    pub(super) fn prepare_relay_sessions(&self) {
         let upstream = self.following.upstream.as_ref().map(|u| u.name.as_str());
-        let leads = self.node.local() == &Local::Leading;
+        let is_primary = self.node.local() == &Local::Leading;
         let voters = self.node.durable().configuration.iter();
         let others = voters
             .flat_map(|c| &c.voters)
             .map(|voter| voter_names::instance_of(voter))
             .filter(|name| *name != self.config.instance)
             .filter_map(|name| {
-                let at = *self.directory.addresses().get(name)?;
-                let next = !leads && Some(name) != upstream;
-                Some((name.to_owned(), Other { at, next }))
+                let address = *self.directory.addresses().get(name)?;
+                let next = !is_primary && Some(name) != upstream;
+                Some((name.to_owned(), RelayPeer { address, is_candidate: next }))
             })
             .collect();
-        let silence = settings::replication_timeout(self.directory.detection_seconds());
-        self.postgres.relay.attend(others, silence);
+        let timeout = settings::replication_timeout(self.directory.detection_seconds());
+        self.postgres.relay.set_peers(others, timeout);
     }
 }

@@ -11,11 +11,11 @@ use tracing::{debug, info, warn};
 
 use super::envelope::Envelope;
 use super::view::AgentInput;
-use super::wanted_configuration::wanted_configuration;
-use super::witness::Said;
+use super::wanted_configuration::desired_configuration;
+use super::witness::WitnessEvent;
 use super::{Agent, voter_names};
 use crate::apiserver::store_view;
-use crate::clusters::word::ClusterWord;
+use crate::clusters::word::ClusterReport;
 use crate::peers::PeerEvent;
 use crate::postgres::settings;
 use domicile_api::PrivacyDataStore;
@@ -27,8 +27,8 @@ impl Agent {
         match event {
             PeerEvent::Message { from, body } => {
                 let Ok(envelope) = Envelope::decode(&body) else {
-                    match ClusterWord::decode(&body) {
-                        Some(word) => self.clusters.hear(&from, word),
+                    match ClusterReport::decode(&body) {
+                        Some(report) => self.clusters.forward_report(&from, report),
                         None => debug!(from, "failed to decode a message from another instance"),
                     }
                     return None;
@@ -40,11 +40,11 @@ impl Agent {
                 {
                     return None;
                 }
-                if self.is_here(&from) {
+                if self.is_in_local_cluster(&from) {
                     self.learn_address(&from, envelope.address);
                 }
-                self.clusters.note_primary(&envelope.message);
-                self.story.hear(&envelope.message);
+                self.clusters.record_heartbeat(&envelope.message);
+                self.failover_tracker.observe_message(&envelope.message);
                 Some(Event::Message {
                     from: envelope.from,
                     message: envelope.message,
@@ -52,32 +52,32 @@ impl Agent {
             }
             // Behind a load balancer, a refused connection proves nothing. Rely on timeouts and on
             // the instance's own messages.
-            PeerEvent::Down { name, .. } if !self.is_reached_itself(&name) => None,
-            PeerEvent::Down { name, why } => {
+            PeerEvent::Down { name, .. } if !self.is_directly_reachable(&name) => None,
+            PeerEvent::Down { name, reason } => {
                 let configuration = self.node.durable().configuration.as_ref()?;
                 let voter = configuration
                     .voters
                     .iter()
                     .find(|v| voter_names::instance_of(v) == name)?
                     .clone();
-                debug!(name, why, "another voting instance is down");
+                debug!(name, why = reason, "another voting instance is down");
                 Some(Event::Dead(voter))
             }
             PeerEvent::Up { name } => {
-                self.tell_cluster_of(&name);
+                self.send_report_to(&name);
                 None
             }
         }
     }
 
-    pub(super) fn on_witness(&mut self, said: Said) -> Option<Event<String>> {
-        match said {
-            Said::Answer { from, message } => return Some(Event::Message { from, message }),
-            Said::Trouble(trouble) => self.witness.note_trouble(trouble),
-            Said::Seen(voter) => {
-                if self.witness.note_voter(voter) {
+    pub(super) fn on_witness(&mut self, event: WitnessEvent) -> Option<Event<String>> {
+        match event {
+            WitnessEvent::Response { from, message } => return Some(Event::Message { from, message }),
+            WitnessEvent::Error(error) => self.witness.set_error(error),
+            WitnessEvent::Observed(voter) => {
+                if self.witness.record_voter(voter) {
                     let store = self.directory.store()?;
-                    return Some(Event::Wish(self.wanted_configuration(&store)));
+                    return Some(Event::Wish(self.compute_desired_configuration(&store)));
                 }
             }
         }
@@ -85,13 +85,13 @@ impl Agent {
     }
 
     fn learn_address(&mut self, name: &str, address: IpAddr) {
-        if self.directory.learn(name, address) {
-            self.place_peers();
+        if self.directory.set_address(name, address) {
+            self.update_peer_addresses();
             self.follow_to_new_address(name);
         }
     }
 
-    fn place_peers(&self) {
+    fn update_peer_addresses(&self) {
         let port = self.config.peers.port();
         let peers = self.directory.peers(&self.config.instance, port);
         self.peers.set_peers(peers);
@@ -99,22 +99,22 @@ impl Agent {
 
     pub(super) async fn on_input(&mut self, input: AgentInput) -> Option<Event<String>> {
         match input {
-            AgentInput::Store(store) => return self.take_store(store).await,
+            AgentInput::Store(store) => return self.on_store_update(store).await,
             AgentInput::Certificate(new) => {
                 // The WAL receiver loads the certificate when it next connects.
                 if self.following.upstream.is_some()
-                    && let Err(e) = new.install_client(&self.config.run)
+                    && let Err(e) = new.install_client(&self.config.run_dir)
                 {
                     warn!(error = %e, "failed to write the replication client certificate");
                 }
                 self.certificate.send_replace(Some(new));
             }
-            AgentInput::Started => self.polls.restart(),
-            AgentInput::Ended {
+            AgentInput::Started => self.polls.poll_immediately(),
+            AgentInput::Exited {
                 postmaster,
                 by_agent,
             } => {
-                self.postgres.forget_session();
+                self.postgres.reset_session();
                 // If the agent stopped PostgreSQL, the operation that did so reports the exit.
                 if !by_agent {
                     if self.node.serving().is_some() {
@@ -122,7 +122,7 @@ impl Agent {
                         // detach in parallel.
                         return Some(Event::Lost { wiped: false });
                     }
-                    self.operations.end(postmaster, &mut self.postgres).await;
+                    self.operations.cancel_and_terminate(postmaster, &mut self.postgres).await;
                 }
             }
             AgentInput::Wiped => {
@@ -130,7 +130,7 @@ impl Agent {
                     return Some(Event::Lost { wiped: true });
                 }
             }
-            AgentInput::Founded => {
+            AgentInput::Bootstrapped => {
                 if self.node.durable().configuration.is_none() {
                     info!("bootstrapping a new store with this instance as its first voter");
                     let durable = Node::founding(&self.postgres.me, self.directory.durability());
@@ -140,21 +140,21 @@ impl Agent {
                     self.node =
                         Node::new(me, durable, self.directory.timing(), now, rand::random());
                     if let Some(store) = self.directory.store() {
-                        return self.take_store(store).await;
+                        return self.on_store_update(store).await;
                     }
                 }
             }
-            AgentInput::Copied(history) => {
+            AgentInput::Rebuilt(history) => {
                 return Some(Event::Rebuilt { history });
             }
             AgentInput::Stranded => return Some(Event::Stranded),
             AgentInput::UseSlot => self.follow_with_slot(),
             AgentInput::SlotsReadyOn(target) => {
                 self.requests.slots_ready_on = Some(target);
-                return self.act_on_requests();
+                return self.process_requests();
             }
-            AgentInput::Leave => {
-                self.departure.ask();
+            AgentInput::Shutdown => {
+                self.shutdown_state.request_shutdown();
                 if self.node.serving().is_some() {
                     return Some(Event::HandOver(None));
                 }
@@ -165,49 +165,49 @@ impl Agent {
 
     /// Applies an updated store: peer addresses, timing, the desired configuration and pending
     /// requests.
-    async fn take_store(&mut self, new: Arc<PrivacyDataStore>) -> Option<Event<String>> {
+    async fn on_store_update(&mut self, new: Arc<PrivacyDataStore>) -> Option<Event<String>> {
         let moved = self.directory.replace_store(&new);
-        let others = store_view::others(Some(&new), &self.config);
-        self.postgres.slots = others.iter().map(|o| settings::slot(o)).collect();
-        self.set_timing();
+        let others = store_view::other_instances(Some(&new), &self.config);
+        self.postgres.slots = others.iter().map(|o| settings::slot_name(o)).collect();
+        self.apply_timing();
         for (name, address) in moved {
             self.learn_address(&name, address);
         }
-        self.place_peers();
-        let wanted = self.wanted_configuration(&new);
-        self.step(Event::Wish(wanted)).await;
-        let fence = store_view::fenced(&new, &self.config.instance);
+        self.update_peer_addresses();
+        let desired = self.compute_desired_configuration(&new);
+        self.step(Event::Wish(desired)).await;
+        let fence = store_view::is_fenced(&new, &self.config.instance);
         if fence != self.requests.fenced {
             self.requests.fenced = fence;
             self.step(Event::Fence(fence)).await;
         }
-        self.act_on_requests()
+        self.process_requests()
     }
 
     /// Passes the directory's current timing to the protocol and the peer connections.
-    pub(super) fn set_timing(&mut self) {
+    pub(super) fn apply_timing(&mut self) {
         self.node.set_timing(self.directory.timing());
         let detection = Duration::from_secs(self.directory.detection_seconds().into());
-        self.peers.set_detection(detection);
+        self.peers.set_detection_timeout(detection);
     }
 
-    fn wanted_configuration(&mut self, store: &PrivacyDataStore) -> WantedConfiguration<String> {
-        self.clusters.wished_for = Some(self.node.durable().at());
+    fn compute_desired_configuration(&mut self, store: &PrivacyDataStore) -> WantedConfiguration<String> {
+        self.clusters.desired_computed_for = Some(self.node.durable().at());
         // Prefer the configuration in effect over one that the primary has only proposed.
-        let present = self.node.serving();
-        let present = present.or(self.node.durable().configuration.as_ref());
+        let current = self.node.serving();
+        let current = current.or(self.node.durable().configuration.as_ref());
         let durability = self.directory.durability();
-        let mut wanted = wanted_configuration(store, present, &self.postgres.me, durability);
+        let mut desired = desired_configuration(store, current, &self.postgres.me, durability);
         // A witness in the API server would be lost together with this cluster, so it is used only
         // until a remote instance votes.
-        let mut voters = present.into_iter().flat_map(|c| &c.voters);
-        let elsewhere =
-            |v: &String| !voter_names::is_witness(v) && !self.is_here(voter_names::instance_of(v));
+        let mut voters = current.into_iter().flat_map(|c| &c.voters);
+        let is_remote =
+            |v: &String| !voter_names::is_witness(v) && !self.is_in_local_cluster(voter_names::instance_of(v));
         let in_bucket = store.spec.witness.is_some();
-        if in_bucket || store.spec.other_clusters().is_empty() || !voters.any(elsewhere) {
-            self.witness.join(&mut wanted, present, in_bucket);
+        if in_bucket || store.spec.other_clusters().is_empty() || !voters.any(is_remote) {
+            self.witness.add_to_configuration(&mut desired, current, in_bucket);
         }
-        wanted
+        desired
     }
 
     /// Recomputes the desired configuration of a multi-cluster store after the current
@@ -216,13 +216,13 @@ impl Agent {
     /// The voters of a cluster that has not reported yet are taken from the current configuration.
     /// Without this refresh, a new primary would remove voters that joined while it received no
     /// reports.
-    pub(super) async fn wish_anew(&mut self) {
+    pub(super) async fn refresh_desired_configuration(&mut self) {
         if let Some(store) = self.directory.store()
             && !store.spec.other_clusters().is_empty()
-            && self.clusters.wished_for != Some(self.node.durable().at())
+            && self.clusters.desired_computed_for != Some(self.node.durable().at())
         {
-            let wanted = self.wanted_configuration(&store);
-            self.step(Event::Wish(wanted)).await;
+            let desired = self.compute_desired_configuration(&store);
+            self.step(Event::Wish(desired)).await;
         }
     }
 }

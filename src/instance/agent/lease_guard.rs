@@ -7,30 +7,30 @@ use std::path::PathBuf;
 
 use tracing::{debug, error, warn};
 
-use crate::postgres::proc::Proc;
-use crate::postgres::reaper::Children;
+use crate::postgres::proc::ProcessId;
+use crate::postgres::reaper::ChildRegistry;
 use crate::postgres::watchdog::{self, Watchdog};
 
 /// Starts the watchdog on demand and holds it while it runs.
 pub(super) struct LeaseGuard {
-    children: Children,
-    program: PathBuf,
+    children: ChildRegistry,
+    executable: PathBuf,
     watchdog: Option<Watchdog>,
 }
 
 impl LeaseGuard {
-    pub(super) fn new(children: Children, program: PathBuf) -> Self {
+    pub(super) fn new(children: ChildRegistry, executable: PathBuf) -> Self {
         Self {
             children,
-            program,
+            executable,
             watchdog: None,
         }
     }
 
     /// Allows `postmaster` to run until `until`, in milliseconds on the boot-time clock.
-    pub(super) fn extend(&mut self, postmaster: Proc, until: u64) {
+    pub(super) fn extend(&mut self, postmaster: ProcessId, until: u64) {
         if self.watchdog.is_none() {
-            match Watchdog::start(&self.children, &self.program) {
+            match Watchdog::start(&self.children, &self.executable) {
                 Ok(watchdog) => self.watchdog = Some(watchdog),
                 Err(e) => {
                     error!(error = %e, "failed to start the watchdog");
@@ -39,7 +39,7 @@ impl LeaseGuard {
             }
         }
         if let Some(watchdog) = &mut self.watchdog
-            && let Err(e) = watchdog.guard(postmaster, until)
+            && let Err(e) = watchdog.arm(postmaster, until)
         {
             warn!(error = %e, "failed to send the primary lease's expiry time to the watchdog process; restarting the watchdog");
             if let Err(e) = watchdog.restart() {
@@ -52,14 +52,14 @@ impl LeaseGuard {
     /// Disarms the watchdog, once no primary process is left to guard.
     pub(super) fn release(&mut self) {
         if let Some(watchdog) = &mut self.watchdog {
-            let _ = watchdog.release();
+            let _ = watchdog.disarm();
         }
     }
 
     /// Waits for the watchdog's next event. Never completes if no watchdog is running.
-    pub(super) async fn event(&mut self) -> watchdog::WatchdogEvent {
+    pub(super) async fn next_event(&mut self) -> watchdog::WatchdogEvent {
         match &mut self.watchdog {
-            Some(watchdog) => watchdog.event().await,
+            Some(watchdog) => watchdog.next_event().await,
             None => std::future::pending().await,
         }
     }
@@ -78,14 +78,14 @@ impl LeaseGuard {
                     "the watchdog killed PostgreSQL because the primary lease expired"
                 );
             }
-            watchdog::WatchdogEvent::Left(count) => {
+            watchdog::WatchdogEvent::StillAlive(count) => {
                 error!(
                     count,
                     "the primary lease expired, but the watchdog failed to kill some PostgreSQL processes"
                 );
             }
-            watchdog::WatchdogEvent::Ended(why) => {
-                error!(reason = %why, "the watchdog exited");
+            watchdog::WatchdogEvent::Exited(reason) => {
+                error!(reason = %reason, "the watchdog exited");
                 self.watchdog = None;
             }
         }

@@ -53,42 +53,42 @@ use anyhow::Context as _;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
-use crate::apiserver::store_view::Shelf;
-use crate::config::Config;
+use crate::apiserver::store_view::WitnessStorage;
+use crate::config::InstanceConfig;
 use crate::peers::{PeerEvent, Peers, PeersConfig};
 use crate::poolers::Poolers;
-use crate::postgres::reaper::Children;
+use crate::postgres::reaper::ChildRegistry;
 use crate::postgres::server::PostgresProcess;
 use crate::postgres::volume::Volume;
 use crate::replication::relay::{Relay, RelayConfig};
 pub use clusters::ClusterLink;
-use departure::Departure;
-use directory::Directory;
+use departure::ShutdownState;
+use directory::PeerDirectory;
 use domicile_api::stand_still::StandStill;
 use domicile_failover::{Event, Node, Role, Timing};
 use domicile_shared::clock::boottime_ms;
 use domicile_shared::tls::Certificate;
-use failover_story::FailoverStory;
-use following::Following;
+use failover_story::FailoverTracker;
+use following::UpstreamState;
 use lease_guard::LeaseGuard;
-use operations::{END_LIMIT, Operations};
-use polls::Polls;
+use operations::{TERMINATE_TIMEOUT, OperationQueue};
+use polls::PollState;
 use postgres::LocalPostgres;
-use requests::Requests;
+use requests::RequestState;
 use state_file::StateFile;
-use sync_rule::SyncRule;
-pub use view::{AgentInput, AgentView, Failover, Origin};
-use witness::WitnessBrief;
+use sync_rule::AppliedQuorum;
+pub use view::{AgentInput, AgentView, FailoverMilestones, UpstreamSource};
+use witness::WitnessContext;
 use witness_link::WitnessLink;
 
 /// Loop interval while an election, a configuration change or an operation is pending.
-const BUSY: Duration = Duration::from_millis(5);
+const BUSY_TICK_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum loop interval at all other times.
-const CALM: Duration = Duration::from_millis(100);
+const IDLE_TICK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Handle to a running agent. Dropping it aborts the agent's task.
 #[derive(Debug)]
-pub struct Handle {
+pub struct AgentHandle {
     pub input: mpsc::UnboundedSender<AgentInput>,
     pub view: watch::Receiver<AgentView>,
     /// The PostgreSQL process, shared between the agent and the manager.
@@ -98,16 +98,16 @@ pub struct Handle {
     task: JoinHandle<()>,
 }
 
-impl Handle {
+impl AgentHandle {
     /// Stops the agent and waits until it has released its peer port. The wait has a timeout,
     /// because the agent may be blocked on disk I/O.
     pub async fn close(&mut self) {
         self.input = mpsc::unbounded_channel().0;
-        let _ = tokio::time::timeout(END_LIMIT, &mut self.task).await;
+        let _ = tokio::time::timeout(TERMINATE_TIMEOUT, &mut self.task).await;
     }
 }
 
-impl Drop for Handle {
+impl Drop for AgentHandle {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -115,7 +115,7 @@ impl Drop for Handle {
 
 /// State of the agent's event loop.
 struct Agent {
-    config: Config,
+    config: InstanceConfig,
     /// The failover protocol's state machine.
     node: Node<String>,
     /// The protocol's durable state.
@@ -124,52 +124,52 @@ struct Agent {
     witness: WitnessLink,
     certificate: watch::Sender<Option<Certificate>>,
     view: watch::Sender<AgentView>,
-    directory: Directory,
+    directory: PeerDirectory,
     clusters: ClusterLink,
-    requests: Requests,
+    requests: RequestState,
     postgres: LocalPostgres,
-    operations: Operations,
-    polls: Polls,
-    following: Following,
-    sync_rule: SyncRule,
+    operations: OperationQueue,
+    polls: PollState,
+    following: UpstreamState,
+    applied_quorum: AppliedQuorum,
     lease_guard: LeaseGuard,
-    story: FailoverStory,
-    departure: Departure,
+    failover_tracker: FailoverTracker,
+    shutdown_state: ShutdownState,
     /// The last freeze request that ran to its end.
-    stood_still: Option<StandStill>,
+    completed_freeze: Option<StandStill>,
 }
 
 /// Discards the promises stored in `dir`, so that the instance starts as a new voter. Its data does
 /// not count toward the quorum until it has caught up with a primary, or a user accepts the data
 /// loss.
-pub fn forget_votes(dir: &Path) -> anyhow::Result<()> {
-    let before = StateFile::open(dir)?.1.unwrap_or_default();
-    StateFile::begin_anew(dir, &before.on_another_disk())
+pub fn reset_votes(dir: &Path) -> anyhow::Result<()> {
+    let previous = StateFile::open(dir)?.1.unwrap_or_default();
+    StateFile::recreate(dir, &previous.on_another_disk())
 }
 
 /// Spawns the agent. Fails if the state file cannot be read or created, or if the peer port is in
 /// use.
 pub fn start(
-    config: &Config,
+    config: &InstanceConfig,
     volume: &Volume,
-    children: &Children,
-    shelf: Arc<dyn Shelf>,
+    children: &ChildRegistry,
+    witness_storage: Arc<dyn WitnessStorage>,
     clusters: ClusterLink,
-) -> anyhow::Result<Handle> {
-    let identity = volume.identity()?;
-    let me = voter_names::voter(&config.instance, &identity.id);
+) -> anyhow::Result<AgentHandle> {
+    let identity = volume.ensure_identity()?;
+    let me = voter_names::instance_voter_id(&config.instance, &identity.id);
     let (state_file, durable) = StateFile::open(&volume.root().join("state"))?;
     let server = PostgresProcess::default();
     let detection = Duration::from_secs(3);
     let (certificate, certificates) = watch::channel(None);
     let relay = Relay::start(
         RelayConfig {
-            me: me.clone(),
-            run: config.run.clone(),
-            data: volume.data(),
+            voter_name: me.clone(),
+            run_dir: config.run_dir.clone(),
+            pgdata: volume.pgdata(),
             port: config.port,
-            peers: config.peers.port(),
-            beyond: config.timing.far,
+            peer_port: config.peers.port(),
+            min_rtt: config.timing.relay_rtt_threshold,
         },
         certificates.clone(),
     );
@@ -177,10 +177,10 @@ pub fn start(
     let peers = Peers::start(
         PeersConfig {
             store: config.store.clone(),
-            me: config.instance.clone(),
+            instance: config.instance.clone(),
             listen: config.peers,
             advertise: SocketAddr::new(config.address, config.peers.port()),
-            detection,
+            detection_timeout: detection,
         },
         certificates,
         events,
@@ -191,10 +191,10 @@ pub fn start(
         server: server.clone(),
         me: me.clone(),
         instance: config.instance.clone(),
-        run: config.run.clone(),
-        data: volume.data(),
+        run_dir: config.run_dir.clone(),
+        data_dir: volume.pgdata(),
         port: config.port,
-        limit: config.timing.statement,
+        statement_timeout: config.timing.statement_timeout,
         slots: Vec::new(),
         session: Arc::default(),
         relay: Arc::new(relay),
@@ -207,31 +207,31 @@ pub fn start(
         boottime_ms(),
         rand::random(),
     );
-    let (publish, view) = watch::channel(AgentView::of(&node, &me));
+    let (view_tx, view) = watch::channel(AgentView::from_node(&node, &me));
     let (input, inputs) = mpsc::unbounded_channel();
     let agent = Agent {
         config: config.clone(),
         node,
         state_file,
         peers,
-        witness: WitnessLink::start(me, shelf),
+        witness: WitnessLink::start(me, witness_storage),
         certificate,
-        view: publish,
-        directory: Directory::default(),
+        view: view_tx,
+        directory: PeerDirectory::default(),
         clusters,
-        requests: Requests::default(),
+        requests: RequestState::default(),
         postgres,
-        operations: Operations::default(),
-        polls: Polls::new(),
-        following: Following::default(),
-        sync_rule: SyncRule::new(),
-        lease_guard: LeaseGuard::new(children.clone(), config.program.clone()),
-        story: FailoverStory::default(),
-        departure: Departure::default(),
-        stood_still: None,
+        operations: OperationQueue::default(),
+        polls: PollState::new(),
+        following: UpstreamState::default(),
+        applied_quorum: AppliedQuorum::new(),
+        lease_guard: LeaseGuard::new(children.clone(), config.executable.clone()),
+        failover_tracker: FailoverTracker::default(),
+        shutdown_state: ShutdownState::default(),
+        completed_freeze: None,
     };
     let task = tokio::spawn(Box::pin(agent.run(inputs, incoming)));
-    Ok(Handle {
+    Ok(AgentHandle {
         input,
         view,
         server,
@@ -247,40 +247,40 @@ impl Agent {
         mut incoming: mpsc::Receiver<PeerEvent>,
     ) {
         loop {
-            if let Some(still) = self.ordered_standstill() {
-                Box::pin(self.stand_still(still, &mut inputs, &mut incoming)).await;
+            if let Some(freeze) = self.requested_freeze() {
+                Box::pin(self.run_freeze(freeze, &mut inputs, &mut incoming)).await;
             }
             self.poll_postgres();
             self.witness.read_when_due(
                 self.node.serving().is_some(),
                 self.node.witness_to_read(boottime_ms()).is_some(),
             );
-            self.operations.begin_next(&self.postgres);
-            self.follow_at_last();
+            self.operations.start_next(&self.postgres);
+            self.retry_pending_follow();
             self.prepare_receiver();
-            self.prepare_sessions();
-            self.keep_time();
-            self.tell_clusters();
-            self.wish_anew().await;
+            self.prepare_relay_sessions();
+            self.sync_remote_timing();
+            self.broadcast_report_if_due();
+            self.refresh_desired_configuration().await;
             self.publish();
-            let pause = self.pause();
+            let interval = self.tick_interval();
             let event = tokio::select! {
                 biased;
                 input = inputs.recv() => match input {
                     Some(input) => self.on_input(input).await,
                     None => break,
                 },
-                outcome = self.operations.finished() => self.on_outcome(outcome).await,
+                outcome = self.operations.next_outcome() => self.on_outcome(outcome).await,
                 event = incoming.recv() => match event {
                     Some(event) => self.on_peer(event),
                     None => break,
                 },
-                event = self.lease_guard.event() => {
+                event = self.lease_guard.next_event() => {
                     self.lease_guard.on_event(event);
                     None
                 }
-                said = self.witness.said() => self.on_witness(said),
-                () = tokio::time::sleep(pause) => self.act_on_requests(),
+                witness_event = self.witness.next_event() => self.on_witness(witness_event),
+                () = tokio::time::sleep(interval) => self.process_requests(),
             };
             self.step(event.unwrap_or(Event::Tick)).await;
         }
@@ -288,16 +288,16 @@ impl Agent {
     }
 
     /// Returns how long the loop sleeps if no event arrives.
-    fn pause(&self) -> Duration {
-        if self.busy() {
-            return BUSY;
+    fn tick_interval(&self) -> Duration {
+        if self.is_busy() {
+            return BUSY_TICK_INTERVAL;
         }
-        let left = self.node.until_due(boottime_ms());
-        left.map_or(CALM, |ms| CALM.min(Duration::from_millis(ms)))
+        let remaining_ms = self.node.until_due(boottime_ms());
+        remaining_ms.map_or(IDLE_TICK_INTERVAL, |ms| IDLE_TICK_INTERVAL.min(Duration::from_millis(ms)))
     }
 
     /// Returns whether a latency-sensitive transition is in progress.
-    fn busy(&self) -> bool {
+    fn is_busy(&self) -> bool {
         let settled = match self.node.role() {
             Role::Primary(primary) => {
                 primary.change.is_none() && primary.renewal.is_none() && primary.handing.is_none()
@@ -310,19 +310,19 @@ impl Agent {
             }
             Role::PreVoting { .. } | Role::Electing(_) => false,
         };
-        !settled || self.operations.waiting()
+        !settled || self.operations.has_queued()
     }
 
     /// Passes an event to the state machine and applies the resulting effects.
     async fn step(&mut self, event: Event<String>) {
         let effects = self.node.step(boottime_ms(), event);
         let term = self.node.durable().at().0;
-        self.witness.brief(WitnessBrief {
+        self.witness.set_context(WitnessContext {
             detection: self.directory.timing().detection,
-            dead: self.node.knows_dead(term).then_some(term),
+            dead_term: self.node.knows_dead(term).then_some(term),
         });
         for effect in effects {
-            self.carry_out(effect).await;
+            self.apply_effect(effect).await;
         }
     }
 }

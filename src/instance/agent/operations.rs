@@ -8,99 +8,99 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
-use super::postgres::{LocalPostgres, Standbys};
-use crate::postgres::proc::Proc;
+use super::postgres::{LocalPostgres, ReplicationStatus};
+use crate::postgres::proc::ProcessId;
 use domicile_failover::Rule;
 
 /// Time after which a clean shutdown escalates to an immediate one.
-const CLEAN_STOP: Duration = Duration::from_secs(5);
+const CLEAN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for all processes of a PostgreSQL that was not serving to exit. A process that
 /// remains is blocked on disk I/O, and dies before it can do anything else.
-pub(super) const END_LIMIT: Duration = Duration::from_secs(1);
+pub(super) const TERMINATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A change to PostgreSQL, or a query of its state.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Operation {
     /// Stops the WAL receiver, or PostgreSQL itself if it is a primary, so that nothing is
     /// acknowledged any more.
-    Cut,
-    Enforce(Rule<String>),
+    Detach,
+    EnforceQuorum(Rule<String>),
     Promote,
     /// Shuts down so that the given successor, or every standby if there is none, receives all WAL.
-    StopCleanly(Option<String>),
+    ShutDownCleanly(Option<String>),
     /// Waits until a standby without an upstream has replayed all its WAL.
-    Settle,
+    WaitForReplay,
     /// Queries the LSN that has been received from the given upstream.
-    ReadReceived(String),
+    QueryReceivedLsn(String),
     /// Queries the standbys' flush positions, with the given timeout.
-    ReadStandbys(Duration),
+    QueryStandbys(Duration),
     /// Terminates all remaining processes of the given postmaster.
-    End(Option<Proc>),
+    Terminate(Option<ProcessId>),
 }
 
 /// The result of an [`Operation`].
 pub(super) enum OperationOutcome {
-    Cut(Option<u64>),
-    Enforced(Rule<String>, u64),
+    Detached(Option<u64>),
+    QuorumEnforced(Rule<String>, u64),
     Promoted(u32, u64),
     Stopped(Option<u64>),
-    Settled(u64),
+    Replayed(u64),
     Received(String, u64),
-    Standbys(Standbys),
-    Ended,
+    Standbys(ReplicationStatus),
+    Terminated,
     Failed(&'static str, anyhow::Error),
 }
 
-struct Running {
+struct RunningOperation {
     operation: Operation,
     task: JoinHandle<OperationOutcome>,
 }
 
 /// The running operation and the operations that are queued behind it.
 #[derive(Default)]
-pub(super) struct Operations {
+pub(super) struct OperationQueue {
     queue: VecDeque<Operation>,
-    running: Option<Running>,
+    running: Option<RunningOperation>,
 }
 
-impl Operations {
+impl OperationQueue {
     pub(super) fn push(&mut self, operation: Operation) {
         self.queue.push_back(operation);
     }
 
-    pub(super) fn running(&self) -> bool {
+    pub(super) fn is_running(&self) -> bool {
         self.running.is_some()
     }
 
-    pub(super) fn waiting(&self) -> bool {
+    pub(super) fn has_queued(&self) -> bool {
         !self.queue.is_empty()
     }
 
     /// Returns whether a quorum change is running or queued. Until it completes, either the old or
     /// the new setting may be in effect.
-    pub(super) fn changing_rule(&self) -> bool {
-        self.any(|operation| matches!(operation, Operation::Enforce(_)))
+    pub(super) fn is_changing_quorum(&self) -> bool {
+        self.any(|operation| matches!(operation, Operation::EnforceQuorum(_)))
     }
 
-    fn any(&self, is: impl Fn(&Operation) -> bool) -> bool {
+    fn any(&self, predicate: impl Fn(&Operation) -> bool) -> bool {
         let running = self.running.iter().map(|running| &running.operation);
-        self.queue.iter().chain(running).any(is)
+        self.queue.iter().chain(running).any(predicate)
     }
 
-    pub(super) fn begin_next(&mut self, postgres: &LocalPostgres) {
+    pub(super) fn start_next(&mut self, postgres: &LocalPostgres) {
         if self.running.is_some() {
             return;
         }
         let Some(operation) = self.queue.pop_front() else {
             return;
         };
-        let (postgres, work) = (postgres.clone(), operation.clone());
-        let task = tokio::spawn(async move { run(&postgres, work).await });
-        self.running = Some(Running { operation, task });
+        let (postgres, task_operation) = (postgres.clone(), operation.clone());
+        let task = tokio::spawn(async move { run_operation(&postgres, task_operation).await });
+        self.running = Some(RunningOperation { operation, task });
     }
 
     /// Waits for the running operation to finish. Never completes if none is running.
-    pub(super) async fn finished(&mut self) -> OperationOutcome {
+    pub(super) async fn next_outcome(&mut self) -> OperationOutcome {
         let Some(running) = &mut self.running else {
             return std::future::pending().await;
         };
@@ -114,51 +114,51 @@ impl Operations {
 
     /// Cancels all other operations and starts a detach, which determines for itself what state
     /// they left PostgreSQL in.
-    pub(super) async fn cut(&mut self, postgres: &mut LocalPostgres) {
-        self.queue.retain(|operation| *operation == Operation::Cut);
-        self.give_up_running(&Operation::Cut, postgres).await;
-        self.queue.push_back(Operation::Cut);
-        self.begin_next(postgres);
+    pub(super) async fn cancel_and_detach(&mut self, postgres: &mut LocalPostgres) {
+        self.queue.retain(|operation| *operation == Operation::Detach);
+        self.cancel_running(&Operation::Detach, postgres).await;
+        self.queue.push_back(Operation::Detach);
+        self.start_next(postgres);
     }
 
     /// Cancels all other operations and terminates the processes of `postmaster`.
     ///
     /// Backends can outlive their postmaster and keep answering clients, so all of them must be
     /// gone before the exit is reported.
-    pub(super) async fn end(&mut self, postmaster: Option<Proc>, postgres: &mut LocalPostgres) {
-        if self.any(|operation| *operation == Operation::Cut) {
+    pub(super) async fn cancel_and_terminate(&mut self, postmaster: Option<ProcessId>, postgres: &mut LocalPostgres) {
+        if self.any(|operation| *operation == Operation::Detach) {
             // A detach gives the same guarantee.
             return;
         }
         self.queue.clear();
-        let end = Operation::End(postmaster);
+        let terminate = Operation::Terminate(postmaster);
         match self.running.as_ref().map(|running| &running.operation) {
-            Some(running) if *running == end => return,
+            Some(running) if *running == terminate => return,
             // Let the termination of an earlier postmaster run to completion.
-            Some(Operation::End(_)) => {}
-            _ => self.give_up_running(&end, postgres).await,
+            Some(Operation::Terminate(_)) => {}
+            _ => self.cancel_running(&terminate, postgres).await,
         }
-        self.queue.push_back(end);
-        self.begin_next(postgres);
+        self.queue.push_back(terminate);
+        self.start_next(postgres);
     }
 
     /// Cancels the running operation unless it equals `keep`, and waits until its task has stopped.
     /// A task that was merely aborted could still promote PostgreSQL during the following detach.
-    async fn give_up_running(&mut self, keep: &Operation, postgres: &mut LocalPostgres) {
+    async fn cancel_running(&mut self, keep: &Operation, postgres: &mut LocalPostgres) {
         if let Some(mut running) = self.running.take_if(|r| r.operation != *keep) {
             running.task.abort();
             let _ = (&mut running.task).await;
-            postgres.forget_session();
+            postgres.reset_session();
         }
     }
 }
 
-async fn run(postgres: &LocalPostgres, operation: Operation) -> OperationOutcome {
-    let failed = |what: &'static str| move |e: anyhow::Error| OperationOutcome::Failed(what, e);
+async fn run_operation(postgres: &LocalPostgres, operation: Operation) -> OperationOutcome {
+    let failed = |name: &'static str| move |e: anyhow::Error| OperationOutcome::Failed(name, e);
     match operation {
-        Operation::Cut => OperationOutcome::Cut(postgres.cut().await),
-        Operation::Enforce(rule) => match postgres.enforce(&rule).await {
-            Ok(at) => OperationOutcome::Enforced(rule, at),
+        Operation::Detach => OperationOutcome::Detached(postgres.detach().await),
+        Operation::EnforceQuorum(rule) => match postgres.enforce_quorum(&rule).await {
+            Ok(lsn) => OperationOutcome::QuorumEnforced(rule, lsn),
             Err(e) => {
                 // The agent retries immediately, so the backoff goes here.
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -171,43 +171,43 @@ async fn run(postgres: &LocalPostgres, operation: Operation) -> OperationOutcome
             .map_or_else(failed("promote"), |(timeline, start)| {
                 OperationOutcome::Promoted(timeline, start)
             }),
-        Operation::StopCleanly(heir) => {
-            OperationOutcome::Stopped(postgres.stop_cleanly(CLEAN_STOP, heir).await)
+        Operation::ShutDownCleanly(successor) => {
+            OperationOutcome::Stopped(postgres.shut_down_cleanly(CLEAN_SHUTDOWN_TIMEOUT, successor).await)
         }
-        Operation::Settle => {
-            if let Err(e) = postgres.follow_nobody() {
+        Operation::WaitForReplay => {
+            if let Err(e) = postgres.ensure_no_upstream() {
                 return OperationOutcome::Failed("settle", e);
             }
-            let settled = tokio::time::timeout(Duration::from_secs(2), postgres.settle()).await;
-            match settled {
-                Ok(settled) => settled.map_or_else(failed("settle"), OperationOutcome::Settled),
+            let replayed = tokio::time::timeout(Duration::from_secs(2), postgres.wait_for_replay()).await;
+            match replayed {
+                Ok(replayed) => replayed.map_or_else(failed("settle"), OperationOutcome::Replayed),
                 Err(_) => OperationOutcome::Failed(
                     "settle",
                     anyhow::anyhow!("WAL replay is still in progress after 2s"),
                 ),
             }
         }
-        Operation::ReadReceived(from) => postgres
-            .read_received()
+        Operation::QueryReceivedLsn(from) => postgres
+            .query_received_lsn()
             .await
             .map_or_else(failed("receive"), |end| {
                 OperationOutcome::Received(from, end)
             }),
-        Operation::ReadStandbys(limit) => {
-            match tokio::time::timeout(limit, postgres.read_standbys()).await {
-                Ok(Ok(seen)) => OperationOutcome::Standbys(seen),
+        Operation::QueryStandbys(timeout) => {
+            match tokio::time::timeout(timeout, postgres.query_replication_status()).await {
+                Ok(Ok(status)) => OperationOutcome::Standbys(status),
                 Ok(Err(e)) => OperationOutcome::Failed("poll standbys", e),
                 Err(_) => OperationOutcome::Failed(
                     "poll standbys",
-                    anyhow::anyhow!("timed out after {limit:?} waiting for PostgreSQL"),
+                    anyhow::anyhow!("timed out after {timeout:?} waiting for PostgreSQL"),
                 ),
             }
         }
-        Operation::End(postmaster) => {
+        Operation::Terminate(postmaster) => {
             if let Some(postmaster) = postmaster {
-                postgres.end(postmaster, END_LIMIT).await;
+                postgres.terminate(postmaster, TERMINATE_TIMEOUT).await;
             }
-            OperationOutcome::Ended
+            OperationOutcome::Terminated
         }
     }
 }

@@ -13,90 +13,90 @@ use domicile_failover::Event;
 impl Agent {
     pub(super) async fn on_outcome(&mut self, outcome: OperationOutcome) -> Option<Event<String>> {
         match outcome {
-            OperationOutcome::Cut(end) => {
+            OperationOutcome::Detached(end) => {
                 self.following.upstream = None;
                 // Disarm the watchdog if PostgreSQL is gone, or is a standby whose promotion never
                 // began.
-                if self.postgres.server.process().is_none() || !self.postgres.server.leads() {
+                if self.postgres.server.live_postmaster().is_none() || !self.postgres.server.is_writable() {
                     self.lease_guard.release();
                 }
                 Some(Event::Cut { end })
             }
-            OperationOutcome::Enforced(rule, position) => {
-                self.sync_rule.note_enforced(&rule);
-                self.polls.note_answer();
-                Some(Event::Enforced { rule, position })
+            OperationOutcome::QuorumEnforced(quorum, position) => {
+                self.applied_quorum.record_enforced(&quorum);
+                self.polls.record_response();
+                Some(Event::Enforced { rule: quorum, position })
             }
             OperationOutcome::Promoted(timeline, start) => {
-                self.polls.note_answer();
+                self.polls.record_response();
                 Some(Event::Promoted { timeline, start })
             }
             OperationOutcome::Stopped(end) => {
-                self.departure.note_stopped();
+                self.shutdown_state.record_stopped();
                 self.lease_guard.release();
                 Some(Event::Stopped { end })
             }
-            OperationOutcome::Settled(end) => Some(Event::Standby { end }),
+            OperationOutcome::Replayed(end) => Some(Event::Standby { end }),
             OperationOutcome::Received(from, end) => Some(Event::Received { from, end }),
-            OperationOutcome::Standbys(seen) => {
-                self.polls.note_answer();
+            OperationOutcome::Standbys(status) => {
+                self.polls.record_response();
                 Some(Event::Standbys {
-                    position: seen.position,
-                    streaming: self.polls.streaming(&seen),
+                    position: status.position,
+                    streaming: self.polls.update_streaming(&status),
                 })
             }
-            OperationOutcome::Ended => {
+            OperationOutcome::Terminated => {
                 self.lease_guard.release();
                 Some(Event::Lost { wiped: false })
             }
-            OperationOutcome::Failed(what, error) => {
-                self.on_failure(what, &error).await;
+            OperationOutcome::Failed(operation, error) => {
+                self.on_failure(operation, &error).await;
                 None
             }
         }
     }
 
-    async fn on_failure(&mut self, what: &'static str, error: &anyhow::Error) {
+    async fn on_failure(&mut self, operation: &'static str, error: &anyhow::Error) {
         let error = format!("{error:#}");
-        if matches!(what, "settle" | "receive") {
+        if matches!(operation, "settle" | "receive") {
             // The next poll retries.
             debug!(
-                operation = what,
+                operation = operation,
                 error, "failed to read this instance's WAL position; retrying"
             );
             return;
         }
-        match what {
+        match operation {
             "promote" => warn!(error, "failed to promote PostgreSQL"),
             "enforce" => warn!(error, "failed to set synchronous_standby_names"),
             _ => warn!(error, "failed to query the replication status"),
         }
         // The session may be the cause, so use a new one next time.
-        self.postgres.forget_session();
+        self.postgres.reset_session();
         // The next attempt, change or poll retries. A primary that stays unresponsive for too long
         // is treated as dead.
         let serving = self.node.serving().is_some();
-        if what == "promote" || (serving && self.polls.unanswered() >= self.patience()) {
+        if operation == "promote" || (serving && self.polls.time_since_response() >= self.unresponsive_timeout()) {
             let term = self.node.durable().promised;
-            if what == "promote" {
+            if operation == "promote" {
                 error!(term, error, "stopping PostgreSQL: promotion failed");
             } else {
                 error!(
                     term,
-                    unresponsive_for = ?self.polls.unanswered(),
+                    unresponsive_for = ?self.polls.time_since_response(),
                     "stopping PostgreSQL on this primary: it is not responding to status queries"
                 );
             }
-            let postmaster = self.postgres.server.latest();
-            self.operations.end(postmaster, &mut self.postgres).await;
+            let postmaster = self.postgres.server.last_postmaster();
+            self.operations.cancel_and_terminate(postmaster, &mut self.postgres).await;
             return;
         }
-        if what == "enforce" {
-            self.sync_rule.note_refused();
-            if let Some(rule) = self.node.rule() {
+        if operation == "enforce" {
+            self.applied_quorum.record_rejected();
+            if let Some(quorum) = self.node.rule() {
                 // Retry for a candidate too, which would otherwise wait for the result until its
                 // election times out.
-                self.operations.push(Operation::Enforce(rule.clone()));
+                self.operations.push(Operation::EnforceQuorum(quorum.clone()));
             }
         }
     }

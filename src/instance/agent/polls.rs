@@ -7,54 +7,54 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::operations::Operation;
-use super::postgres::Standbys;
-use super::{Agent, BUSY};
+use super::postgres::ReplicationStatus;
+use super::{Agent, BUSY_TICK_INTERVAL};
 use domicile_failover::{Local, Role, Streaming};
 
 /// Poll interval while no transition is in progress.
-const QUIET: Duration = Duration::from_secs(1);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// State that is kept between polls.
-pub(super) struct Polls {
-    asked_at: Option<Instant>,
-    answered_at: Instant,
+pub(super) struct PollState {
+    last_poll_at: Option<Instant>,
+    last_response_at: Instant,
     streaming_since: BTreeMap<String, Instant>,
 }
 
-impl Polls {
+impl PollState {
     pub(super) fn new() -> Self {
         Self {
-            asked_at: None,
-            answered_at: Instant::now(),
+            last_poll_at: None,
+            last_response_at: Instant::now(),
             streaming_since: BTreeMap::new(),
         }
     }
 
     /// Makes the next poll due at once. Called after PostgreSQL has started.
-    pub(super) fn restart(&mut self) {
-        self.asked_at = None;
+    pub(super) fn poll_immediately(&mut self) {
+        self.last_poll_at = None;
     }
 
     /// Resets the standbys' streaming durations. Called after a promotion.
-    pub(super) fn forget_standbys(&mut self) {
+    pub(super) fn reset_standbys(&mut self) {
         self.streaming_since.clear();
     }
 
-    pub(super) fn note_answer(&mut self) {
-        self.answered_at = Instant::now();
+    pub(super) fn record_response(&mut self) {
+        self.last_response_at = Instant::now();
     }
 
-    pub(super) fn unanswered(&self) -> Duration {
-        self.answered_at.elapsed()
+    pub(super) fn time_since_response(&self) -> Duration {
+        self.last_response_at.elapsed()
     }
 
     /// Records which standbys are streaming, and returns the flush LSN and streaming duration of
     /// each.
-    pub(super) fn streaming(&mut self, seen: &Standbys) -> BTreeMap<String, Streaming> {
+    pub(super) fn update_streaming(&mut self, status: &ReplicationStatus) -> BTreeMap<String, Streaming> {
         let now = Instant::now();
         self.streaming_since
-            .retain(|name, _| seen.flushed.contains_key(name));
-        seen.flushed
+            .retain(|name, _| status.flushed.contains_key(name));
+        status.flushed
             .iter()
             .map(|(name, flushed)| {
                 let since = *self.streaming_since.entry(name.clone()).or_insert(now);
@@ -71,21 +71,21 @@ impl Polls {
 impl Agent {
     /// Queues the next poll if it is due.
     pub(super) fn poll_postgres(&mut self) {
-        if self.operations.running() || self.operations.waiting() {
+        if self.operations.is_running() || self.operations.has_queued() {
             return;
         }
-        let Some((question, every)) = self.next_poll() else {
+        let Some((operation, interval)) = self.next_poll() else {
             return;
         };
         // Check for the process last: that reads /proc, and this function runs ten times per
         // second.
-        if self.polls.asked_at.is_some_and(|at| at.elapsed() < every)
-            || self.postgres.server.process().is_none()
+        if self.polls.last_poll_at.is_some_and(|at| at.elapsed() < interval)
+            || self.postgres.server.live_postmaster().is_none()
         {
             return;
         }
-        self.polls.asked_at = Some(Instant::now());
-        self.operations.push(question);
+        self.polls.last_poll_at = Some(Instant::now());
+        self.operations.push(operation);
     }
 
     /// Returns the query to poll with and its interval, which is shorter while the protocol is
@@ -93,42 +93,42 @@ impl Agent {
     fn next_poll(&self) -> Option<(Operation, Duration)> {
         let rebuilding = self.node.durable().rebuilding;
         match self.node.local() {
-            Local::Down { .. } if !self.postgres.server.leads() => {
-                Some((Operation::Settle, Duration::from_millis(20)))
+            Local::Down { .. } if !self.postgres.server.is_writable() => {
+                Some((Operation::WaitForReplay, Duration::from_millis(20)))
             }
             Local::Following { upstream, .. } => {
-                let catching =
+                let catching_up =
                     matches!(self.node.role(), Role::Electing(_)) || self.node.levelling();
-                let every = match (catching, rebuilding) {
-                    (true, _) => BUSY,
+                let interval = match (catching_up, rebuilding) {
+                    (true, _) => BUSY_TICK_INTERVAL,
                     (false, true) => Duration::from_millis(100),
-                    (false, false) => QUIET,
+                    (false, false) => IDLE_POLL_INTERVAL,
                 };
-                Some((Operation::ReadReceived(upstream.clone()), every))
+                Some((Operation::QueryReceivedLsn(upstream.clone()), interval))
             }
             Local::Leading => {
                 let changing = matches!(self.node.role(), Role::Primary(p) if p.change.is_some());
                 let streaming = &self.polls.streaming_since;
-                let missing = self.node.serving().is_some_and(|c| {
+                let standby_missing = self.node.serving().is_some_and(|c| {
                     c.copies()
                         .any(|v| *v != self.postgres.me && !streaming.contains_key(v))
                 });
-                let every = match (changing, missing) {
+                let interval = match (changing, standby_missing) {
                     (true, _) => Duration::from_millis(20),
                     (false, true) => Duration::from_millis(200),
-                    (false, false) => QUIET,
+                    (false, false) => IDLE_POLL_INTERVAL,
                 };
                 // Limit the query's duration, so that a hanging PostgreSQL is detected in time.
-                let left = self.patience().saturating_sub(self.polls.unanswered());
-                let limit = left.max(Duration::from_millis(500));
-                Some((Operation::ReadStandbys(limit), every))
+                let remaining = self.unresponsive_timeout().saturating_sub(self.polls.time_since_response());
+                let timeout = remaining.max(Duration::from_millis(500));
+                Some((Operation::QueryStandbys(timeout), interval))
             }
             _ => None,
         }
     }
 
     /// Returns how long a primary's PostgreSQL may be unresponsive before it is treated as dead.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn unresponsive_timeout(&self) -> Duration {
         Duration::from_secs(u64::from(self.directory.detection_seconds()) * 2)
     }
 }

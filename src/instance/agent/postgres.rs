@@ -19,23 +19,23 @@ use crate::poolers::Poolers;
 use crate::postgres::conninfo::Upstream;
 use crate::postgres::data_directory;
 use crate::postgres::kill;
-use crate::postgres::proc::{self, Proc};
+use crate::postgres::proc::{self, ProcessId};
 use crate::postgres::server::PostgresProcess;
 use crate::postgres::session::Session;
 use crate::postgres::settings;
 use crate::postgres::wal;
 use crate::replication::receiver;
-use crate::replication::relay::{Level, Relay};
+use crate::replication::relay::{LocalWalEnd, Relay};
 use domicile_failover::Lsn;
 use domicile_shared::tls::Certificate;
 
 /// Poll interval for state changes that take a few milliseconds.
-const PAUSE: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long the WAL receiver may take to stop before PostgreSQL is stopped instead.
-const CUT_LIMIT: Duration = Duration::from_millis(1500);
+const RECEIVER_STOP_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long a vote waits for received WAL to be replayed. After that, the vote is sent without a
 /// WAL position, and the candidate requests it again.
-const SETTLE_LIMIT: Duration = Duration::from_millis(800);
+const REPLAY_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The local PostgreSQL server and the resources that operations on it need.
 #[derive(Clone)]
@@ -46,11 +46,11 @@ pub struct LocalPostgres {
     /// This instance's name.
     pub instance: String,
     /// Directory for sockets and configuration files.
-    pub run: PathBuf,
+    pub run_dir: PathBuf,
     /// PGDATA.
-    pub data: PathBuf,
+    pub data_dir: PathBuf,
     pub port: u16,
-    pub limit: Duration,
+    pub statement_timeout: Duration,
     /// The session, which is reused across operations.
     pub session: Arc<tokio::sync::Mutex<Option<Session>>>,
     /// The replication slots of the other instances, which must exist before a promotion.
@@ -63,7 +63,7 @@ pub struct LocalPostgres {
 
 /// The primary's view of its streaming standbys.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Standbys {
+pub struct ReplicationStatus {
     /// The primary's flush LSN.
     pub position: Lsn,
     /// The flush LSN of each standby, by voter ID.
@@ -73,15 +73,15 @@ pub struct Standbys {
 impl LocalPostgres {
     /// Makes the next operation open a new session. Called when an operation was canceled or
     /// PostgreSQL has exited.
-    pub fn forget_session(&mut self) {
+    pub fn reset_session(&mut self) {
         self.session = Arc::default();
     }
 
     /// Ensures that this instance acknowledges nothing any more, and retries until that is true.
     /// Returns the end of the local WAL, if it can be determined now.
-    pub async fn cut(&self) -> Option<Lsn> {
+    pub async fn detach(&self) -> Option<Lsn> {
         loop {
-            match self.try_cut().await {
+            match self.try_detach().await {
                 Ok(end) => return end,
                 // The detach must not be reported before it has succeeded. A process that cannot be
                 // killed is blocked on disk I/O.
@@ -94,58 +94,58 @@ impl LocalPostgres {
         }
     }
 
-    async fn try_cut(&self) -> anyhow::Result<Option<Lsn>> {
+    async fn try_detach(&self) -> anyhow::Result<Option<Lsn>> {
         self.relay.close();
-        receiver::forsake(&self.run).context("failed to clear primary_conninfo")?;
-        let Some(process) = self.server.process() else {
-            self.stop_now().await?;
-            return Ok(wal::clean_end(&self.data));
+        receiver::clear_upstream(&self.run_dir).context("failed to clear primary_conninfo")?;
+        let Some(process) = self.server.live_postmaster() else {
+            self.stop_immediately().await?;
+            return Ok(wal::shutdown_end_lsn(&self.data_dir));
         };
-        if self.server.leads() {
-            self.stop_now().await?;
+        if self.server.is_writable() {
+            self.stop_immediately().await?;
             return Ok(None);
         }
-        let cut = match receiver::cut(&self.run, process, CUT_LIMIT).await {
-            Ok(took) => took,
+        let detach_duration = match receiver::detach(&self.run_dir, process, RECEIVER_STOP_TIMEOUT).await {
+            Ok(elapsed) => elapsed,
             Err(e) => {
                 warn!(
                     error = format!("{e:#}"),
                     "failed to stop the WAL receiver; stopping PostgreSQL instead"
                 );
-                self.stop_now().await?;
+                self.stop_immediately().await?;
                 return Ok(None);
             }
         };
-        let begun = Instant::now();
-        let settled = tokio::time::timeout(SETTLE_LIMIT, self.settle()).await;
+        let started_at = Instant::now();
+        let replay_result = tokio::time::timeout(REPLAY_TIMEOUT, self.wait_for_replay()).await;
         // Votes, and therefore failovers, wait for both phases. Log their durations, which cannot
         // be reconstructed later.
         info!(
-            cut_milliseconds = cut.as_millis(),
-            replay_milliseconds = begun.elapsed().as_millis(),
-            replayed = matches!(settled, Ok(Ok(_))),
+            cut_milliseconds = detach_duration.as_millis(),
+            replay_milliseconds = started_at.elapsed().as_millis(),
+            replayed = matches!(replay_result, Ok(Ok(_))),
             "stopped streaming WAL from the upstream instance"
         );
-        Ok(settled.ok().and_then(Result::ok))
+        Ok(replay_result.ok().and_then(Result::ok))
     }
 
     /// Stops all PostgreSQL processes with an immediate shutdown.
-    pub(super) async fn stop_now(&self) -> anyhow::Result<()> {
-        self.stop_within(None, Duration::from_secs(10)).await
+    pub(super) async fn stop_immediately(&self) -> anyhow::Result<()> {
+        self.stop_with_timeout(None, Duration::from_secs(10)).await
     }
 
-    async fn stop_within(&self, only: Option<Proc>, limit: Duration) -> anyhow::Result<()> {
-        let Some(mut family) = self.server.stops(only) else {
+    async fn stop_with_timeout(&self, only: Option<ProcessId>, timeout: Duration) -> anyhow::Result<()> {
+        let Some(mut process_tree) = self.server.begin_agent_stop(only) else {
             return Ok(());
         };
         // A locked session belongs to a canceled operation. The shutdown closes it.
         if let Ok(mut session) = self.session.try_lock() {
             *session = None;
         }
-        let took = kill::stop_now(&mut family, limit).await?;
-        if !took.is_zero() {
+        let elapsed = kill::stop_immediately(&mut process_tree, timeout).await?;
+        if !elapsed.is_zero() {
             info!(
-                milliseconds = took.as_millis(),
+                milliseconds = elapsed.as_millis(),
                 "stopped PostgreSQL with an immediate shutdown"
             );
         }
@@ -155,8 +155,8 @@ impl LocalPostgres {
     /// Terminates the processes of `postmaster`, but not those of a postmaster that was started
     /// later. Processes that remain after `timeout` have been sent a kill signal, and die before
     /// they can do anything else.
-    pub async fn end(&self, postmaster: Proc, limit: Duration) {
-        if let Err(e) = self.stop_within(Some(postmaster), limit).await {
+    pub async fn terminate(&self, postmaster: ProcessId, timeout: Duration) {
+        if let Err(e) = self.stop_with_timeout(Some(postmaster), timeout).await {
             warn!(error = format!("{e:#}"), "failed to stop PostgreSQL");
         }
     }
@@ -166,8 +166,8 @@ impl LocalPostgres {
     /// An upstream may have been configured after the previous postmaster exited, but before the
     /// agent learned of the exit. The standby would then keep streaming and never finish its
     /// replay.
-    pub fn follow_nobody(&self) -> anyhow::Result<()> {
-        if receiver::forsaken(&self.run)? {
+    pub fn ensure_no_upstream(&self) -> anyhow::Result<()> {
+        if receiver::is_upstream_cleared(&self.run_dir)? {
             // Any receiver that used the relay exited with the previous postmaster.
             self.relay.close();
             return Ok(());
@@ -181,9 +181,9 @@ impl LocalPostgres {
     /// Clears the upstream and reloads PostgreSQL. WAL that was already received is kept.
     pub fn remove_upstream(&self) -> anyhow::Result<()> {
         self.relay.close();
-        receiver::forsake(&self.run)?;
-        let process = self.server.process().context("PostgreSQL is not running")?;
-        proc::reload(process.pid);
+        receiver::clear_upstream(&self.run_dir)?;
+        let process = self.server.live_postmaster().context("PostgreSQL is not running")?;
+        proc::reload_postmaster(process.pid);
         Ok(())
     }
 
@@ -192,20 +192,20 @@ impl LocalPostgres {
     ///
     /// The relay passes no data until [`LocalPostgres::follow`] is called. `timeline` is the last
     /// timeline of the local WAL, if known.
-    pub fn expect(
+    pub fn start_early_receiver(
         &self,
         upstream: &Upstream,
         timeout_seconds: u32,
         timeline: Option<u32>,
     ) -> anyhow::Result<bool> {
-        let process = self.server.process().context("PostgreSQL is not running")?;
-        let slot = settings::slot(&self.instance);
-        let Some(folder) = self.relay.expect(upstream, &slot, timeline) else {
+        let process = self.server.live_postmaster().context("PostgreSQL is not running")?;
+        let slot = settings::slot_name(&self.instance);
+        let Some(socket_dir) = self.relay.prepare(upstream, &slot, timeline) else {
             return Ok(false);
         };
-        let written = receiver::follow_by(
-            &self.run,
-            &folder,
+        let written = receiver::set_upstream_via_relay(
+            &self.run_dir,
+            &socket_dir,
             upstream.port,
             &self.me,
             &self.instance,
@@ -216,19 +216,19 @@ impl LocalPostgres {
             self.relay.close();
             return Err(e.into());
         }
-        proc::reload(process.pid);
+        proc::reload_postmaster(process.pid);
         Ok(true)
     }
 
     /// Waits until a standby without an upstream has replayed all its WAL, and returns the replay
     /// LSN. Fails if PostgreSQL is not a standby.
-    pub async fn settle(&self) -> anyhow::Result<Lsn> {
-        let mut pause = PAUSE;
+    pub async fn wait_for_replay(&self) -> anyhow::Result<Lsn> {
+        let mut backoff = POLL_INTERVAL;
         loop {
             let (recovering, idle, replayed) = {
-                let mut held = self.session.lock().await;
-                let session = self.connected(&mut held).await?;
-                let row = session.row(SETTLED).await?;
+                let mut session_guard = self.session.lock().await;
+                let session = self.ensure_session(&mut session_guard).await?;
+                let row = session.query_one(REPLAY_STATUS_SQL).await?;
                 let replayed: String = row.try_get(2)?;
                 (
                     row.try_get::<_, bool>(0)?,
@@ -243,16 +243,16 @@ impl LocalPostgres {
             if idle {
                 return Ok(replayed);
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(Duration::from_millis(20));
+            sleep(backoff).await;
+            backoff = (backoff * 2).min(Duration::from_millis(20));
         }
     }
 
     /// Returns the LSN up to which the standby has received WAL.
-    pub async fn read_received(&self) -> anyhow::Result<Lsn> {
-        let mut held = self.session.lock().await;
-        let session = self.connected(&mut held).await?;
-        let row = session.row(RECEIVED).await?;
+    pub async fn query_received_lsn(&self) -> anyhow::Result<Lsn> {
+        let mut session_guard = self.session.lock().await;
+        let session = self.ensure_session(&mut session_guard).await?;
+        let row = session.query_one(RECEIVED_LSN_SQL).await?;
         let text: String = row.try_get(0)?;
         wal::parse_lsn(&text).context("failed to parse the LSN that PostgreSQL returned")
     }
@@ -264,19 +264,19 @@ impl LocalPostgres {
         certificate: &Certificate,
         upstream: &Upstream,
         timeout_seconds: u32,
-        slot: bool,
-        level: Option<Level>,
+        use_slot: bool,
+        wal_end: Option<LocalWalEnd>,
     ) -> anyhow::Result<()> {
-        let process = self.server.process().context("PostgreSQL is not running")?;
-        if self.server.leads() {
+        let process = self.server.live_postmaster().context("PostgreSQL is not running")?;
+        if self.server.is_writable() {
             bail!("PostgreSQL is not running as a standby");
         }
-        let instance = if slot { &self.instance } else { "" };
-        match self.relay.open(upstream, &settings::slot(instance), level) {
-            Some(folder) => {
-                let written = receiver::follow_by(
-                    &self.run,
-                    &folder,
+        let instance = if use_slot { &self.instance } else { "" };
+        match self.relay.open(upstream, &settings::slot_name(instance), wal_end) {
+            Some(socket_dir) => {
+                let written = receiver::set_upstream_via_relay(
+                    &self.run_dir,
+                    &socket_dir,
                     upstream.port,
                     &self.me,
                     instance,
@@ -292,17 +292,17 @@ impl LocalPostgres {
                     return Ok(());
                 }
             }
-            None => receiver::follow(
-                &self.run,
+            None => receiver::set_upstream(
+                &self.run_dir,
                 certificate,
                 upstream,
                 &self.me,
                 instance,
                 timeout_seconds,
-                data_directory::major(&self.data),
+                data_directory::major_version(&self.data_dir),
             )?,
         }
-        proc::reload(process.pid);
+        proc::reload_postmaster(process.pid);
         info!(upstream = upstream.name, address = %upstream.address, "configured this standby to stream WAL from the upstream instance");
         Ok(())
     }
@@ -312,12 +312,12 @@ impl LocalPostgres {
     ///
     /// After an error, the promotion may still be in progress. Only a detach rules that out.
     pub async fn promote(&self) -> anyhow::Result<(u32, Lsn)> {
-        let mut held = self.session.lock().await;
-        let session = self.connected(&mut held).await?;
+        let mut session_guard = self.session.lock().await;
+        let session = self.ensure_session(&mut session_guard).await?;
         // The slots already exist unless this standby is very new. A standby that requests a
         // missing slot loses half a second.
         for slot in &self.slots {
-            if let Err(e) = session.any(SLOT, &[slot.as_str()]).await {
+            if let Err(e) = session.query_exists(ENSURE_SLOT_SQL, &[slot.as_str()]).await {
                 // The manager also creates these slots, and may be doing so concurrently.
                 warn!(
                     slot,
@@ -326,78 +326,78 @@ impl LocalPostgres {
                 );
             }
         }
-        self.server.set_leads();
-        let _ = session.any("SELECT pg_promote(wait => false)", &[]).await?;
-        while session.row(RECOVERING).await?.try_get::<_, bool>(0)? {
-            sleep(PAUSE).await;
+        self.server.mark_writable();
+        let _ = session.query_exists("SELECT pg_promote(wait => false)", &[]).await?;
+        while session.query_one(IN_RECOVERY_SQL).await?.try_get::<_, bool>(0)? {
+            sleep(POLL_INTERVAL).await;
         }
         let name: String = session
-            .row("SELECT pg_walfile_name(pg_current_wal_lsn())")
+            .query_one("SELECT pg_walfile_name(pg_current_wal_lsn())")
             .await?
             .try_get(0)?;
         let timeline = name
             .get(..8)
             .and_then(|t| u32::from_str_radix(t, 16).ok())
             .context("failed to parse the timeline from the current WAL file name")?;
-        let start = wal::fork(&self.data, timeline)
+        let start = wal::switch_point(&self.data_dir, timeline)
             .context("failed to read the history file of the new timeline")?;
         Ok((timeline, start))
     }
 
     /// Returns the flush LSNs of the primary and its streaming standbys.
-    pub async fn read_standbys(&self) -> anyhow::Result<Standbys> {
-        let mut held = self.session.lock().await;
-        let session = self.connected(&mut held).await?;
-        let mut seen = Standbys::default();
-        for row in session.rows(STANDBYS).await? {
+    pub async fn query_replication_status(&self) -> anyhow::Result<ReplicationStatus> {
+        let mut session_guard = self.session.lock().await;
+        let session = self.ensure_session(&mut session_guard).await?;
+        let mut status = ReplicationStatus::default();
+        for row in session.query_all(STANDBY_POSITIONS_SQL).await? {
             let position: String = row.try_get(0)?;
-            seen.position = wal::parse_lsn(&position)
+            status.position = wal::parse_lsn(&position)
                 .context("failed to parse the LSN that PostgreSQL returned")?;
             let name: Option<String> = row.try_get(1)?;
             let flushed: Option<String> = row.try_get(2)?;
             if let (Some(name), Some(flushed)) = (name, flushed.and_then(|f| wal::parse_lsn(&f))) {
-                seen.flushed.insert(name, flushed);
+                status.flushed.insert(name, flushed);
             }
         }
-        Ok(seen)
+        Ok(status)
     }
 
-    pub(super) async fn connected<'a>(
+    pub(super) async fn ensure_session<'a>(
         &self,
-        held: &'a mut Option<Session>,
+        session_guard: &'a mut Option<Session>,
     ) -> anyhow::Result<&'a Session> {
-        if held.as_ref().is_some_and(Session::closed) {
-            *held = None;
+        if session_guard.as_ref().is_some_and(Session::is_closed) {
+            *session_guard = None;
         }
-        if held.is_none() {
-            let process = self.server.process().context("PostgreSQL is not running")?;
+        if session_guard.is_none() {
+            let process = self.server.live_postmaster().context("PostgreSQL is not running")?;
             // Avoid connecting too early, which would add noise to PostgreSQL's log.
             let pid = u32::try_from(process.pid)?;
-            if !crate::postgres::postmaster::accepts_connections(&self.data, pid) {
+            if !crate::postgres::postmaster::accepts_connections(&self.data_dir, pid) {
                 bail!("PostgreSQL is not accepting connections yet");
             }
-            *held = Some(Session::connect(&self.run, self.port, "postgres", self.limit).await?);
+            *session_guard = Some(Session::connect(&self.run_dir, self.port, "postgres", self.statement_timeout).await?);
         }
-        held.as_ref().context("not connected to PostgreSQL")
+        session_guard.as_ref().context("not connected to PostgreSQL")
     }
 }
 
-pub(super) const RECOVERING: &str = "SELECT pg_is_in_recovery()";
+pub(super) const IN_RECOVERY_SQL: &str = "SELECT pg_is_in_recovery()";
 
 /// Replay is idle when the startup process has exhausted the local WAL files and is waiting to
 /// retry.
-const SETTLED: &str = "SELECT pg_is_in_recovery(), \
+const REPLAY_STATUS_SQL: &str = "SELECT pg_is_in_recovery(), \
     coalesce((SELECT wait_event = 'RecoveryRetrieveRetryInterval' FROM pg_stat_activity \
         WHERE backend_type = 'startup'), false), \
     coalesce(pg_last_wal_replay_lsn(), '0/0')::text";
 
-const RECEIVED: &str = "SELECT greatest(coalesce(pg_last_wal_receive_lsn(), '0/0'), \
+const RECEIVED_LSN_SQL: &str = "SELECT greatest(coalesce(pg_last_wal_receive_lsn(), '0/0'), \
     coalesce(pg_last_wal_replay_lsn(), '0/0'))::text";
 
-const STANDBYS: &str = "SELECT pg_current_wal_flush_lsn()::text, r.application_name, r.flush_lsn::text \
+const STANDBY_POSITIONS_SQL: &str = "SELECT pg_current_wal_flush_lsn()::text, r.application_name, r.flush_lsn::text \
     FROM (SELECT 1) one LEFT JOIN pg_stat_replication r ON r.state = 'streaming'";
 
 /// Creates a replication slot if it is missing. The slot reserves WAL from the last restartpoint,
 /// because the former primary may have to rewind to where the histories diverged.
-pub const SLOT: &str = "SELECT CASE WHEN EXISTS (SELECT 1 FROM pg_replication_slots WHERE slot_name = $1::text::name) \
+pub const ENSURE_SLOT_SQL: &str = "SELECT CASE WHEN EXISTS (SELECT 1 FROM pg_replication_slots WHERE slot_name = $1::text::name) \
     THEN NULL ELSE (SELECT slot_name FROM pg_create_physical_replication_slot($1::text::name, true)) END";

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tracing::info;
 
-use super::view::{AgentView, Origin};
+use super::view::{AgentView, UpstreamSource};
 use super::{Agent, voter_names};
 use crate::replication::synchronous_rule;
 use domicile_failover::{Node, shared};
@@ -12,29 +12,29 @@ use domicile_shared::clock::boottime_ms;
 
 impl AgentView {
     /// Builds a view of voter `me` from the protocol's state alone.
-    pub(super) fn of(node: &Node<String>, me: &str) -> Self {
+    pub(super) fn from_node(node: &Node<String>, me: &str) -> Self {
         Self {
             me: me.to_owned(),
-            wanted: node.wanted(),
+            desired_mode: node.wanted(),
             serving: node.serving().is_some(),
             configuration: node.durable().configuration.clone(),
-            told: None,
+            primary_configuration: None,
             history: node.durable().history.clone(),
             primary: None,
-            source: None,
-            following: None,
-            rule: synchronous_rule::NOBODY.to_owned(),
-            ruled: None,
+            clone_source: None,
+            upstream: None,
+            sync_standby_names: synchronous_rule::UNSATISFIABLE_QUORUM.to_owned(),
+            quorum_effective_since: None,
             rebuilding: node.durable().rebuilding,
-            held: node.durable().rebuilding || !node.durable().history.is_empty(),
+            has_held_data: node.durable().rebuilding || !node.durable().history.is_empty(),
             addresses: BTreeMap::new(),
-            sessions: Vec::new(),
+            relay_sessions: Vec::new(),
             fenced: false,
-            stands_still: None,
-            stuck: None,
-            no_witness: None,
+            freeze_message: None,
+            stall_message: None,
+            witness_error: None,
             failover: None,
-            left: false,
+            may_shut_down: false,
         }
     }
 }
@@ -44,32 +44,32 @@ impl Agent {
         let primary = self.node.primary(boottime_ms());
         let primary = primary.map(|p| voter_names::instance_of(p).to_owned());
         if primary.is_some() {
-            self.story.note_primary();
+            self.failover_tracker.clear_stall_reason();
         }
-        let serves = self.node.serving().is_some();
-        let no_witness = match serves {
-            true => self.witness.bucket_trouble().map(str::to_owned),
-            false => self.witness.standbys_trouble(),
+        let serving = self.node.serving().is_some();
+        let witness_error = match serving {
+            true => self.witness.bucket_error().map(str::to_owned),
+            false => self.witness.storage_error(),
         };
         let view = AgentView {
-            source: primary.as_deref().and_then(|name| self.source(name)),
-            told: self.clusters.told(primary.as_deref()),
+            clone_source: primary.as_deref().and_then(|name| self.clone_source(name)),
+            primary_configuration: self.clusters.configuration_of_primary(primary.as_deref()),
             primary,
-            following: self.following.upstream.clone(),
-            rule: self.sync_rule.text().to_owned(),
-            ruled: self.sync_rule.since(self.operations.changing_rule()),
+            upstream: self.following.upstream.clone(),
+            sync_standby_names: self.applied_quorum.standby_names().to_owned(),
+            quorum_effective_since: self.applied_quorum.effective_since(self.operations.is_changing_quorum()),
             addresses: self.directory.addresses().clone(),
-            sessions: self.postgres.relay.ready(),
+            relay_sessions: self.postgres.relay.connected_peers(),
             fenced: self.requests.fenced,
-            stuck: self.why_stuck(),
-            no_witness,
-            failover: self.story.last().cloned(),
-            left: self.departure.complete(self.node.serving().is_some()),
-            ..AgentView::of(&self.node, &self.postgres.me)
+            stall_message: self.stall_message(),
+            witness_error,
+            failover: self.failover_tracker.last().cloned(),
+            may_shut_down: self.shutdown_state.may_shut_down(self.node.serving().is_some()),
+            ..AgentView::from_node(&self.node, &self.postgres.me)
         };
-        self.view.send_if_modified(|now| {
-            let differs = *now != view;
-            if now.configuration != view.configuration
+        self.view.send_if_modified(|current| {
+            let differs = *current != view;
+            if current.configuration != view.configuration
                 && let Some(c) = &view.configuration
             {
                 info!(
@@ -82,7 +82,7 @@ impl Agent {
                 );
             }
             if differs {
-                *now = view;
+                *current = view;
             }
             differs
         });
@@ -90,28 +90,28 @@ impl Agent {
 
     /// Returns the primary as a source for cloning or rewinding, unless this instance is the
     /// primary.
-    fn source(&self, primary: &str) -> Option<Origin> {
+    fn clone_source(&self, primary: &str) -> Option<UpstreamSource> {
         if primary == self.config.instance {
             return None;
         }
         let upstream = self.directory.upstream(primary, self.config.port)?;
         let history = self.node.seen_history()?.clone();
         let shared = shared(&self.node.durable().history, &history);
-        Some(Origin {
+        Some(UpstreamSource {
             upstream,
-            shared: shared.map(|era| era.timeline),
+            shared_timeline: shared.map(|era| era.timeline),
             history,
         })
     }
 
     /// Describes why there is no primary, as far as this instance knows.
-    fn why_stuck(&self) -> Option<String> {
-        let stuck = self.story.stuck()?;
+    fn stall_message(&self) -> Option<String> {
+        let reason = self.failover_tracker.stall_reason()?;
         let witness = self.node.durable().configuration.as_ref()?.witness.as_ref();
-        let trouble = self.witness.trouble().filter(|_| witness.is_some());
-        Some(match trouble.or(self.witness.bucket_trouble()) {
-            Some(trouble) => format!("{stuck}; the witness is unavailable: {trouble}"),
-            None => stuck.to_owned(),
+        let error = self.witness.error().filter(|_| witness.is_some());
+        Some(match error.or(self.witness.bucket_error()) {
+            Some(error) => format!("{reason}; the witness is unavailable: {error}"),
+            None => reason.to_owned(),
         })
     }
 }

@@ -14,38 +14,38 @@ use domicile_api::PrivacyDataStore;
 use domicile_failover::{Event, Local, Role};
 
 /// Delay before a request that had no effect is retried.
-const RETRY_AFTER: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a requested switchover waits for its target's failover slots. A slot without a consumer may never synchronize.
 const SLOT_SYNC_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The requests that the agent has acted on.
 #[derive(Default)]
-pub(super) struct Requests {
+pub(super) struct RequestState {
     /// Target, term and time of the last switchover attempt.
-    switchover: Option<(String, u64, Instant)>,
+    last_switchover: Option<(String, u64, Instant)>,
     /// When the agent last acted on a request to accept data loss.
-    accept_loss: Option<Instant>,
+    loss_accepted_at: Option<Instant>,
     /// Whether this instance is fenced, and therefore not a candidate.
     pub(super) fenced: bool,
     /// The target of the pending switchover request, and when this primary first saw it.
-    requested: Option<(String, Instant)>,
+    pending_switchover: Option<(String, Instant)>,
     /// The target for which the manager has confirmed that it has all failover slots.
     pub(super) slots_ready_on: Option<String>,
 }
 
-impl Requests {
+impl RequestState {
     /// Records the current switchover request, and returns whether it is still waiting for slot
     /// synchronization.
-    fn waits_for_slots(&mut self, target: Option<&str>, now: Instant) -> bool {
-        self.requested
-            .take_if(|(known, _)| Some(known.as_str()) != target);
+    fn is_waiting_for_slots(&mut self, target: Option<&str>, now: Instant) -> bool {
+        self.pending_switchover
+            .take_if(|(pending, _)| Some(pending.as_str()) != target);
         self.slots_ready_on
             .take_if(|ready| Some(ready.as_str()) != target);
         let Some(target) = target else {
             return false;
         };
         let (_, since) = self
-            .requested
+            .pending_switchover
             .get_or_insert_with(|| (target.to_owned(), now));
         self.slots_ready_on.is_none() && now.duration_since(*since) < SLOT_SYNC_TIMEOUT
     }
@@ -53,9 +53,9 @@ impl Requests {
 
 impl Agent {
     /// Returns the event for a request that is due, if any. Called repeatedly.
-    pub(super) fn act_on_requests(&mut self) -> Option<Event<String>> {
+    pub(super) fn process_requests(&mut self) -> Option<Event<String>> {
         let store = self.directory.store()?;
-        if let Some(term) = store_view::accept_loss(&store, &self.config.instance)
+        if let Some(term) = store_view::accepted_loss_term(&store, &self.config.instance)
             && self.node.durable().at().0 == term
             && matches!(self.node.role(), Role::Voter | Role::PreVoting { .. })
             && matches!(
@@ -64,40 +64,40 @@ impl Agent {
             )
             && self
                 .requests
-                .accept_loss
-                .is_none_or(|at| at.elapsed() >= RETRY_AFTER)
+                .loss_accepted_at
+                .is_none_or(|at| at.elapsed() >= RETRY_INTERVAL)
         {
             warn!(
                 term,
                 "forcing a promotion: a user has accepted the loss of acknowledged commits"
             );
-            self.requests.accept_loss = Some(Instant::now());
+            self.requests.loss_accepted_at = Some(Instant::now());
             return Some(Event::AcceptLoss);
         }
-        self.switch_over(&store)
+        self.next_switchover_event(&store)
     }
 
     /// Returns the event for a switchover that the store requests, at most once per
     /// `RETRY_INTERVAL` for the same target and term.
-    fn switch_over(&mut self, store: &PrivacyDataStore) -> Option<Event<String>> {
-        let requested = self.node.serving().and(store_view::promote(store));
-        let waits = self
+    fn next_switchover_event(&mut self, store: &PrivacyDataStore) -> Option<Event<String>> {
+        let requested = self.node.serving().and(store_view::switchover_target(store));
+        let waiting_for_slots = self
             .requests
-            .waits_for_slots(requested.as_deref(), Instant::now());
+            .is_waiting_for_slots(requested.as_deref(), Instant::now());
         let configuration = self.node.serving()?;
-        let target = if store_view::leaving(store, &self.config.instance) {
+        let target = if store_view::is_leaving(store, &self.config.instance) {
             None
         } else {
-            let target = store_view::promote(store)?;
-            if target == self.config.instance || waits {
+            let target = store_view::switchover_target(store)?;
+            if target == self.config.instance || waiting_for_slots {
                 return None;
             }
             Some(target)
         };
-        let wish = (target.clone().unwrap_or_default(), configuration.term);
-        let tried = self.requests.switchover.as_ref();
-        if tried.is_some_and(|(target, term, at)| {
-            (target, *term) == (&wish.0, wish.1) && at.elapsed() < RETRY_AFTER
+        let attempt = (target.clone().unwrap_or_default(), configuration.term);
+        let last_attempt = self.requests.last_switchover.as_ref();
+        if last_attempt.is_some_and(|(target, term, at)| {
+            (target, *term) == (&attempt.0, attempt.1) && at.elapsed() < RETRY_INTERVAL
         }) {
             return None;
         }
@@ -111,7 +111,7 @@ impl Agent {
                     .clone(),
             ),
         };
-        self.requests.switchover = Some((wish.0, wish.1, Instant::now()));
+        self.requests.last_switchover = Some((attempt.0, attempt.1, Instant::now()));
         info!(target, "starting the requested switchover");
         Some(Event::HandOver(voter))
     }
@@ -122,13 +122,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_switchover_waits_a_limited_time_for_the_slots_of_its_own_target() {
-        let (mut requests, start) = (Requests::default(), Instant::now());
-        assert!(requests.waits_for_slots(Some("s-2"), start));
+    fn switchover_waits_for_slots_per_target_until_timeout() {
+        let (mut requests, start) = (RequestState::default(), Instant::now());
+        assert!(requests.is_waiting_for_slots(Some("s-2"), start));
         requests.slots_ready_on = Some("s-2".into());
-        assert!(!requests.waits_for_slots(Some("s-2"), start));
+        assert!(!requests.is_waiting_for_slots(Some("s-2"), start));
         let later = start + SLOT_SYNC_TIMEOUT;
-        assert!(requests.waits_for_slots(Some("s-3"), later));
-        assert!(!requests.waits_for_slots(Some("s-3"), later + SLOT_SYNC_TIMEOUT));
+        assert!(requests.is_waiting_for_slots(Some("s-3"), later));
+        assert!(!requests.is_waiting_for_slots(Some("s-3"), later + SLOT_SYNC_TIMEOUT));
     }
 }

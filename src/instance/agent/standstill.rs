@@ -17,13 +17,13 @@ use jiff::Timestamp;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
-use super::operations::END_LIMIT;
+use super::operations::TERMINATE_TIMEOUT;
 use super::{Agent, AgentInput};
 use crate::apiserver::store_view;
 use crate::peers::PeerEvent;
-use crate::postgres::halt::{self, Motion};
-use crate::postgres::kill::{self, Family};
-use decision::{StandstillSeen, StandstillStep, next_step};
+use crate::postgres::halt::{self, Liveness};
+use crate::postgres::kill::{self, ProcessTree};
+use decision::{FreezeObservation, FreezeStep, next_step};
 use domicile_api::stand_still::StandStill;
 use domicile_failover::Event;
 use domicile_shared::clock::boottime_ms;
@@ -31,110 +31,110 @@ use domicile_shared::clock::boottime_ms;
 /// Interval between checks of PostgreSQL's processes. A process that is resumed manually can run
 /// for this long. It may answer a read, but cannot acknowledge a commit, because no standby follows
 /// it any more.
-const LOOK: Duration = Duration::from_millis(20);
+const PROCESS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How much later than the agent the watchdog kills a frozen PostgreSQL.
-const GRACE: u64 = 1_000;
+const WATCHDOG_GRACE_MS: u64 = 1_000;
 /// Minimum lease time that must remain for PostgreSQL to be resumed.
-const LEAST_LEASE: u64 = 200;
+const MIN_REMAINING_LEASE_MS: u64 = 200;
 
 /// State of a freeze in progress.
-pub(super) struct Standstill {
-    order: StandStill,
+pub(super) struct ActiveFreeze {
+    request: StandStill,
     /// End of the freeze, in milliseconds on the boot-time clock, which cannot be set back.
     until: u64,
     /// Expiry of the primary's lease. A standby uses the lease that it would have as the primary,
     /// because a zone outage takes down both.
-    lease: u64,
+    lease_until: u64,
     /// The annotation was removed, or the instance is shutting down.
-    taken_back: bool,
-    guarded: bool,
+    canceled: bool,
+    watchdog_armed: bool,
     /// The agent has killed PostgreSQL.
     killed: bool,
     /// Inputs from the manager that arrived during the freeze.
-    unheard: Vec<AgentInput>,
+    deferred_inputs: Vec<AgentInput>,
 }
 
-impl Standstill {
-    fn hear(&mut self, input: AgentInput, instance: &str) {
+impl ActiveFreeze {
+    fn defer_input(&mut self, input: AgentInput, instance: &str) {
         match &input {
             AgentInput::Store(store) => {
-                self.taken_back |=
-                    store_view::stand_still(store, instance).as_ref() != Some(&self.order);
+                self.canceled |=
+                    store_view::freeze_request(store, instance).as_ref() != Some(&self.request);
                 // Only the latest store update matters.
-                self.unheard.retain(|i| !matches!(i, AgentInput::Store(_)));
+                self.deferred_inputs.retain(|i| !matches!(i, AgentInput::Store(_)));
             }
-            AgentInput::Leave => self.taken_back = true,
+            AgentInput::Shutdown => self.canceled = true,
             _ => {}
         }
-        self.unheard.push(input);
+        self.deferred_inputs.push(input);
     }
 }
 
 impl Agent {
     /// Returns the freeze that this instance must start now, if any. Each request is executed once.
-    pub(super) fn ordered_standstill(&self) -> Option<Standstill> {
+    pub(super) fn requested_freeze(&self) -> Option<ActiveFreeze> {
         let store = self.directory.store()?;
-        let order = store_view::stand_still(&store, &self.config.instance)?;
-        if self.stood_still.as_ref() == Some(&order) {
+        let request = store_view::freeze_request(&store, &self.config.instance)?;
+        if self.completed_freeze.as_ref() == Some(&request) {
             return None;
         }
-        let left = order.left(Timestamp::now())?;
+        let remaining = request.left(Timestamp::now())?;
         let now = boottime_ms();
-        let lease = self.postgres.server.lease();
-        Some(Standstill {
-            order,
-            until: now + u64::try_from(left.as_millis()).ok()?,
-            lease: lease.unwrap_or(now + self.directory.timing().lease),
-            taken_back: false,
-            guarded: false,
+        let lease = self.postgres.server.lease_deadline();
+        Some(ActiveFreeze {
+            request,
+            until: now + u64::try_from(remaining.as_millis()).ok()?,
+            lease_until: lease.unwrap_or(now + self.directory.timing().lease),
+            canceled: false,
+            watchdog_armed: false,
             killed: false,
-            unheard: Vec::new(),
+            deferred_inputs: Vec::new(),
         })
     }
 
     /// Freezes the instance until the freeze ends. Returns early if an input channel is closed.
-    pub(super) async fn stand_still(
+    pub(super) async fn run_freeze(
         &mut self,
-        mut still: Standstill,
+        mut freeze: ActiveFreeze,
         inputs: &mut mpsc::UnboundedReceiver<AgentInput>,
         incoming: &mut mpsc::Receiver<PeerEvent>,
     ) {
-        let until = still.order.until.0.strftime("%H:%M:%S");
-        let words = format!(
+        let until = freeze.request.until.0.strftime("%H:%M:%S");
+        let message = format!(
             "suspended by failover drill {} until {until} UTC",
-            still.order.drill
+            freeze.request.drill
         );
-        info!("{words}");
+        info!("{message}");
         self.view.send_modify(|view| {
             view.serving = false;
-            view.stands_still = Some(words);
+            view.freeze_message = Some(message);
         });
-        while !self.keep_still(&mut still).await {
-            let look = tokio::time::sleep(LOOK);
-            tokio::pin!(look);
+        while !self.enforce_freeze(&mut freeze).await {
+            let next_poll = tokio::time::sleep(PROCESS_POLL_INTERVAL);
+            tokio::pin!(next_poll);
             loop {
                 tokio::select! {
                     biased;
-                    () = &mut look => break,
+                    () = &mut next_poll => break,
                     input = inputs.recv() => match input {
-                        Some(input) => still.hear(input, &self.config.instance),
+                        Some(input) => freeze.defer_input(input, &self.config.instance),
                         None => return,
                     },
                     // Discard peer events, as a hung machine would.
                     event = incoming.recv() => if event.is_none() {
                         return;
                     },
-                    event = self.lease_guard.event() => self.lease_guard.on_event(event),
+                    event = self.lease_guard.next_event() => self.lease_guard.on_event(event),
                 }
             }
         }
         info!("resuming after a failover drill suspended this instance");
-        self.stood_still = Some(still.order);
-        if still.killed {
-            self.postgres.forget_session();
+        self.completed_freeze = Some(freeze.request);
+        if freeze.killed {
+            self.postgres.reset_session();
             self.step(Event::Lost { wiped: false }).await;
         }
-        for input in still.unheard {
+        for input in freeze.deferred_inputs {
             let event = self.on_input(input).await;
             self.step(event.unwrap_or(Event::Tick)).await;
         }
@@ -142,33 +142,33 @@ impl Agent {
 
     /// Checks PostgreSQL's processes and suspends, resumes or kills them as needed. Returns whether
     /// the freeze has ended.
-    async fn keep_still(&mut self, still: &mut Standstill) -> bool {
+    async fn enforce_freeze(&mut self, freeze: &mut ActiveFreeze) -> bool {
         let now = boottime_ms();
-        let Some(mut family) = self.postgres.server.family() else {
-            return still.taken_back || now >= still.until;
+        let Some(mut process_tree) = self.postgres.server.process_tree() else {
+            return freeze.canceled || now >= freeze.until;
         };
         // If the processes cannot be inspected, assume that they are running.
-        let processes = halt::look(&mut family).unwrap_or(Motion::Moves);
-        let step = next_step(StandstillSeen {
+        let processes = halt::check_liveness(&mut process_tree).unwrap_or(Liveness::Running);
+        let step = next_step(FreezeObservation {
             processes,
-            over: still.taken_back || now >= still.until,
-            lease_over: now + LEAST_LEASE >= still.lease,
-            sessions_hang: still.order.sessions_hang,
+            freeze_ended: freeze.canceled || now >= freeze.until,
+            lease_expired: now + MIN_REMAINING_LEASE_MS >= freeze.lease_until,
+            sessions_hang: freeze.request.sessions_hang,
         });
-        let done = match step {
-            StandstillStep::Stop => halt::stop(&mut family),
-            StandstillStep::Hold => {
-                self.guard_standing(still, processes, &family);
+        let result = match step {
+            FreezeStep::Suspend => halt::suspend(&mut process_tree),
+            FreezeStep::Hold => {
+                self.arm_watchdog_if_suspended(freeze, processes, &process_tree);
                 Ok(())
             }
-            StandstillStep::GoOn => return self.go_on(still, &mut family),
-            StandstillStep::Kill => {
-                self.kill_standing(still, &family).await;
+            FreezeStep::Resume => return self.resume_postgres(freeze, &mut process_tree),
+            FreezeStep::Kill => {
+                self.kill_frozen_postgres(freeze, &process_tree).await;
                 Ok(())
             }
-            StandstillStep::End => return true,
+            FreezeStep::Finish => return true,
         };
-        if let Err(e) = done {
+        if let Err(e) = result {
             warn!(error = %e, "failed to suspend PostgreSQL for a failover drill");
         }
         false
@@ -176,28 +176,28 @@ impl Agent {
 
     /// Arms the watchdog to kill PostgreSQL in case the agent fails to, but only once all processes
     /// are known to be suspended.
-    fn guard_standing(&mut self, still: &mut Standstill, processes: Motion, family: &Family) {
-        if processes == Motion::Stands && !still.guarded {
-            let until = if still.order.sessions_hang {
-                still.until + GRACE
+    fn arm_watchdog_if_suspended(&mut self, freeze: &mut ActiveFreeze, processes: Liveness, process_tree: &ProcessTree) {
+        if processes == Liveness::Frozen && !freeze.watchdog_armed {
+            let until = if freeze.request.sessions_hang {
+                freeze.until + WATCHDOG_GRACE_MS
             } else {
-                still.lease
+                freeze.lease_until
             };
-            self.lease_guard.extend(family.postmaster(), until);
-            still.guarded = true;
+            self.lease_guard.extend(process_tree.postmaster(), until);
+            freeze.watchdog_armed = true;
         }
     }
 
     /// Resumes PostgreSQL under its previous lease. Returns whether that succeeded.
-    fn go_on(&mut self, still: &Standstill, family: &mut Family) -> bool {
+    fn resume_postgres(&mut self, freeze: &ActiveFreeze, process_tree: &mut ProcessTree) -> bool {
         // Update the watchdog first: once a primary resumes, only the watchdog would stop it in
         // time.
-        if self.postgres.server.lease().is_some() {
-            self.lease_guard.extend(family.postmaster(), still.lease);
+        if self.postgres.server.lease_deadline().is_some() {
+            self.lease_guard.extend(process_tree.postmaster(), freeze.lease_until);
         } else {
             self.lease_guard.release();
         }
-        match halt::go_on(family) {
+        match halt::resume(process_tree) {
             Ok(()) => true,
             Err(e) => {
                 warn!(error = %e, "failed to resume PostgreSQL after a failover drill");
@@ -206,12 +206,12 @@ impl Agent {
         }
     }
 
-    async fn kill_standing(&mut self, still: &mut Standstill, family: &Family) {
-        let Some(mut family) = self.postgres.server.stops(Some(family.postmaster())) else {
+    async fn kill_frozen_postgres(&mut self, freeze: &mut ActiveFreeze, process_tree: &ProcessTree) {
+        let Some(mut process_tree) = self.postgres.server.begin_agent_stop(Some(process_tree.postmaster())) else {
             return;
         };
-        still.killed = true;
-        match kill::finish(&mut family, END_LIMIT).await {
+        freeze.killed = true;
+        match kill::kill_all(&mut process_tree, TERMINATE_TIMEOUT).await {
             Ok(_) => {
                 info!(
                     "killed PostgreSQL because the primary lease expired while a failover drill had suspended this instance"

@@ -19,9 +19,9 @@ use domicile_shared::files;
 /// Size of each file, in bytes. A state with nine voters takes a few kilobytes, and a full era
 /// history about ten more. The size also accommodates states from earlier versions, which kept all
 /// eras.
-const SIZE: usize = 256 << 10;
-const NAMES: [&str; 2] = ["failover-a.json", "failover-b.json"];
-const DIGEST: usize = 64;
+const FILE_SIZE: usize = 256 << 10;
+const FILE_NAMES: [&str; 2] = ["failover-a.json", "failover-b.json"];
+const DIGEST_HEX_LEN: usize = 64;
 
 /// The pair of files that hold the voter's state.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub struct StateFile {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Slot {
+struct StateRecord {
     seq: u64,
     state: Durable<String>,
 }
@@ -42,27 +42,27 @@ impl StateFile {
     /// Fails if a file is corrupt and neither holds a valid state, because continuing could break a
     /// promise.
     pub fn open(dir: &Path) -> anyhow::Result<(Self, Option<Durable<String>>)> {
-        let mut newest: Option<Slot> = None;
+        let mut newest: Option<StateRecord> = None;
         let mut torn = 0;
-        for name in NAMES {
+        for name in FILE_NAMES {
             let path = dir.join(name);
-            match read(&path)? {
-                Read::Slot(slot) => {
-                    if newest.as_ref().is_none_or(|n| n.seq < slot.seq) {
-                        newest = Some(*slot);
+            match read_state_file(&path)? {
+                FileContent::Valid(record) => {
+                    if newest.as_ref().is_none_or(|n| n.seq < record.seq) {
+                        newest = Some(*record);
                     }
                 }
-                Read::Blank => {}
-                Read::Torn => torn += 1,
+                FileContent::Blank => {}
+                FileContent::Torn => torn += 1,
             }
-            allot(&path)?;
+            preallocate(&path)?;
         }
         if newest.is_none() && torn > 0 {
             bail!(
                 "the election state on the volume ({}, {}) is corrupt, so this instance cannot join the store; delete its PVC and pod \
                  to re-clone it from another instance",
-                NAMES[0],
-                NAMES[1]
+                FILE_NAMES[0],
+                FILE_NAMES[1]
             );
         }
         let seq = newest.as_ref().map_or(0, |n| n.seq);
@@ -74,8 +74,8 @@ impl StateFile {
     }
 
     /// Deletes both files and recreates them with `state`.
-    pub(super) fn begin_anew(dir: &Path, state: &Durable<String>) -> anyhow::Result<()> {
-        for name in NAMES {
+    pub(super) fn recreate(dir: &Path, state: &Durable<String>) -> anyhow::Result<()> {
+        for name in FILE_NAMES {
             match std::fs::remove_file(dir.join(name)) {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e.into()),
                 _ => {}
@@ -87,19 +87,19 @@ impl StateFile {
     /// Writes the state durably. If the write fails, the previous state remains intact.
     pub fn write(&mut self, state: &Durable<String>) -> anyhow::Result<()> {
         let seq = self.seq + 1;
-        let body = serde_json::to_vec(&Slot {
+        let body = serde_json::to_vec(&StateRecord {
             seq,
             state: state.clone(),
         })?;
-        if body.len() + DIGEST + 2 > SIZE {
+        if body.len() + DIGEST_HEX_LEN + 2 > FILE_SIZE {
             bail!("the election state exceeds the size of its file");
         }
-        let mut bytes = hex(&body).into_bytes();
+        let mut bytes = sha256_hex(&body).into_bytes();
         bytes.push(b'\n');
         bytes.extend_from_slice(&body);
         bytes.push(b'\n');
         // Overwrite in place, so that no new blocks are needed.
-        let name = NAMES[usize::from(seq.is_multiple_of(2))];
+        let name = FILE_NAMES[usize::from(seq.is_multiple_of(2))];
         let mut file = OpenOptions::new()
             .write(true)
             .open(self.dir.join(name))
@@ -113,7 +113,7 @@ impl StateFile {
     }
 }
 
-fn hex(body: &[u8]) -> String {
+fn sha256_hex(body: &[u8]) -> String {
     Sha256::digest(body)
         .iter()
         .map(|b| format!("{b:02x}"))
@@ -121,9 +121,9 @@ fn hex(body: &[u8]) -> String {
 }
 
 /// Extends the file to its full size, so that later writes need no free space.
-fn allot(path: &Path) -> anyhow::Result<()> {
+fn preallocate(path: &Path) -> anyhow::Result<()> {
     let size = std::fs::metadata(path).map_or(0, |m| m.len());
-    if size >= SIZE as u64 {
+    if size >= FILE_SIZE as u64 {
         return Ok(());
     }
     let mut file = OpenOptions::new()
@@ -132,36 +132,36 @@ fn allot(path: &Path) -> anyhow::Result<()> {
         .mode(0o600)
         .open(path)
         .with_context(|| format!("failed to create {}", path.display()))?;
-    let missing = SIZE.saturating_sub(usize::try_from(size)?);
+    let missing = FILE_SIZE.saturating_sub(usize::try_from(size)?);
     file.write_all(&vec![b'\n'; missing])?;
     file.sync_all()?;
     files::sync_parent(path)?;
     Ok(())
 }
 
-enum Read {
-    Slot(Box<Slot>),
+enum FileContent {
+    Valid(Box<StateRecord>),
     Blank,
     Torn,
 }
 
-fn read(path: &Path) -> anyhow::Result<Read> {
+fn read_state_file(path: &Path) -> anyhow::Result<FileContent> {
     let mut bytes = Vec::new();
     match File::open(path) {
-        Ok(file) => file.take(2 * SIZE as u64).read_to_end(&mut bytes)?,
-        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Read::Blank),
+        Ok(file) => file.take(2 * FILE_SIZE as u64).read_to_end(&mut bytes)?,
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(FileContent::Blank),
         Err(e) => return Err(e).with_context(|| format!("failed to read {}", path.display())),
     };
     let mut lines = bytes.split(|b| *b == b'\n');
     let digest = lines.next().unwrap_or_default();
     if digest.is_empty() {
-        return Ok(Read::Blank);
+        return Ok(FileContent::Blank);
     }
     let body = lines.next().unwrap_or_default();
-    if hex(body).as_bytes() != digest {
-        return Ok(Read::Torn);
+    if sha256_hex(body).as_bytes() != digest {
+        return Ok(FileContent::Torn);
     }
-    Ok(serde_json::from_slice(body).map_or(Read::Torn, |slot| Read::Slot(Box::new(slot))))
+    Ok(serde_json::from_slice(body).map_or(FileContent::Torn, |record| FileContent::Valid(Box::new(record))))
 }
 
 #[cfg(test)]
@@ -176,19 +176,19 @@ mod tests {
     }
 
     #[test]
-    fn the_last_state_comes_back() {
+    fn reopen_returns_last_written_state() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut file, none) = StateFile::open(dir.path()).unwrap();
-        assert!(none.is_none());
+        let (mut file, initial) = StateFile::open(dir.path()).unwrap();
+        assert!(initial.is_none());
         for promised in 1..=5 {
             file.write(&state(promised)).unwrap();
-            let (again, last) = StateFile::open(dir.path()).unwrap();
-            assert_eq!((again.seq, last), (promised, Some(state(promised))));
+            let (reopened, last) = StateFile::open(dir.path()).unwrap();
+            assert_eq!((reopened.seq, last), (promised, Some(state(promised))));
         }
     }
 
     #[test]
-    fn what_an_earlier_version_wrote_is_read_whole() {
+    fn reads_full_history_written_by_earlier_version() {
         let dir = tempfile::tempdir().unwrap();
         let eras: Vec<_> = (0..3_000)
             .map(|n| {
@@ -204,8 +204,8 @@ mod tests {
             r#"{{"seq":7,"state":{{"promised":3001,"coordinator":"s-2/b","configuration":{{"term":3000,"version":2,"primary":"s-1/a","voters":["s-1/a","s-2/b"],"witness":null,"sync":{{"members":["s-2/b"],"acks":1}},"durability":"Required","may_be_primary":["s-1/a"]}},"rebuilding":true,"history":[{}]}}}}"#,
             eras.join(",")
         );
-        let text = format!("{}\n{body}\n", hex(body.as_bytes()));
-        std::fs::write(dir.path().join(NAMES[0]), text).unwrap();
+        let text = format!("{}\n{body}\n", sha256_hex(body.as_bytes()));
+        std::fs::write(dir.path().join(FILE_NAMES[0]), text).unwrap();
         let (file, last) = StateFile::open(dir.path()).unwrap();
         let last = last.unwrap();
         assert_eq!((file.seq, last.promised, last.at()), (7, 3001, (3000, 2)));
@@ -214,26 +214,26 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_write_costs_nothing_but_itself() {
+    fn torn_write_falls_back_to_other_file() {
         let dir = tempfile::tempdir().unwrap();
         let (mut file, _) = StateFile::open(dir.path()).unwrap();
         file.write(&state(1)).unwrap();
         file.write(&state(2)).unwrap();
         // Each file now holds one of the two states.
-        for name in NAMES {
+        for name in FILE_NAMES {
             let path = dir.path().join(name);
-            let whole = std::fs::read(&path).unwrap();
-            let mut torn = whole.clone();
+            let intact = std::fs::read(&path).unwrap();
+            let mut torn = intact.clone();
             torn[80] ^= 1;
             std::fs::write(&path, torn).unwrap();
             let (_, last) = StateFile::open(dir.path()).unwrap();
             assert!(last.unwrap().promised >= 1);
-            std::fs::write(&path, whole).unwrap();
+            std::fs::write(&path, intact).unwrap();
         }
-        for name in NAMES {
+        for name in FILE_NAMES {
             std::fs::write(dir.path().join(name), "nonsense\n{}\n").unwrap();
         }
-        let refused = StateFile::open(dir.path()).unwrap_err().to_string();
-        assert!(refused.contains("is corrupt"), "{refused}");
+        let error = StateFile::open(dir.path()).unwrap_err().to_string();
+        assert!(error.contains("is corrupt"), "{error}");
     }
 }

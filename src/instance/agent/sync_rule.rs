@@ -6,44 +6,44 @@ use crate::replication::synchronous_rule;
 use domicile_failover::Rule;
 
 /// The quorum configuration that was last applied.
-pub(super) struct SyncRule {
+pub(super) struct AppliedQuorum {
     /// The value of `synchronous_standby_names`.
-    text: String,
+    standby_names: String,
     since: Instant,
     /// PostgreSQL failed to apply the next configuration.
-    refused: bool,
+    change_rejected: bool,
 }
 
-impl SyncRule {
+impl AppliedQuorum {
     /// Returns a standby's initial setting, which no standby satisfies, so that an accidentally
     /// promoted instance acknowledges nothing.
     pub(super) fn new() -> Self {
         Self {
-            text: synchronous_rule::NOBODY.to_owned(),
+            standby_names: synchronous_rule::UNSATISFIABLE_QUORUM.to_owned(),
             since: Instant::now(),
-            refused: false,
+            change_rejected: false,
         }
     }
 
-    pub(super) fn note_enforced(&mut self, rule: &Rule<String>) {
+    pub(super) fn record_enforced(&mut self, quorum: &Rule<String>) {
         *self = Self {
-            text: synchronous_rule::render(rule),
+            standby_names: synchronous_rule::render(quorum),
             since: Instant::now(),
-            refused: false,
+            change_rejected: false,
         };
     }
 
-    pub(super) fn note_refused(&mut self) {
-        self.refused = true;
+    pub(super) fn record_rejected(&mut self) {
+        self.change_rejected = true;
     }
 
-    pub(super) fn text(&self) -> &str {
-        &self.text
+    pub(super) fn standby_names(&self) -> &str {
+        &self.standby_names
     }
 
     /// Returns when the setting took effect. Returns `None` while `changing`, because either
     /// setting may then be in effect, unless PostgreSQL has rejected the change.
-    pub(super) fn since(&self, changing: bool) -> Option<Instant> {
-        (self.refused || !changing).then_some(self.since)
+    pub(super) fn effective_since(&self, changing: bool) -> Option<Instant> {
+        (self.change_rejected || !changing).then_some(self.since)
     }
 }

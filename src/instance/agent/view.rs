@@ -11,7 +11,7 @@ use std::time::Instant;
 use jiff::Timestamp;
 
 use crate::postgres::conninfo::Upstream;
-use crate::postgres::proc::Proc;
+use crate::postgres::proc::ProcessId;
 use domicile_api::PrivacyDataStore;
 use domicile_failover::{Configuration, History, Wanted};
 use domicile_shared::tls::Certificate;
@@ -26,9 +26,9 @@ pub enum AgentInput {
     /// PostgreSQL was started.
     Started,
     /// PostgreSQL exited.
-    Ended {
+    Exited {
         /// The postmaster that exited. Another may have been started since.
-        postmaster: Option<Proc>,
+        postmaster: Option<ProcessId>,
         /// Whether the agent stopped it.
         by_agent: bool,
     },
@@ -36,9 +36,9 @@ pub enum AgentInput {
     Wiped,
     /// The data directory was just initialized and the store's status records it. This instance is
     /// the first voter.
-    Founded,
+    Bootstrapped,
     /// A clone or rewind from a primary with this history has completed.
-    Copied(History),
+    Rebuilt(History),
     /// This standby cannot continue to replicate with its current data directory.
     Stranded,
     /// Slot synchronization needs the WAL receiver to use its replication slot, which it does not.
@@ -47,7 +47,7 @@ pub enum AgentInput {
     /// slots.
     SlotsReadyOn(String),
     /// The instance is shutting down. A primary must switch over first.
-    Leave,
+    Shutdown,
 }
 
 /// The agent's state, as published to the rest of the instance.
@@ -56,71 +56,71 @@ pub struct AgentView {
     /// This instance's voter ID.
     pub me: String,
     /// The mode in which PostgreSQL must run.
-    pub wanted: Wanted<String>,
+    pub desired_mode: Wanted<String>,
     /// Whether this instance is the serving primary.
     pub serving: bool,
     /// The latest configuration that this instance has accepted.
     pub configuration: Option<Configuration<String>>,
     /// The configuration that the current primary reports in its heartbeats.
-    pub told: Option<Configuration<String>>,
+    pub primary_configuration: Option<Configuration<String>>,
     /// The eras of the local WAL.
     pub history: History,
     /// The instance name of the serving primary, if known.
     pub primary: Option<String>,
     /// The primary to clone or rewind from.
-    pub source: Option<Origin>,
+    pub clone_source: Option<UpstreamSource>,
     /// The upstream that PostgreSQL is configured to stream from.
-    pub following: Option<Upstream>,
+    pub upstream: Option<Upstream>,
     /// The value of `synchronous_standby_names` that PostgreSQL enforces.
-    pub rule: String,
+    pub sync_standby_names: String,
     /// When that value took effect. `None` while it is being changed.
-    pub ruled: Option<Instant>,
+    pub quorum_effective_since: Option<Instant>,
     /// The data directory is being replaced, and does not count toward the quorum.
     pub rebuilding: bool,
     /// Whether this volume holds, or once held, the store's data.
-    pub held: bool,
+    pub has_held_data: bool,
     /// The most recently learned address of each instance.
     pub addresses: BTreeMap<String, IpAddr>,
     /// The distant instances to which the relay has a connection ready.
-    pub sessions: Vec<String>,
+    pub relay_sessions: Vec<String>,
     /// Whether the fence annotation names this instance.
     pub fenced: bool,
     /// Set while a drill has frozen this instance. The manager must then leave PostgreSQL alone.
-    pub stands_still: Option<String>,
+    pub freeze_message: Option<String>,
     /// Why there is no primary, as far as this instance knows.
-    pub stuck: Option<String>,
+    pub stall_message: Option<String>,
     /// Why the bucket witness cannot vote.
-    pub no_witness: Option<String>,
+    pub witness_error: Option<String>,
     /// The last failover that made this instance the primary.
-    pub failover: Option<Failover>,
+    pub failover: Option<FailoverMilestones>,
     /// Whether this instance has completed its switchover, or needs none before it shuts down.
-    pub left: bool,
+    pub may_shut_down: bool,
 }
 
 /// The primary, as the source of a clone or rewind.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Origin {
+pub struct UpstreamSource {
     pub upstream: Upstream,
     /// The eras of the primary's WAL.
     pub history: History,
     /// The last timeline that the primary has in common with the local data directory, if any.
-    pub shared: Option<u32>,
+    pub shared_timeline: Option<u32>,
 }
 
 /// The milestones of one failover.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Failover {
+pub struct FailoverMilestones {
     /// The new term.
     pub term: u64,
-    pub previous: Option<String>,
+    pub previous_primary: Option<String>,
     /// One of the API's failover reasons.
     pub reason: &'static str,
     /// When the old primary was declared dead.
-    pub detected: Option<Timestamp>,
+    pub detected_at: Option<Timestamp>,
     /// When enough voters had detached from the old primary.
-    pub fenced: Option<Timestamp>,
+    pub fenced_at: Option<Timestamp>,
     /// When a majority accepted the new primary.
-    pub elected: Option<Timestamp>,
+    pub elected_at: Option<Timestamp>,
     /// When PostgreSQL began to accept writes.
-    pub promoted: Option<Timestamp>,
+    pub promoted_at: Option<Timestamp>,
 }

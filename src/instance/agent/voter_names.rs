@@ -6,25 +6,25 @@
 
 pub use domicile_api::names::IN_BUCKET;
 
-const WITNESS: &str = "witness";
+const WITNESS_NAME: &str = "witness";
 
 /// Returns the voter ID of an instance with the given volume ID.
 #[must_use]
-pub fn voter(instance: &str, volume: &str) -> String {
+pub fn instance_voter_id(instance: &str, volume: &str) -> String {
     format!("{instance}/{volume}")
 }
 
 /// Returns the voter ID of the witness object with the given UID.
 #[must_use]
-pub fn witness(uid: &str) -> String {
-    format!("{WITNESS}/{uid}")
+pub fn witness_voter_id(uid: &str) -> String {
+    format!("{WITNESS_NAME}/{uid}")
 }
 
 /// Returns whether a voter is the witness. Instance names end in a number, so they cannot collide
 /// with the witness's name.
 #[must_use]
 pub fn is_witness(voter: &str) -> bool {
-    instance_of(voter) == WITNESS
+    instance_of(voter) == WITNESS_NAME
 }
 
 /// Returns whether a witness is stored in a bucket, and therefore shared between Kubernetes

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::voter_names;
-use crate::clusters::word::number;
+use crate::clusters::word::cluster_number;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_failover::{Configuration, Durability, WantedConfiguration};
 
@@ -11,13 +11,13 @@ use domicile_failover::{Configuration, Durability, WantedConfiguration};
 /// the volume IDs that they report. The result excludes the witness.
 ///
 /// `me` is this instance's voter ID, and `current` is its current configuration.
-pub(super) fn wanted_configuration(
+pub(super) fn desired_configuration(
     store: &PrivacyDataStore,
-    present: Option<&Configuration<String>>,
+    current: Option<&Configuration<String>>,
     me: &str,
     durability: Durability,
 ) -> WantedConfiguration<String> {
-    let mut wanted = WantedConfiguration {
+    let mut desired = WantedConfiguration {
         durability,
         ..WantedConfiguration::default()
     };
@@ -25,9 +25,9 @@ pub(super) fn wanted_configuration(
         let ids = match &entry.id {
             // This instance knows its own volume ID. The one in the status may be stale.
             _ if entry.name == voter_names::instance_of(me) => vec![me.to_owned()],
-            Some(id) => vec![voter_names::voter(&entry.name, id)],
+            Some(id) => vec![voter_names::instance_voter_id(&entry.name, id)],
             // No volume ID was reported, so keep the current voter.
-            None => present
+            None => current
                 .into_iter()
                 .flat_map(|c| &c.voters)
                 .filter(|v| voter_names::instance_of(v) == entry.name)
@@ -35,55 +35,55 @@ pub(super) fn wanted_configuration(
                 .collect(),
         };
         if entry.may_be_primary == Some(false) {
-            wanted.barred.extend(ids.iter().cloned());
+            desired.barred.extend(ids.iter().cloned());
         }
         if entry.leaving == Some(true) {
             continue;
         }
         for id in ids {
-            let may = match entry.may_be_primary {
-                Some(may) => may,
+            let eligible = match entry.may_be_primary {
+                Some(eligible) => eligible,
                 // Unset, so keep the current eligibility.
-                None => present.is_some_and(|c| c.may_be_primary.contains(&id)),
+                None => current.is_some_and(|c| c.may_be_primary.contains(&id)),
             };
-            if may {
-                wanted.may_be_primary.insert(id.clone());
+            if eligible {
+                desired.may_be_primary.insert(id.clone());
             }
-            wanted.voters.insert(id);
+            desired.voters.insert(id);
         }
     }
-    for (voter, may) in unheard(store, present) {
-        wanted.voters.insert(voter.clone());
-        if may {
-            wanted.may_be_primary.insert(voter);
+    for (voter, eligible) in voters_of_silent_clusters(store, current) {
+        desired.voters.insert(voter.clone());
+        if eligible {
+            desired.may_be_primary.insert(voter);
         }
     }
-    wanted.voters.insert(me.to_owned());
-    wanted
+    desired.voters.insert(me.to_owned());
+    desired
 }
 
 /// Returns the current voters of the clusters that have never reported, each with its current
 /// eligibility as a primary.
-fn unheard(
+fn voters_of_silent_clusters(
     store: &PrivacyDataStore,
-    present: Option<&Configuration<String>>,
+    current: Option<&Configuration<String>>,
 ) -> Vec<(String, bool)> {
     let name = store.metadata.name.as_deref().unwrap_or_default();
     let cluster = |instance: &str| names::cluster_of(name, instance);
     let entries = store.status.iter().flat_map(|s| &s.instances);
-    let heard: BTreeSet<Option<u32>> = entries
+    let reported: BTreeSet<Option<u32>> = entries
         .filter(|entry| entry.id.is_some())
         .map(|entry| cluster(&entry.name))
         .collect();
-    let others = store.spec.other_clusters().iter().map(number);
-    let silent: BTreeSet<Option<u32>> = others.map(Some).filter(|c| !heard.contains(c)).collect();
-    let voters = present.into_iter().flat_map(|c| {
-        let each = c.voters.iter();
-        each.map(|voter| (voter, c.may_be_primary.contains(voter)))
+    let others = store.spec.other_clusters().iter().map(cluster_number);
+    let silent: BTreeSet<Option<u32>> = others.map(Some).filter(|c| !reported.contains(c)).collect();
+    let voters = current.into_iter().flat_map(|c| {
+        let voter_ids = c.voters.iter();
+        voter_ids.map(|voter| (voter, c.may_be_primary.contains(voter)))
     });
     voters
         .filter(|(voter, _)| silent.contains(&cluster(voter_names::instance_of(voter))))
-        .map(|(voter, may)| (voter.clone(), may))
+        .map(|(voter, eligible)| (voter.clone(), eligible))
         .collect()
 }
 
@@ -96,20 +96,20 @@ mod tests {
     /// With incomplete reports, the voters of silent clusters must be kept. The former primary may
     /// be among them, and removing it would allow a majority without it.
     #[test]
-    fn who_was_never_heard_of_stays_and_who_is_dismissed_goes() {
-        let all = ["s-1/a", "s-101/b", "s-201/c"].map(str::to_owned);
-        let present = Configuration {
+    fn keeps_voters_of_silent_clusters_and_drops_replaced_volumes() {
+        let voters = ["s-1/a", "s-101/b", "s-201/c"].map(str::to_owned);
+        let current = Configuration {
             term: 4,
             version: 1,
-            primary: all[0].clone(),
-            voters: BTreeSet::from(all.clone()),
+            primary: voters[0].clone(),
+            voters: BTreeSet::from(voters.clone()),
             witness: None,
             sync: Rule::default(),
             durability: Durability::Required,
-            may_be_primary: BTreeSet::from(all.clone()),
+            may_be_primary: BTreeSet::from(voters.clone()),
         };
         let cluster = |first: i32| json!({ "name": format!("c{first}"), "firstInstance": first, "placement": [] });
-        let wanted = |instances: serde_json::Value| {
+        let desired_for = |instances: serde_json::Value| {
             let store: PrivacyDataStore = serde_json::from_value(json!({
                 "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "metadata": { "name": "s" },
                 "spec": { "residencyPolicyRef": { "name": "p" }, "storage": { "size": "1Gi" },
@@ -117,16 +117,16 @@ mod tests {
                 "status": { "instances": instances },
             }))
             .unwrap();
-            wanted_configuration(&store, Some(&present), &all[1], Durability::Required)
+            desired_configuration(&store, Some(&current), &voters[1], Durability::Required)
         };
-        let alone = wanted(json!([{ "name": "s-101", "id": "b", "mayBePrimary": true }]));
+        let without_reports = desired_for(json!([{ "name": "s-101", "id": "b", "mayBePrimary": true }]));
         assert_eq!(
-            (alone.voters, alone.may_be_primary),
-            (BTreeSet::from(all.clone()), BTreeSet::from(all.clone()))
+            (without_reports.voters, without_reports.may_be_primary),
+            (BTreeSet::from(voters.clone()), BTreeSet::from(voters.clone()))
         );
         // One cluster reports, and its instance now has a different volume.
-        let heard = wanted(json!([{ "name": "s-101", "id": "b" }, { "name": "s-1", "id": "z" }]));
-        let left = ["s-1/z", "s-101/b", "s-201/c"].map(str::to_owned);
-        assert_eq!(heard.voters, BTreeSet::from(left));
+        let with_report = desired_for(json!([{ "name": "s-101", "id": "b" }, { "name": "s-1", "id": "z" }]));
+        let expected = ["s-1/z", "s-101/b", "s-201/c"].map(str::to_owned);
+        assert_eq!(with_report.voters, BTreeSet::from(expected));
     }
 }

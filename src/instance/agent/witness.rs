@@ -22,59 +22,59 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tracing::debug;
 
 use super::voter_names;
-use crate::apiserver::store_view::Shelf;
+use crate::apiserver::store_view::WitnessStorage;
 use domicile_api::names::WITNESS_KEY;
 use domicile_failover::{Message, Millis, Register, Term, Watch};
 use domicile_shared::clock::boottime_ms;
 
 /// Timeout for one read or write of the witness object.
-const CALL: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of attempts per round when writes conflict.
-const TRIES: u32 = 4;
+const MAX_WRITE_ATTEMPTS: u32 = 4;
 /// Delay after a failed round, to avoid adding load to a struggling API server.
-const AFTER_FAILURE: Duration = Duration::from_millis(50);
+const FAILURE_BACKOFF: Duration = Duration::from_millis(50);
 
 /// An event from the witness task.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Said {
+pub enum WitnessEvent {
     /// The object was read. Holds its voter ID, or `None` if it does not exist.
-    Seen(Option<String>),
+    Observed(Option<String>),
     /// A response from the witness. Any state change that it implies has been persisted.
-    Answer {
+    Response {
         /// The witness's voter ID.
         from: String,
         message: Message<String>,
     },
     /// Why the witness is unavailable, or `None` once it is available again.
-    Trouble(Option<String>),
+    Error(Option<String>),
 }
 
 /// The local knowledge that is needed to compute the witness's responses.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct WitnessBrief {
+pub struct WitnessContext {
     /// Time without a heartbeat after which the primary is considered dead.
     pub detection: Millis,
     /// The term whose primary is known to be down.
-    pub dead: Option<Term>,
+    pub dead_term: Option<Term>,
 }
 
 /// Work for the next round. Per recipient, only the newest heartbeat and the newest other message
 /// are kept: the protocol resends a message as long as it matters, and a newer one supersedes it.
 #[derive(Default)]
-struct Pending {
+struct PendingRequests {
     /// Keyed by recipient and by whether the message is a heartbeat.
     messages: BTreeMap<(String, bool), Message<String>>,
-    read: bool,
+    read_requested: bool,
 }
 
-impl Pending {
+impl PendingRequests {
     fn is_empty(&self) -> bool {
-        self.messages.is_empty() && !self.read
+        self.messages.is_empty() && !self.read_requested
     }
 
     /// Returns whether no pending message can change the witness's state. Such rounds are
     /// rate-limited, because the response would be the same.
-    fn patient(&self) -> bool {
+    fn is_read_only(&self) -> bool {
         self.messages
             .values()
             .all(|m| matches!(m, Message::PreVote { .. }))
@@ -82,94 +82,94 @@ impl Pending {
 }
 
 #[derive(Default)]
-struct Shared {
-    state: Mutex<(Pending, WitnessBrief)>,
+struct SharedState {
+    state: Mutex<(PendingRequests, WitnessContext)>,
     wake: Notify,
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, (Pending, WitnessBrief)> {
+impl SharedState {
+    fn lock(&self) -> MutexGuard<'_, (PendingRequests, WitnessContext)> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Handle to the witness task. Dropping it aborts the task.
-pub struct Witness {
-    shared: Arc<Shared>,
-    said: mpsc::UnboundedReceiver<Said>,
+pub struct WitnessClient {
+    shared: Arc<SharedState>,
+    events: mpsc::UnboundedReceiver<WitnessEvent>,
     task: JoinHandle<()>,
 }
 
-impl Drop for Witness {
+impl Drop for WitnessClient {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Witness {
+impl WitnessClient {
     /// Spawns the witness task. `me` is this instance's voter ID.
     #[must_use]
-    pub fn start(me: String, shelf: Arc<dyn Shelf>) -> Self {
-        let shared = Arc::<Shared>::default();
-        let (say, said) = mpsc::unbounded_channel();
-        let rounds = Rounds {
+    pub fn start(me: String, storage: Arc<dyn WitnessStorage>) -> Self {
+        let shared = Arc::<SharedState>::default();
+        let (events_tx, events) = mpsc::unbounded_channel();
+        let worker = WitnessWorker {
             me,
-            shelf,
+            storage,
             shared: shared.clone(),
-            say,
+            events: events_tx,
             watch: Watch::default(),
-            seen: None,
-            reached: None,
-            trouble: None,
+            observed_voter: None,
+            last_progress: None,
+            last_error: None,
         };
         Self {
             shared,
-            said,
-            task: tokio::spawn(rounds.run()),
+            events,
+            task: tokio::spawn(worker.run()),
         }
     }
 
     /// Queues a message for the witness. A response, if any, arrives as [`WitnessEvent::Response`].
-    pub fn ask(&self, to: String, message: Message<String>) {
-        let beat = match message {
+    pub fn send(&self, to: String, message: Message<String>) {
+        let is_heartbeat = match message {
             Message::Heartbeat { .. } => true,
             Message::PreVote { .. } | Message::RequestVote { .. } | Message::Accept { .. } => false,
             // The witness is passive, and has no use for other messages.
             _ => return,
         };
-        self.shared.lock().0.messages.insert((to, beat), message);
+        self.shared.lock().0.messages.insert((to, is_heartbeat), message);
         self.shared.wake.notify_one();
     }
 
     /// Requests a read of the object, which produces [`WitnessEvent::Observed`] and starts
     /// measuring the primary's silence.
     pub fn request_read(&self) {
-        self.shared.lock().0.read = true;
+        self.shared.lock().0.read_requested = true;
         self.shared.wake.notify_one();
     }
 
-    pub fn brief(&self, facts: WitnessBrief) {
-        self.shared.lock().1 = facts;
+    pub fn set_context(&self, context: WitnessContext) {
+        self.shared.lock().1 = context;
     }
 
-    pub async fn said(&mut self) -> Said {
-        match self.said.recv().await {
-            Some(said) => said,
+    pub async fn next_event(&mut self) -> WitnessEvent {
+        match self.events.recv().await {
+            Some(event) => event,
             None => std::future::pending().await,
         }
     }
 }
 
-struct Rounds {
+struct WitnessWorker {
     me: String,
-    shelf: Arc<dyn Shelf>,
-    shared: Arc<Shared>,
-    say: mpsc::UnboundedSender<Said>,
+    storage: Arc<dyn WitnessStorage>,
+    shared: Arc<SharedState>,
+    events: mpsc::UnboundedSender<WitnessEvent>,
     watch: Watch,
-    seen: Option<Option<String>>,
+    observed_voter: Option<Option<String>>,
     /// The witness's voter ID and progress after the last round, used to detect a rollback.
-    reached: Option<(String, Progress)>,
-    trouble: Option<String>,
+    last_progress: Option<(String, Progress)>,
+    last_error: Option<String>,
 }
 
 /// The highest promised term, and the (term, version) of the latest accepted configuration. Neither
@@ -181,80 +181,80 @@ fn progress(register: &Register<String>) -> Progress {
     (register.promised, accepted.map_or((0, 0), |c| c.at()))
 }
 
-impl Rounds {
+impl WitnessWorker {
     async fn run(mut self) {
-        let mut last: Option<Instant> = None;
+        let mut last_round: Option<Instant> = None;
         loop {
-            self.due(last).await;
+            self.wait_until_due(last_round).await;
             let pending = std::mem::take(&mut self.shared.lock().0);
-            let done = self.round(&pending).await;
-            last = Some(Instant::now());
-            match done {
-                Ok(()) => self.troubled(None),
+            let result = self.run_round(&pending).await;
+            last_round = Some(Instant::now());
+            match result {
+                Ok(()) => self.report_error(None),
                 Err(e) => {
                     debug!(
                         error = format!("{e:#}"),
                         "the witness is unavailable: this instance failed to access the tie-breaking voter for primary elections"
                     );
-                    self.troubled(Some(format!("{e:#}").chars().take(200).collect()));
-                    tokio::time::sleep(AFTER_FAILURE).await;
+                    self.report_error(Some(format!("{e:#}").chars().take(200).collect()));
+                    tokio::time::sleep(FAILURE_BACKOFF).await;
                 }
             }
         }
     }
 
     /// Waits until work is pending and the rate limit allows a round.
-    async fn due(&self, last: Option<Instant>) {
+    async fn wait_until_due(&self, last_round: Option<Instant>) {
         loop {
-            let woken = self.shared.wake.notified();
-            let pause = {
+            let notified = self.shared.wake.notified();
+            let due_at = {
                 let state = self.shared.lock();
-                let (pending, facts) = &*state;
-                let configured = Duration::from_millis(facts.detection / 24);
+                let (pending, context) = &*state;
+                let min_interval = Duration::from_millis(context.detection / 24);
                 (!pending.is_empty()).then(|| {
                     // If the primary is known to be dead, no second read is needed, so skip the
                     // rate limit.
                     let only_reads = pending.messages.is_empty();
-                    let patient = only_reads || (pending.patient() && facts.dead.is_none());
-                    last.filter(|_| patient)
-                        .map_or_else(Instant::now, |at| at + configured)
+                    let rate_limited = only_reads || (pending.is_read_only() && context.dead_term.is_none());
+                    last_round.filter(|_| rate_limited)
+                        .map_or_else(Instant::now, |at| at + min_interval)
                 })
             };
-            match pause {
+            match due_at {
                 Some(at) if at <= Instant::now() => return,
                 Some(at) => tokio::select! {
-                    () = woken => {}
+                    () = notified => {}
                     () = sleep_until(at) => {}
                 },
-                None => woken.await,
+                None => notified.await,
             }
         }
     }
 
-    fn troubled(&mut self, trouble: Option<String>) {
-        if self.trouble != trouble {
-            self.trouble.clone_from(&trouble);
-            let _ = self.say.send(Said::Trouble(trouble));
+    fn report_error(&mut self, error: Option<String>) {
+        if self.last_error != error {
+            self.last_error.clone_from(&error);
+            let _ = self.events.send(WitnessEvent::Error(error));
         }
     }
 
-    fn saw(&mut self, voter: Option<String>) {
-        if self.seen.as_ref() != Some(&voter) {
+    fn report_voter(&mut self, voter: Option<String>) {
+        if self.observed_voter.as_ref() != Some(&voter) {
             // A different object is a different voter, so earlier observations no longer apply.
             self.watch = Watch::default();
         }
-        self.seen = Some(voter.clone());
-        let _ = self.say.send(Said::Seen(voter));
+        self.observed_voter = Some(voter.clone());
+        let _ = self.events.send(WitnessEvent::Observed(voter));
     }
 
     /// Reads the object, computes the responses, and writes the object back. Starts over after a
     /// write conflict.
-    async fn round(&mut self, pending: &Pending) -> anyhow::Result<()> {
-        for _ in 0..TRIES {
-            let asked = boottime_ms();
-            let found = within("read", self.shelf.place(), self.shelf.read()).await?;
+    async fn run_round(&mut self, pending: &PendingRequests) -> anyhow::Result<()> {
+        for _ in 0..MAX_WRITE_ATTEMPTS {
+            let read_started_at = boottime_ms();
+            let found = with_timeout("read", self.storage.location(), self.storage.read()).await?;
             let Some(mut object) = found else {
-                self.saw(None);
+                self.report_voter(None);
                 bail!("the witness object does not exist");
             };
             let uid = object
@@ -262,23 +262,23 @@ impl Rounds {
                 .uid
                 .clone()
                 .context("the witness object has no UID")?;
-            let voter = voter_names::witness(&uid);
-            self.saw(Some(voter.clone()));
+            let voter = voter_names::witness_voter_id(&uid);
+            self.report_voter(Some(voter.clone()));
             let text = object.data.as_ref().and_then(|d| d.get(WITNESS_KEY));
-            let old = register(&voter, text.map(String::as_str))?;
-            let reached = self.reached.as_ref().filter(|(who, _)| *who == voter);
-            if reached.is_some_and(|(_, reached)| progress(&old) < *reached) {
+            let old = parse_register(&voter, text.map(String::as_str))?;
+            let last_progress = self.last_progress.as_ref().filter(|(voter_id, _)| *voter_id == voter);
+            if last_progress.is_some_and(|(_, last_progress)| progress(&old) < *last_progress) {
                 bail!(
                     "the witness object was rolled back, possibly by a restore, and has lost votes; delete the object so that a new \
                      witness replaces it"
                 );
             }
             self.watch.note_beat(boottime_ms(), old.beat);
-            let facts = self.shared.lock().1;
+            let context = self.shared.lock().1;
             let term = old.configuration.as_ref().map_or(0, |c| c.term);
-            let silent = self.watch.silent(asked, facts.detection) || facts.dead == Some(term);
+            let silent = self.watch.silent(read_started_at, context.detection) || context.dead_term == Some(term);
             let mut new = old.clone();
-            let answers: Vec<Message<String>> = pending
+            let responses: Vec<Message<String>> = pending
                 .messages
                 .iter()
                 .filter(|((to, _), _)| *to == voter)
@@ -290,39 +290,39 @@ impl Rounds {
                     .data
                     .get_or_insert_default()
                     .insert(WITNESS_KEY.to_owned(), text);
-                if !within("write", self.shelf.place(), self.shelf.replace(object)).await? {
+                if !with_timeout("write", self.storage.location(), self.storage.replace(object)).await? {
                     continue;
                 }
             }
-            self.reached = Some((voter.clone(), progress(&new)));
-            for message in answers {
+            self.last_progress = Some((voter.clone(), progress(&new)));
+            for message in responses {
                 let from = voter.clone();
-                let _ = self.say.send(Said::Answer { from, message });
+                let _ = self.events.send(WitnessEvent::Response { from, message });
             }
             return Ok(());
         }
-        bail!("failed to update the witness object after {TRIES} conflicting writes")
+        bail!("failed to update the witness object after {MAX_WRITE_ATTEMPTS} conflicting writes")
     }
 }
 
-async fn within<T>(
-    what: &'static str,
-    place: &'static str,
+async fn with_timeout<T>(
+    verb: &'static str,
+    location: &'static str,
     call: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
-    timeout(CALL, call)
+    timeout(REQUEST_TIMEOUT, call)
         .await
         .with_context(|| {
             format!(
-                "failed to {what} the witness object: timed out after {CALL:?} waiting for {place}"
+                "failed to {verb} the witness object: timed out after {REQUEST_TIMEOUT:?} waiting for {location}"
             )
         })?
-        .with_context(|| format!("failed to {what} the witness object in {place}"))
+        .with_context(|| format!("failed to {verb} the witness object in {location}"))
 }
 
 /// Parses the witness's state. An empty object, or one that was restored with another object's
 /// state, is a voter that has promised nothing yet.
-fn register(voter: &str, text: Option<&str>) -> anyhow::Result<Register<String>> {
+fn parse_register(voter: &str, text: Option<&str>) -> anyhow::Result<Register<String>> {
     let new = || Register::new(voter.to_owned());
     let Some(text) = text.filter(|t| !t.is_empty()) else {
         return Ok(new());

@@ -8,29 +8,29 @@ use std::time::{Duration, Instant};
 use tracing::info;
 
 use super::voter_names::is_in_bucket;
-use super::witness::{Said, Witness, WitnessBrief};
-use crate::apiserver::store_view::Shelf;
+use super::witness::{WitnessEvent, WitnessClient, WitnessContext};
+use crate::apiserver::store_view::WitnessStorage;
 use domicile_failover::{Configuration, Message, WantedConfiguration};
 
 /// Interval at which the primary reads the witness while the object does not exist.
-const READ_MISSING: Duration = Duration::from_secs(1);
+const READ_INTERVAL_WHEN_MISSING: Duration = Duration::from_secs(1);
 /// Read interval while the object exists. It can be deleted at any time, and its replacement is a
 /// different voter.
-const READ_PRESENT: Duration = Duration::from_secs(15);
+const READ_INTERVAL_WHEN_PRESENT: Duration = Duration::from_secs(15);
 /// Errors that last less than this are not reported.
-const PASSING: Duration = Duration::from_secs(10);
+const ERROR_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The agent's view of the witness.
 pub(super) struct WitnessLink {
-    witness: Witness,
-    shelf: Arc<dyn Shelf>,
+    client: WitnessClient,
+    storage: Arc<dyn WitnessStorage>,
     /// The witness's voter ID. `None` before the first read, and `Some(None)` if the object does
     /// not exist.
     voter: Option<Option<String>>,
     read_at: Option<Instant>,
-    trouble: Option<String>,
+    error: Option<String>,
     /// When the current error began. Initially the time at which the agent started.
-    troubled: Instant,
+    error_since: Instant,
     /// Whether the store has an even number of voting instances.
     needed: bool,
     /// Whether the spec places the witness in a bucket.
@@ -38,49 +38,49 @@ pub(super) struct WitnessLink {
 }
 
 impl WitnessLink {
-    pub(super) fn start(me: String, shelf: Arc<dyn Shelf>) -> Self {
+    pub(super) fn start(me: String, storage: Arc<dyn WitnessStorage>) -> Self {
         Self {
-            witness: Witness::start(me, shelf.clone()),
-            shelf,
+            client: WitnessClient::start(me, storage.clone()),
+            storage,
             voter: None,
             read_at: None,
-            trouble: None,
-            troubled: Instant::now(),
+            error: None,
+            error_since: Instant::now(),
             needed: false,
             in_bucket: false,
         }
     }
 
-    pub(super) fn brief(&self, brief: WitnessBrief) {
-        self.witness.brief(brief);
+    pub(super) fn set_context(&self, context: WitnessContext) {
+        self.client.set_context(context);
     }
 
-    pub(super) fn ask(&self, to: String, message: Message<String>) {
-        self.witness.ask(to, message);
+    pub(super) fn send(&self, to: String, message: Message<String>) {
+        self.client.send(to, message);
     }
 
-    pub(super) async fn said(&mut self) -> Said {
-        self.witness.said().await
+    pub(super) async fn next_event(&mut self) -> WitnessEvent {
+        self.client.next_event().await
     }
 
     /// Requests a read if this instance is a primary that needs a witness and the read interval has
     /// passed, or a standby that suspects its primary. A healthy standby never reads the witness.
-    pub(super) fn read_when_due(&mut self, serving: bool, doubting: bool) {
-        let every = match self.voter {
-            Some(Some(_)) => READ_PRESENT,
-            _ => READ_MISSING,
+    pub(super) fn read_when_due(&mut self, serving: bool, suspects_primary: bool) {
+        let interval = match self.voter {
+            Some(Some(_)) => READ_INTERVAL_WHEN_PRESENT,
+            _ => READ_INTERVAL_WHEN_MISSING,
         };
-        let due = self.needed && serving && self.read_at.is_none_or(|at| at.elapsed() >= every);
+        let due = self.needed && serving && self.read_at.is_none_or(|at| at.elapsed() >= interval);
         if due {
             self.read_at = Some(Instant::now());
         }
-        if due || doubting {
-            self.witness.request_read();
+        if due || suspects_primary {
+            self.client.request_read();
         }
     }
 
     /// Records the result of a read, and returns whether the voter ID changed.
-    pub(super) fn note_voter(&mut self, voter: Option<String>) -> bool {
+    pub(super) fn record_voter(&mut self, voter: Option<String>) -> bool {
         self.read_at = Some(Instant::now());
         if self.voter.as_ref() == Some(&voter) {
             return false;
@@ -94,54 +94,54 @@ impl WitnessLink {
     }
 
     /// Records why the witness is unavailable. `None` means that it is available.
-    pub(super) fn note_trouble(&mut self, trouble: Option<String>) {
-        if self.trouble.is_none() {
-            self.troubled = Instant::now();
+    pub(super) fn set_error(&mut self, error: Option<String>) {
+        if self.error.is_none() {
+            self.error_since = Instant::now();
         }
-        self.trouble = trouble;
+        self.error = error;
     }
 
     /// Returns why a standby could not access the witness if a failover began now.
-    pub(super) fn standbys_trouble(&self) -> Option<String> {
-        self.shelf.trouble()
+    pub(super) fn storage_error(&self) -> Option<String> {
+        self.storage.known_error()
     }
 
-    pub(super) fn trouble(&self) -> Option<&str> {
-        self.trouble.as_deref()
+    pub(super) fn error(&self) -> Option<&str> {
+        self.error.as_deref()
     }
 
     /// Returns why a required bucket witness cannot vote, so that the user learns of it before a
     /// cluster is lost.
-    pub(super) fn bucket_trouble(&self) -> Option<&str> {
-        if !self.needed || !self.in_bucket || self.troubled.elapsed() < PASSING {
+    pub(super) fn bucket_error(&self) -> Option<&str> {
+        if !self.needed || !self.in_bucket || self.error_since.elapsed() < ERROR_GRACE_PERIOD {
             return None;
         }
         let votes = self.voter.iter().flatten().any(|v| is_in_bucket(v));
         let unknown = (!votes).then_some("the bucket of the witness is not known yet");
-        self.trouble().or(unknown)
+        self.error().or(unknown)
     }
 
     /// Adds the witness to `desired` if the number of voters is even. Half of the voters are not a
     /// majority, and the extra vote lets one half continue without the other. The witness is added
     /// only if its location matches `in_bucket`.
-    pub(super) fn join(
+    pub(super) fn add_to_configuration(
         &mut self,
-        wanted: &mut WantedConfiguration<String>,
-        present: Option<&Configuration<String>>,
+        desired: &mut WantedConfiguration<String>,
+        current: Option<&Configuration<String>>,
         in_bucket: bool,
     ) {
-        self.needed = wanted.voters.len().is_multiple_of(2);
+        self.needed = desired.voters.len().is_multiple_of(2);
         self.in_bucket = in_bucket;
         let witness = match &self.voter {
             Some(voter) => voter.clone(),
             // The object has not been read yet, or the API server is unreachable, so keep the
             // current witness.
-            None => present.and_then(|c| c.witness.clone()),
+            None => current.and_then(|c| c.witness.clone()),
         };
         let witness = witness.filter(|w| self.needed && is_in_bucket(w) == in_bucket);
         if let Some(witness) = witness {
-            wanted.voters.insert(witness.clone());
-            wanted.witness = Some(witness);
+            desired.voters.insert(witness.clone());
+            desired.witness = Some(witness);
         }
     }
 }

@@ -28,26 +28,26 @@ use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use self::store_view::StatusPatch;
-use self::writer::Writer;
-use super::config::Config;
+use self::writer::StatusWriter;
+use super::config::InstanceConfig;
 use domicile_api::{PrivacyDataStore, names};
 
-const CALL: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The watch is restarted at this interval. A dead connection is detected slightly later.
-const WATCH_SECONDS: u32 = 45;
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const WATCH_TIMEOUT_SECONDS: u32 = 45;
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// Interval at which an unchanged EndpointSlice is read again, in case another client has emptied
 /// it.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Connects to the API server in the background. Dropping the returned set aborts the tasks.
 #[must_use]
-pub fn connect(config: &Config) -> (store_view::Api, JoinSet<()>) {
+pub fn connect(config: &InstanceConfig) -> (store_view::ApiChannels, JoinSet<()>) {
     let (store_tx, store_rx) = watch::channel(None);
-    let (wish_tx, wish_rx) = watch::channel(None);
+    let (desired_tx, desired_rx) = watch::channel(None);
     let mut tasks = JoinSet::new();
     let (client_tx, client) = watch::channel(None);
-    let witness = Witness {
+    let witness = ConfigMapWitness {
         client,
         namespace: config.namespace.clone(),
         name: names::witness(&config.store),
@@ -57,31 +57,31 @@ pub fn connect(config: &Config) -> (store_view::Api, JoinSet<()>) {
         client_tx,
         store_tx,
         store_rx.clone(),
-        wish_rx,
+        desired_rx,
     );
     tasks.spawn(run);
-    let api = store_view::Api {
+    let api = store_view::ApiChannels {
         store: store_rx,
-        wish: wish_tx,
+        desired_status: desired_tx,
         witness: Arc::new(witness),
     };
     (api, tasks)
 }
 
 /// The witness ConfigMap. The caller applies the timeout.
-struct Witness {
+struct ConfigMapWitness {
     client: watch::Receiver<Option<Client>>,
     namespace: String,
     name: String,
 }
 
-impl std::fmt::Debug for Witness {
+impl std::fmt::Debug for ConfigMapWitness {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Witness").field("name", &self.name).finish()
     }
 }
 
-impl Witness {
+impl ConfigMapWitness {
     fn api(&self) -> anyhow::Result<Api<ConfigMap>> {
         let client = self.client.borrow().clone();
         let client = client.context("the API server client is not initialized yet")?;
@@ -89,7 +89,7 @@ impl Witness {
     }
 }
 
-impl store_view::Shelf for Witness {
+impl store_view::WitnessStorage for ConfigMapWitness {
     fn read(&self) -> BoxFuture<'_, anyhow::Result<Option<ConfigMap>>> {
         async { Ok(self.api()?.get_opt(&self.name).await?) }.boxed()
     }
@@ -112,33 +112,33 @@ impl store_view::Shelf for Witness {
 type StoreView = Option<Arc<PrivacyDataStore>>;
 
 async fn run(
-    config: Config,
+    config: InstanceConfig,
     client_tx: watch::Sender<Option<Client>>,
     store_tx: watch::Sender<StoreView>,
     store_rx: watch::Receiver<StoreView>,
-    wish: watch::Receiver<Option<StatusPatch>>,
+    desired: watch::Receiver<Option<StatusPatch>>,
 ) {
-    let mut pause = Pause::default();
+    let mut backoff = Backoff::default();
     let client = loop {
-        match client().await {
+        match create_client().await {
             Ok(client) => break client,
             Err(e) => warn!(
                 error = format!("{e:#}"),
                 "failed to create the API server client"
             ),
         }
-        pause.wait().await;
+        backoff.wait().await;
     };
     client_tx.send_replace(Some(client.clone()));
     let stores: Api<PrivacyDataStore> = Api::namespaced(client.clone(), &config.namespace);
-    let writer = Writer::new(client, config.clone());
+    let writer = StatusWriter::new(client, config.clone());
     tokio::join!(
-        observe(stores, &config.store, store_tx),
-        writer.run(wish, store_rx)
+        watch_store(stores, &config.store, store_tx),
+        writer.run(desired, store_rx)
     );
 }
 
-async fn client() -> anyhow::Result<Client> {
+async fn create_client() -> anyhow::Result<Client> {
     let mut config = if std::env::var_os("KUBECONFIG").is_some() {
         kube::Config::from_kubeconfig(&kube::config::KubeConfigOptions::default()).await?
     } else {
@@ -152,22 +152,22 @@ async fn client() -> anyhow::Result<Client> {
 }
 
 /// Watches this instance's store forever, and publishes each update.
-async fn observe(stores: Api<PrivacyDataStore>, name: &str, to: watch::Sender<StoreView>) {
+async fn watch_store(stores: Api<PrivacyDataStore>, name: &str, store_tx: watch::Sender<StoreView>) {
     let selector = format!("metadata.name={name}");
     let config = watcher::Config::default()
         .fields(&selector)
-        .timeout(WATCH_SECONDS);
-    let mut pause = Pause::default();
+        .timeout(WATCH_TIMEOUT_SECONDS);
+    let mut backoff = Backoff::default();
     loop {
         let mut events = watcher(stores.clone(), config.clone()).boxed();
         loop {
             match events.try_next().await {
-                Ok(Some(watcher::Event::Apply(seen) | watcher::Event::InitApply(seen))) => {
-                    pause.reset();
-                    let seen = Arc::new(store_view::pruned(seen));
-                    to.send_if_modified(|now| match store_view::newer(now.as_ref(), &seen) {
+                Ok(Some(watcher::Event::Apply(store) | watcher::Event::InitApply(store))) => {
+                    backoff.reset();
+                    let store = Arc::new(store_view::prune(store));
+                    store_tx.send_if_modified(|current| match store_view::accept_unless_stale(current.as_ref(), &store) {
                         Some(newer) => {
-                            *now = Some(newer);
+                            *current = Some(newer);
                             true
                         }
                         None => false,
@@ -176,42 +176,42 @@ async fn observe(stores: Api<PrivacyDataStore>, name: &str, to: watch::Sender<St
                 Ok(Some(watcher::Event::Delete(_))) => {
                     info!("the PrivacyDataStore was deleted; continuing with its last known state");
                 }
-                Ok(Some(watcher::Event::InitDone)) => pause.reset(),
+                Ok(Some(watcher::Event::InitDone)) => backoff.reset(),
                 // The list request is only starting, so this does not show that the server
                 // responds.
                 Ok(Some(watcher::Event::Init)) => {}
                 Ok(None) => break,
                 Err(e) => {
-                    warn!(error = %reason(&e), "failed to watch the PrivacyDataStore");
+                    warn!(error = %truncate_error(&e), "failed to watch the PrivacyDataStore");
                     // The watcher resumes where it left off.
-                    pause.wait().await;
+                    backoff.wait().await;
                 }
             }
         }
-        pause.wait().await;
+        backoff.wait().await;
     }
 }
 
 /// Formats an error and truncates it, because it may embed a whole object.
-fn reason(error: &impl std::fmt::Display) -> String {
+fn truncate_error(error: &impl std::fmt::Display) -> String {
     error.to_string().chars().take(300).collect()
 }
 
 #[derive(Default)]
-struct Pause(Duration);
+struct Backoff(Duration);
 
-impl Pause {
+impl Backoff {
     fn reset(&mut self) {
         self.0 = Duration::ZERO;
     }
 
-    fn next(&mut self) -> Duration {
-        self.0 = (self.0 * 2).clamp(Duration::from_millis(250), PAUSE_MAX);
+    fn next_delay(&mut self) -> Duration {
+        self.0 = (self.0 * 2).clamp(Duration::from_millis(250), MAX_BACKOFF);
         // Add jitter, so that instances that lost the same API server do not all reconnect at once.
         self.0.mul_f64(rand::rng().random_range(0.5..1.0))
     }
 
     async fn wait(&mut self) {
-        tokio::time::sleep(self.next()).await;
+        tokio::time::sleep(self.next_delay()).await;
     }
 }

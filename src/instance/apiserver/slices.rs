@@ -10,49 +10,49 @@ use kube::api::{Api, PostParams};
 use tokio::time::Instant;
 use tracing::info;
 
-use super::{CALL, LOOK_EVERY};
+use super::{REQUEST_TIMEOUT, RESYNC_INTERVAL};
 use crate::apiserver::store_view::Endpoints;
 use domicile_api::labels;
 
 /// Updates an EndpointSlice if its content differs from `desired`. Returns whether it was written.
 /// `last_synced` caches the result for `RESYNC_INTERVAL`.
-pub(super) async fn publish(
+pub(super) async fn sync_slice(
     slices: &Api<EndpointSlice>,
     name: &str,
-    wanted: &Endpoints,
-    last: &mut Option<(Endpoints, Instant)>,
+    desired: &Endpoints,
+    last_synced: &mut Option<(Endpoints, Instant)>,
 ) -> anyhow::Result<bool> {
-    if last
+    if last_synced
         .as_ref()
-        .is_some_and(|(e, at)| e == wanted && at.elapsed() < LOOK_EVERY)
+        .is_some_and(|(e, at)| e == desired && at.elapsed() < RESYNC_INTERVAL)
     {
         return Ok(false);
     }
     // Try twice, because a concurrent write, such as the operator setting labels, can cause a
     // conflict.
     for _ in 0..2 {
-        let slice = tokio::time::timeout(CALL, slices.get_opt(name))
+        let slice = tokio::time::timeout(REQUEST_TIMEOUT, slices.get_opt(name))
             .await
-            .with_context(|| format!("timed out after {CALL:?} reading EndpointSlice {name}"))??
+            .with_context(|| format!("timed out after {REQUEST_TIMEOUT:?} reading EndpointSlice {name}"))??
             .ok_or_else(|| anyhow!("EndpointSlice {name} does not exist yet"))?;
-        let Some(changed) = amended(slice, wanted) else {
-            *last = Some((wanted.clone(), Instant::now()));
+        let Some(changed) = updated_slice(slice, desired) else {
+            *last_synced = Some((desired.clone(), Instant::now()));
             return Ok(false);
         };
         // Conditional on the resourceVersion that was read.
         let params = PostParams::default();
         let call = slices.replace(name, &params, &changed);
-        match tokio::time::timeout(CALL, call)
+        match tokio::time::timeout(REQUEST_TIMEOUT, call)
             .await
-            .with_context(|| format!("timed out after {CALL:?} updating EndpointSlice {name}"))?
+            .with_context(|| format!("timed out after {REQUEST_TIMEOUT:?} updating EndpointSlice {name}"))?
         {
             Ok(_) => {
                 info!(
                     slice = name,
-                    count = wanted.addresses.len(),
+                    count = desired.addresses.len(),
                     "updated the EndpointSlice"
                 );
-                *last = Some((wanted.clone(), Instant::now()));
+                *last_synced = Some((desired.clone(), Instant::now()));
                 return Ok(true);
             }
             Err(kube::Error::Api(status)) if status.is_conflict() => {}
@@ -66,15 +66,15 @@ pub(super) async fn publish(
 
 /// Returns the slice with the desired endpoints, or `None` if it already has them or belongs to a
 /// later term.
-pub(super) fn amended(mut slice: EndpointSlice, wanted: &Endpoints) -> Option<EndpointSlice> {
+pub(super) fn updated_slice(mut slice: EndpointSlice, desired: &Endpoints) -> Option<EndpointSlice> {
     let term = slice
         .annotations()
         .get(labels::TERM)
         .and_then(|t| t.parse::<i64>().ok());
-    if term.is_some_and(|t| t > wanted.term) {
+    if term.is_some_and(|t| t > desired.term) {
         return None;
     }
-    let endpoints: Vec<Endpoint> = wanted
+    let endpoints: Vec<Endpoint> = desired
         .addresses
         .iter()
         // A slice holds only one address family.
@@ -88,7 +88,7 @@ pub(super) fn amended(mut slice: EndpointSlice, wanted: &Endpoints) -> Option<En
             ..Endpoint::default()
         })
         .collect();
-    let present: Vec<_> = slice
+    let current: Vec<_> = slice
         .endpoints
         .iter()
         .flatten()
@@ -97,16 +97,16 @@ pub(super) fn amended(mut slice: EndpointSlice, wanted: &Endpoints) -> Option<En
             (e.addresses.clone(), ready)
         })
         .collect();
-    let same = present.len() == endpoints.len()
+    let same = current.len() == endpoints.len()
         && endpoints
             .iter()
-            .all(|e| present.contains(&(e.addresses.clone(), Some(true))));
-    if same && term == Some(wanted.term) {
+            .all(|e| current.contains(&(e.addresses.clone(), Some(true))));
+    if same && term == Some(desired.term) {
         return None;
     }
     slice
         .annotations_mut()
-        .insert(labels::TERM.to_owned(), wanted.term.to_string());
+        .insert(labels::TERM.to_owned(), desired.term.to_string());
     slice.metadata.managed_fields = None;
     slice.endpoints = Some(endpoints);
     Some(slice)

@@ -12,9 +12,9 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::sync::watch;
 
-use crate::clusters::neighbours::Missing;
-use crate::config::Config;
-use crate::manager::plan::{Freshness, StoreSeen};
+use crate::clusters::neighbours::PendingClusters;
+use crate::config::InstanceConfig;
+use crate::manager::plan::{Freshness, ObservedStore};
 use crate::replication::synchronous_rule;
 use domicile_api::privacy_data_store::{
     AgreedConfiguration, InstanceElsewhere, InstanceStatus, LastFailover,
@@ -25,16 +25,16 @@ use domicile_api::{PrivacyDataStore, labels};
 /// The channels between an instance and the API server. Each holds only the latest value, so an
 /// outage uses no additional memory, and the current state is written when it ends.
 #[derive(Debug)]
-pub struct Api {
+pub struct ApiChannels {
     /// The latest store, or `None` until it has been received.
     pub store: watch::Receiver<Option<Arc<PrivacyDataStore>>>,
     /// The status and endpoints to write.
-    pub wish: watch::Sender<Option<StatusPatch>>,
-    pub witness: Arc<dyn Shelf>,
+    pub desired_status: watch::Sender<Option<StatusPatch>>,
+    pub witness: Arc<dyn WitnessStorage>,
 }
 
 /// Storage for the witness object, with compare-and-swap.
-pub trait Shelf: Send + Sync + std::fmt::Debug {
+pub trait WitnessStorage: Send + Sync + std::fmt::Debug {
     /// Reads the object, bypassing any cache. Returns `None` if it does not exist.
     fn read(&self) -> BoxFuture<'_, anyhow::Result<Option<ConfigMap>>>;
 
@@ -43,12 +43,12 @@ pub trait Shelf: Send + Sync + std::fmt::Debug {
     fn replace(&self, object: ConfigMap) -> BoxFuture<'_, anyhow::Result<bool>>;
 
     /// Returns why the object cannot be read, if that is known without trying.
-    fn trouble(&self) -> Option<String> {
+    fn known_error(&self) -> Option<String> {
         None
     }
 
     /// Describes the storage, for error messages.
-    fn place(&self) -> &'static str {
+    fn location(&self) -> &'static str {
         "the API server"
     }
 }
@@ -62,13 +62,13 @@ pub struct StatusPatch {
     pub entry: InstanceStatus,
     /// Whether a missing entry may be created. This is `false` during shutdown, because the
     /// instance may just have been removed from the store.
-    pub create: bool,
+    pub may_create_entry: bool,
     /// The configuration that the instances have agreed on (primary only).
     pub configuration: Option<AgreedConfiguration>,
     /// The failover that promoted this instance (primary only).
     pub failover: Option<LastFailover>,
     /// The instances in other Kubernetes clusters, if this instance reports them.
-    pub elsewhere: Option<Vec<InstanceElsewhere>>,
+    pub remote_instances: Option<Vec<InstanceElsewhere>>,
     /// The endpoints of the read-write Service (primary only).
     pub read_write: Option<Endpoints>,
     /// The endpoints of the read-only Service (primary only).
@@ -86,7 +86,7 @@ pub struct Endpoints {
 /// Returns `new`, unless it is the same object as `old` with a lower term. Such a version is stale
 /// (from a restored API server or an outdated cache), and acting on it could create two primaries.
 #[must_use]
-pub fn newer(
+pub fn accept_unless_stale(
     old: Option<&Arc<PrivacyDataStore>>,
     new: &Arc<PrivacyDataStore>,
 ) -> Option<Arc<PrivacyDataStore>> {
@@ -99,8 +99,8 @@ pub fn newer(
 
 /// Returns whether two versions of the store agree in every field that an instance reads.
 #[must_use]
-pub fn same(a: &PrivacyDataStore, b: &PrivacyDataStore) -> bool {
-    let rest = |s: &PrivacyDataStore| {
+pub fn is_equivalent(a: &PrivacyDataStore, b: &PrivacyDataStore) -> bool {
+    let relevant_status = |s: &PrivacyDataStore| {
         s.status.as_ref().map(|s| {
             (
                 s.term,
@@ -113,25 +113,25 @@ pub fn same(a: &PrivacyDataStore, b: &PrivacyDataStore) -> bool {
             )
         })
     };
-    let asked = |s: &PrivacyDataStore| s.metadata.annotations.clone().unwrap_or_default();
+    let annotations = |s: &PrivacyDataStore| s.metadata.annotations.clone().unwrap_or_default();
     a.metadata.uid == b.metadata.uid
         && a.spec == b.spec
-        && rest(a) == rest(b)
-        && asked(a) == asked(b)
+        && relevant_status(a) == relevant_status(b)
+        && annotations(a) == annotations(b)
 }
 
 /// Removes the metadata that an instance does not need, before the store is cached.
 #[must_use]
-pub fn pruned(mut store: PrivacyDataStore) -> PrivacyDataStore {
+pub fn prune(mut store: PrivacyDataStore) -> PrivacyDataStore {
     store.metadata.managed_fields = None;
-    let ours = [
+    let relevant = [
         labels::PROMOTE,
         labels::FENCE,
         labels::ACCEPT_DATA_LOSS,
         labels::STAND_STILL,
     ];
     if let Some(annotations) = &mut store.metadata.annotations {
-        annotations.retain(|name, _| ours.contains(&name.as_str()));
+        annotations.retain(|name, _| relevant.contains(&name.as_str()));
     }
     store.metadata.labels = None;
     store
@@ -139,7 +139,7 @@ pub fn pruned(mut store: PrivacyDataStore) -> PrivacyDataStore {
 
 /// Returns an instance's entry in the store's status.
 #[must_use]
-pub fn entry<'a>(store: &'a PrivacyDataStore, instance: &str) -> Option<&'a InstanceStatus> {
+pub fn instance_status<'a>(store: &'a PrivacyDataStore, instance: &str) -> Option<&'a InstanceStatus> {
     store
         .status
         .as_ref()?
@@ -151,13 +151,13 @@ pub fn entry<'a>(store: &'a PrivacyDataStore, instance: &str) -> Option<&'a Inst
 /// Returns the seconds from detecting the old primary's failure to routing clients to `instance`,
 /// if the status records that for the failover of `term`.
 #[must_use]
-pub fn routed(store: &PrivacyDataStore, instance: &str, term: i64) -> Option<f64> {
+pub fn routing_delay_seconds(store: &PrivacyDataStore, instance: &str, term: i64) -> Option<f64> {
     let last = store.status.as_ref()?.last_failover.as_ref()?;
     let (Some(from), Some(to)) = (&last.detected_at, &last.routed_at) else {
         return None;
     };
-    let ours = last.term == term && last.primary == instance;
-    ours.then(|| to.0.duration_since(from.0).as_secs_f64())
+    let is_match = last.term == term && last.primary == instance;
+    is_match.then(|| to.0.duration_since(from.0).as_secs_f64())
 }
 
 /// Returns the name of the current primary.
@@ -178,7 +178,7 @@ pub fn term(store: &PrivacyDataStore) -> i64 {
 pub fn system_identifier(store: &PrivacyDataStore) -> Option<&str> {
     let status = store.status.as_ref()?;
     status.system_identifier.as_deref().or_else(|| {
-        entry(store, status.primary.as_deref()?)?
+        instance_status(store, status.primary.as_deref()?)?
             .system_identifier
             .as_deref()
     })
@@ -186,13 +186,13 @@ pub fn system_identifier(store: &PrivacyDataStore) -> Option<&str> {
 
 /// Returns the number of instances that the spec requests.
 #[must_use]
-pub fn desired(store: &PrivacyDataStore) -> usize {
+pub fn desired_instance_count(store: &PrivacyDataStore) -> usize {
     usize::try_from(store.spec.instances()).unwrap_or(0)
 }
 
 /// Returns the names of the instances in the status.
 #[must_use]
-pub fn listed(store: &PrivacyDataStore) -> BTreeSet<String> {
+pub fn listed_instances(store: &PrivacyDataStore) -> BTreeSet<String> {
     store
         .status
         .iter()
@@ -202,16 +202,16 @@ pub fn listed(store: &PrivacyDataStore) -> BTreeSet<String> {
 }
 
 #[must_use]
-pub fn complete(store: &PrivacyDataStore) -> bool {
-    let all = store.status.as_ref().map(|s| &s.instances);
-    all.is_some_and(|all| all.iter().all(|i| i.ready == Some(true)))
+pub fn all_instances_ready(store: &PrivacyDataStore) -> bool {
+    let instances = store.status.as_ref().map(|s| &s.instances);
+    instances.is_some_and(|instances| instances.iter().all(|i| i.ready == Some(true)))
 }
 
 /// Returns the names of the store's other instances, or an empty set while the store is unknown.
 #[must_use]
-pub fn others(store: Option<&PrivacyDataStore>, config: &Config) -> BTreeSet<String> {
+pub fn other_instances(store: Option<&PrivacyDataStore>, config: &InstanceConfig) -> BTreeSet<String> {
     store.map_or_else(BTreeSet::new, |s| {
-        synchronous_rule::others(&config.store, &config.instance, &listed(s), desired(s))
+        synchronous_rule::other_instances(&config.store, &config.instance, &listed_instances(s), desired_instance_count(s))
     })
 }
 
@@ -226,30 +226,30 @@ fn annotation<'a>(store: &'a PrivacyDataStore, name: &str) -> Option<&'a str> {
 
 /// Returns the instance that the promote annotation names.
 #[must_use]
-pub fn promote(store: &PrivacyDataStore) -> Option<String> {
+pub fn switchover_target(store: &PrivacyDataStore) -> Option<String> {
     annotation(store, labels::PROMOTE).map(|v| v.trim().to_owned())
 }
 
 /// Returns whether the fence annotation names the instance.
 #[must_use]
-pub fn fenced(store: &PrivacyDataStore, instance: &str) -> bool {
+pub fn is_fenced(store: &PrivacyDataStore, instance: &str) -> bool {
     annotation(store, labels::FENCE).is_some_and(|v| v.split(',').any(|n| n.trim() == instance))
 }
 
 /// Returns the freeze request that names the instance, even if it has expired.
 #[must_use]
-pub fn stand_still(store: &PrivacyDataStore, instance: &str) -> Option<StandStill> {
-    let order = StandStill::read(annotation(store, labels::STAND_STILL)?)?;
-    order
+pub fn freeze_request(store: &PrivacyDataStore, instance: &str) -> Option<StandStill> {
+    let request = StandStill::read(annotation(store, labels::STAND_STILL)?)?;
+    request
         .instances
         .iter()
         .any(|n| n == instance)
-        .then_some(order)
+        .then_some(request)
 }
 
 /// Returns the term for which a user has allowed this instance to be promoted despite data loss.
 #[must_use]
-pub fn accept_loss(store: &PrivacyDataStore, instance: &str) -> Option<u64> {
+pub fn accepted_loss_term(store: &PrivacyDataStore, instance: &str) -> Option<u64> {
     let (name, term) = annotation(store, labels::ACCEPT_DATA_LOSS)?.split_once('@')?;
     (name.trim() == instance).then_some(())?;
     term.trim().parse().ok()
@@ -257,15 +257,15 @@ pub fn accept_loss(store: &PrivacyDataStore, instance: &str) -> Option<u64> {
 
 /// Returns whether the operator is removing the instance from the store.
 #[must_use]
-pub fn leaving(store: &PrivacyDataStore, instance: &str) -> bool {
-    entry(store, instance).is_some_and(|e| e.leaving == Some(true))
+pub fn is_leaving(store: &PrivacyDataStore, instance: &str) -> bool {
+    instance_status(store, instance).is_some_and(|e| e.leaving == Some(true))
 }
 
 /// Extracts the parts of the store that the manager's planner needs.
 #[must_use]
-pub fn summarize(store: &PrivacyDataStore, freshness: Freshness, missing: Missing) -> StoreSeen {
+pub fn summarize(store: &PrivacyDataStore, freshness: Freshness, missing: PendingClusters) -> ObservedStore {
     let status = store.status.clone().unwrap_or_default();
-    StoreSeen {
+    ObservedStore {
         freshness,
         system_identifier: system_identifier(store).map(str::to_owned),
         any_identifier: status.system_identifier.is_some()
@@ -273,10 +273,10 @@ pub fn summarize(store: &PrivacyDataStore, freshness: Freshness, missing: Missin
                 .instances
                 .iter()
                 .any(|i| i.system_identifier.is_some()),
-        governed: status.configuration.is_some()
+        has_configuration: status.configuration.is_some()
             || status.instances.iter().any(|i| i.term.is_some()),
         primary: status.primary,
-        missing,
+        missing_clusters: missing,
     }
 }
 
@@ -297,55 +297,55 @@ mod tests {
     }
 
     #[test]
-    fn an_older_term_is_not_believed() {
-        let at = |term: i64, uid: &str| {
+    fn rejects_store_with_older_term() {
+        let store_at = |term: i64, uid: &str| {
             let mut s = store(serde_json::json!({"term": term}));
             s.metadata.uid = Some(uid.into());
             Arc::new(s)
         };
-        assert!(newer(Some(&at(2, "u")), &at(1, "u")).is_none());
-        assert!(newer(Some(&at(2, "u")), &at(2, "u")).is_some());
-        assert!(newer(Some(&at(2, "u")), &at(1, "other")).is_some());
-        assert!(newer(None, &at(1, "u")).is_some());
+        assert!(accept_unless_stale(Some(&store_at(2, "u")), &store_at(1, "u")).is_none());
+        assert!(accept_unless_stale(Some(&store_at(2, "u")), &store_at(2, "u")).is_some());
+        assert!(accept_unless_stale(Some(&store_at(2, "u")), &store_at(1, "other")).is_some());
+        assert!(accept_unless_stale(None, &store_at(1, "u")).is_some());
     }
 
     #[test]
-    fn the_identifier_is_the_stores_or_its_primarys() {
+    fn system_identifier_falls_back_to_primary() {
         let s = store(serde_json::json!({"primary": "s-1", "instances": [
             {"name": "s-1"}, {"name": "s-2", "systemIdentifier": "8"}]}));
-        let view = summarize(&s, Freshness::Live, Missing::default());
+        let view = summarize(&s, Freshness::Live, PendingClusters::default());
         assert_eq!(view.system_identifier, None);
-        assert!(view.any_identifier && !view.governed);
+        assert!(view.any_identifier && !view.has_configuration);
         let s = store(serde_json::json!({"primary": "s-1", "instances": [
             {"name": "s-1", "systemIdentifier": "7", "ready": true, "address": "10.0.0.1"}]}));
-        let view = summarize(&s, Freshness::Live, Missing::default());
+        let view = summarize(&s, Freshness::Live, PendingClusters::default());
         assert_eq!(view.system_identifier.as_deref(), Some("7"));
-        assert_eq!((desired(&s), listed(&s).len()), (3, 1));
+        assert_eq!((desired_instance_count(&s), listed_instances(&s).len()), (3, 1));
     }
 
     #[test]
-    fn what_no_instance_reads_makes_no_difference() {
+    fn equivalence_ignores_fields_that_instances_do_not_read() {
         let a = store(serde_json::json!({"primary": "s-1", "summary": "1/3"}));
         let mut b = store(serde_json::json!({"primary": "s-1", "summary": "2/3"}));
         b.metadata.resource_version = Some("9".into());
-        assert!(same(&a, &b));
-        assert!(!same(&a, &store(serde_json::json!({"primary": "s-2"}))));
+        assert!(is_equivalent(&a, &b));
+        assert!(!is_equivalent(&a, &store(serde_json::json!({"primary": "s-2"}))));
     }
 
     #[test]
-    fn who_was_routed_to_is_told_of_the_failover_it_was_in() {
-        let failover = |routed: &str| {
+    fn routing_delay_requires_matching_instance_and_term() {
+        let failover = |routed_at: &str| {
             let mut last = serde_json::json!({"term": 5, "primary": "s-2", "reason": "PrimaryDead",
                 "detectedAt": "2026-01-02T03:04:05.000000Z"});
-            if !routed.is_empty() {
-                last["routedAt"] = routed.into();
+            if !routed_at.is_empty() {
+                last["routedAt"] = routed_at.into();
             }
             store(serde_json::json!({"lastFailover": last}))
         };
         let (before, after) = (failover(""), failover("2026-01-02T03:04:05.250000Z"));
-        assert_eq!(routed(&after, "s-2", 5), Some(0.25));
-        assert_eq!(routed(&before, "s-2", 5), None);
-        assert_eq!(routed(&after, "s-2", 6), None);
-        assert_eq!(routed(&after, "s-1", 5), None);
+        assert_eq!(routing_delay_seconds(&after, "s-2", 5), Some(0.25));
+        assert_eq!(routing_delay_seconds(&before, "s-2", 5), None);
+        assert_eq!(routing_delay_seconds(&after, "s-2", 6), None);
+        assert_eq!(routing_delay_seconds(&after, "s-1", 5), None);
     }
 }

@@ -1,9 +1,9 @@
 //! Tests of the status writer, the EndpointSlice updates and the witness ConfigMap, against a fake
 //! API server.
 
-use super::slices::amended;
+use super::slices::updated_slice;
 use super::store_view::Endpoints;
-use super::writer::{PATIENCE, own_fields};
+use super::writer::{STATUS_DEBOUNCE, own_fields};
 use super::*;
 use domicile_api::labels;
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
@@ -23,9 +23,9 @@ fn slice(term: Option<i64>, addresses: &[&str]) -> EndpointSlice {
         address_type: "IPv4".into(),
         ..EndpointSlice::default()
     };
-    let wanted = endpoints(term.unwrap_or(0), addresses);
+    let desired = endpoints(term.unwrap_or(0), addresses);
     if let Some(term) = term {
-        slice = amended(slice, &wanted).unwrap();
+        slice = updated_slice(slice, &desired).unwrap();
         assert_eq!(slice.annotations()[labels::TERM], term.to_string());
     }
     slice
@@ -39,21 +39,21 @@ fn endpoints(term: i64, addresses: &[&str]) -> Endpoints {
 }
 
 #[test]
-fn a_slice_is_written_on_change_and_never_over_a_later_term() {
-    let one = endpoints(2, &["10.0.0.1"]);
-    assert!(amended(slice(None, &[]), &one).is_some());
-    assert!(amended(slice(Some(1), &["10.0.0.1"]), &one).is_some());
-    assert!(amended(slice(Some(2), &["10.0.0.1"]), &one).is_none());
-    assert!(amended(slice(Some(2), &["10.0.0.2"]), &one).is_some());
-    assert!(amended(slice(Some(3), &["10.0.0.2"]), &one).is_none());
+fn updates_slice_on_change_unless_its_term_is_later() {
+    let desired = endpoints(2, &["10.0.0.1"]);
+    assert!(updated_slice(slice(None, &[]), &desired).is_some());
+    assert!(updated_slice(slice(Some(1), &["10.0.0.1"]), &desired).is_some());
+    assert!(updated_slice(slice(Some(2), &["10.0.0.1"]), &desired).is_none());
+    assert!(updated_slice(slice(Some(2), &["10.0.0.2"]), &desired).is_some());
+    assert!(updated_slice(slice(Some(3), &["10.0.0.2"]), &desired).is_none());
     // The other address family has its own slice.
     let mixed = endpoints(2, &["10.0.0.1", "fd00::1"]);
-    let written = amended(slice(None, &[]), &mixed).unwrap();
+    let written = updated_slice(slice(None, &[]), &mixed).unwrap();
     assert_eq!(written.endpoints.unwrap().len(), 1);
 }
 
 #[test]
-fn the_operators_fields_are_not_ours() {
+fn own_fields_exclude_operator_fields() {
     let entry = InstanceStatus {
         name: "s-1".into(),
         region: Some("r".into()),
@@ -68,37 +68,37 @@ fn the_operators_fields_are_not_ours() {
 }
 
 #[test]
-fn pauses_grow_to_a_bound() {
-    let mut pause = Pause::default();
+fn backoff_grows_up_to_maximum() {
+    let mut backoff = Backoff::default();
     for _ in 0..20 {
-        assert!(pause.next() <= PAUSE_MAX);
+        assert!(backoff.next_delay() <= MAX_BACKOFF);
     }
-    assert!(pause.next() >= PAUSE_MAX / 2);
+    assert!(backoff.next_delay() >= MAX_BACKOFF / 2);
 }
 
 /// A fake API server that holds one object, accepts status patches, and records all requests.
 #[derive(Default)]
-struct Fake {
-    asked: Vec<(Method, String, Value)>,
+struct FakeApiServer {
+    requests: Vec<(Method, String, Value)>,
     slice: Value,
     /// Simulates a concurrent update before the next write.
-    meddle: bool,
+    conflict_on_next_write: bool,
     down: bool,
 }
 
-type Shared = Arc<Mutex<Fake>>;
+type SharedFake = Arc<Mutex<FakeApiServer>>;
 
-fn answer(fake: &Shared, method: &Method, path: &str, body: &Value) -> Response {
+fn handle_request(fake: &SharedFake, method: &Method, path: &str, body: &Value) -> Response {
     let mut fake = fake.lock().unwrap();
-    fake.asked
+    fake.requests
         .push((method.clone(), path.to_owned(), body.clone()));
-    let refuse = |code: u16| {
+    let error_response = |code: u16| {
         let status = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code,
             "reason": if code == 409 { "Conflict" } else { "InternalError" }, "message": "no"});
         (StatusCode::from_u16(code).unwrap(), axum::Json(status)).into_response()
     };
     if fake.down {
-        return refuse(500);
+        return error_response(500);
     }
     if path.contains("privacydatastores") {
         return axum::Json(store_object("1")).into_response();
@@ -106,13 +106,13 @@ fn answer(fake: &Shared, method: &Method, path: &str, body: &Value) -> Response 
     if *method == Method::PUT {
         let bump = |v: &Value| (v.as_str().unwrap().parse::<u32>().unwrap() + 1).to_string();
         let version = fake.slice["metadata"]["resourceVersion"].clone();
-        if std::mem::take(&mut fake.meddle) {
+        if std::mem::take(&mut fake.conflict_on_next_write) {
             let next = bump(&version);
             fake.slice["metadata"]["resourceVersion"] = json!(next);
-            return refuse(409);
+            return error_response(409);
         }
         if body["metadata"]["resourceVersion"] != version {
-            return refuse(409);
+            return error_response(409);
         }
         let next = bump(&version);
         fake.slice = body.clone();
@@ -130,7 +130,7 @@ fn store_object(version: &str) -> Value {
     })
 }
 
-fn client_of(fake: &Shared) -> Client {
+fn fake_client(fake: &SharedFake) -> Client {
     let shared = fake.clone();
     let service = tower::service_fn(move |request: Request<kube::client::Body>| {
         let fake = shared.clone();
@@ -141,20 +141,20 @@ fn client_of(fake: &Shared) -> Client {
                 .unwrap();
             let body = serde_json::from_slice(&bytes).unwrap_or(Value::Null);
             let path = parts.uri.to_string();
-            Ok::<_, std::convert::Infallible>(answer(&fake, &parts.method, &path, &body))
+            Ok::<_, std::convert::Infallible>(handle_request(&fake, &parts.method, &path, &body))
         }
     });
     Client::new(service, "n")
 }
 
-fn writer() -> (Shared, Writer) {
-    let fake = Shared::default();
+fn fake_and_writer() -> (SharedFake, StatusWriter) {
+    let fake = SharedFake::default();
     fake.lock().unwrap().slice = json!({
         "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
         "metadata": {"name": "s-rw", "resourceVersion": "5"}, "endpoints": [],
     });
-    let client = client_of(&fake);
-    let config = Config::from(super::super::config::Args {
+    let client = fake_client(&fake);
+    let config = InstanceConfig::from(super::super::config::InstanceArgs {
         disk: None,
         witness: "none".into(),
         backup: "/nowhere".into(),
@@ -169,10 +169,10 @@ fn writer() -> (Shared, Writer) {
         roles: "/".into(),
         bin: None,
     });
-    (fake, Writer::new(client, config))
+    (fake, StatusWriter::new(client, config))
 }
 
-fn wish() -> StatusPatch {
+fn primary_patch() -> StatusPatch {
     StatusPatch {
         uid: Some("u".into()),
         entry: InstanceStatus {
@@ -180,10 +180,10 @@ fn wish() -> StatusPatch {
             ready: Some(true),
             ..InstanceStatus::default()
         },
-        create: true,
+        may_create_entry: true,
         configuration: None,
         failover: None,
-        elsewhere: None,
+        remote_instances: None,
         read_write: Some(Endpoints {
             addresses: BTreeSet::from(["10.0.0.1".parse().unwrap()]),
             term: 1,
@@ -192,40 +192,40 @@ fn wish() -> StatusPatch {
     }
 }
 
-fn writes(fake: &Shared) -> usize {
+fn write_count(fake: &SharedFake) -> usize {
     let fake = fake.lock().unwrap();
-    fake.asked
+    fake.requests
         .iter()
         .filter(|(m, _, _)| *m != Method::GET)
         .count()
 }
 
-fn view(instances: &Value) -> PrivacyDataStore {
+fn store_with_instances(instances: &Value) -> PrivacyDataStore {
     let mut object = store_object("2");
     object["status"] = json!({"instances": instances});
     serde_json::from_value(object).unwrap()
 }
 
 #[tokio::test]
-async fn the_witness_is_written_only_as_it_was_read() {
-    use super::super::apiserver::store_view::Shelf as _;
-    let fake = Shared::default();
+async fn witness_replace_requires_unchanged_resource_version() {
+    use super::super::apiserver::store_view::WitnessStorage as _;
+    let fake = SharedFake::default();
     fake.lock().unwrap().slice = json!({
         "apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"name": "s-witness", "uid": "u", "resourceVersion": "5", "labels": {"a": "b"}},
     });
-    let (tell, client) = watch::channel(None);
-    let witness = Witness {
+    let (client_tx, client) = watch::channel(None);
+    let witness = ConfigMapWitness {
         client,
         namespace: "n".into(),
         name: names::witness("s"),
     };
-    let early = witness.read().await.unwrap_err().to_string();
+    let error = witness.read().await.unwrap_err().to_string();
     assert!(
-        early.contains("API server client is not initialized yet"),
-        "{early}"
+        error.contains("API server client is not initialized yet"),
+        "{error}"
     );
-    tell.send_replace(Some(client_of(&fake)));
+    client_tx.send_replace(Some(fake_client(&fake)));
     let mut object = witness.read().await.unwrap().unwrap();
     let text = ("register".to_owned(), "{}".to_owned());
     object.data = Some(std::collections::BTreeMap::from([text]));
@@ -235,7 +235,7 @@ async fn the_witness_is_written_only_as_it_was_read() {
     let fake = fake.lock().unwrap();
     assert_eq!(fake.slice["data"]["register"], "{}");
     assert_eq!(fake.slice["metadata"]["labels"]["a"], "b");
-    let (_, path, _) = &fake.asked[1];
+    let (_, path, _) = &fake.requests[1];
     assert!(
         path.contains("/api/v1/namespaces/n/configmaps/s-witness"),
         "{path}"
@@ -243,13 +243,13 @@ async fn the_witness_is_written_only_as_it_was_read() {
 }
 
 #[tokio::test]
-async fn a_wish_is_written_once_and_then_it_is_quiet() {
-    let (fake, mut writer) = writer();
-    assert!(writer.fulfil(&wish(), None).await.unwrap());
+async fn writes_unchanged_status_only_once() {
+    let (fake, mut writer) = fake_and_writer();
+    assert!(writer.sync(&primary_patch(), None).await.unwrap());
     let (method, path, body) = fake
         .lock()
         .unwrap()
-        .asked
+        .requests
         .iter()
         .find(|(m, _, _)| *m == Method::PATCH)
         .cloned()
@@ -265,104 +265,104 @@ async fn a_wish_is_written_once_and_then_it_is_quiet() {
                "metadata": {"name": "s", "uid": "u"},
                "status": {"instances": [{"name": "s-1", "ready": true}]}})
     );
-    assert_eq!(writes(&fake), 2, "the status and the slice");
+    assert_eq!(write_count(&fake), 2, "the status and the slice");
     // No second write, either before the watch delivers the update or after it does, with the
     // operator's fields added.
-    assert!(!writer.fulfil(&wish(), None).await.unwrap());
-    let back = view(&json!([{"name": "s-1", "ready": true, "region": "r"}]));
-    assert!(!writer.fulfil(&wish(), Some(&back)).await.unwrap());
+    assert!(!writer.sync(&primary_patch(), None).await.unwrap());
+    let observed = store_with_instances(&json!([{"name": "s-1", "ready": true, "region": "r"}]));
+    assert!(!writer.sync(&primary_patch(), Some(&observed)).await.unwrap());
     writer.written = None;
-    assert!(!writer.fulfil(&wish(), Some(&back)).await.unwrap());
-    assert_eq!(writes(&fake), 2);
+    assert!(!writer.sync(&primary_patch(), Some(&observed)).await.unwrap());
+    assert_eq!(write_count(&fake), 2);
     // Another client changed the entry.
-    let changed = view(&json!([{"name": "s-1", "ready": false}]));
-    assert!(writer.fulfil(&wish(), Some(&changed)).await.unwrap());
-    assert_eq!(writes(&fake), 3);
+    let changed = store_with_instances(&json!([{"name": "s-1", "ready": false}]));
+    assert!(writer.sync(&primary_patch(), Some(&changed)).await.unwrap());
+    assert_eq!(write_count(&fake), 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_a_failover_only_the_way_to_the_new_primary_is_written_at_once() {
-    let (fake, mut writer) = writer();
-    let seen = view(&json!([{"name": "s-1", "ready": true, "role": "Standby", "term": 1}]));
-    let alone = |ready| StatusPatch {
+async fn failover_writes_primary_endpoint_at_once_and_defers_status() {
+    let (fake, mut writer) = fake_and_writer();
+    let observed = store_with_instances(&json!([{"name": "s-1", "ready": true, "role": "Standby", "term": 1}]));
+    let standby_patch = |ready| StatusPatch {
         entry: InstanceStatus {
             ready: Some(ready),
             role: Some(InstanceRole::Standby),
             term: Some(1),
-            ..wish().entry
+            ..primary_patch().entry
         },
         read_write: None,
-        ..wish()
+        ..primary_patch()
     };
-    assert!(!writer.fulfil(&alone(false), Some(&seen)).await.unwrap());
-    tokio::time::advance(PATIENCE / 2).await;
+    assert!(!writer.sync(&standby_patch(false), Some(&observed)).await.unwrap());
+    tokio::time::advance(STATUS_DEBOUNCE / 2).await;
     // The change is reverted before it is written.
-    assert!(!writer.fulfil(&alone(true), Some(&seen)).await.unwrap());
-    tokio::time::advance(PATIENCE / 2).await;
-    assert!(!writer.fulfil(&alone(false), Some(&seen)).await.unwrap());
-    assert_eq!(writes(&fake), 0);
+    assert!(!writer.sync(&standby_patch(true), Some(&observed)).await.unwrap());
+    tokio::time::advance(STATUS_DEBOUNCE / 2).await;
+    assert!(!writer.sync(&standby_patch(false), Some(&observed)).await.unwrap());
+    assert_eq!(write_count(&fake), 0);
 
-    let mut elected = wish();
+    let mut elected = primary_patch();
     elected.entry.role = Some(InstanceRole::Primary);
     elected.entry.term = Some(2);
-    assert!(writer.fulfil(&elected, Some(&seen)).await.unwrap());
-    assert_eq!(writes(&fake), 1, "the slice");
-    assert!(writer.until_due() <= PATIENCE);
-    tokio::time::advance(PATIENCE).await;
-    assert!(writer.fulfil(&elected, Some(&seen)).await.unwrap());
-    assert_eq!(writes(&fake), 2, "and the status");
+    assert!(writer.sync(&elected, Some(&observed)).await.unwrap());
+    assert_eq!(write_count(&fake), 1, "the slice");
+    assert!(writer.next_sync_delay() <= STATUS_DEBOUNCE);
+    tokio::time::advance(STATUS_DEBOUNCE).await;
+    assert!(writer.sync(&elected, Some(&observed)).await.unwrap());
+    assert_eq!(write_count(&fake), 2, "and the status");
     // A final status cannot be deferred, because the instance is about to exit.
-    let goodbye = StatusPatch {
-        create: false,
-        ..alone(false)
+    let final_patch = StatusPatch {
+        may_create_entry: false,
+        ..standby_patch(false)
     };
-    assert!(writer.fulfil(&goodbye, Some(&seen)).await.unwrap());
+    assert!(writer.sync(&final_patch, Some(&observed)).await.unwrap());
 }
 
 #[tokio::test]
-async fn an_entry_that_was_taken_out_is_not_brought_back_by_a_goodbye() {
-    let (fake, mut writer) = writer();
-    let goodbye = StatusPatch {
-        create: false,
+async fn final_status_does_not_recreate_removed_entry() {
+    let (fake, mut writer) = fake_and_writer();
+    let final_patch = StatusPatch {
+        may_create_entry: false,
         read_write: None,
-        ..wish()
+        ..primary_patch()
     };
     assert!(
         !writer
-            .fulfil(&goodbye, Some(&view(&json!([]))))
+            .sync(&final_patch, Some(&store_with_instances(&json!([]))))
             .await
             .unwrap()
     );
-    assert_eq!(writes(&fake), 0);
+    assert_eq!(write_count(&fake), 0);
 }
 
 #[tokio::test]
-async fn a_conflict_is_read_again_and_a_later_term_is_left_alone() {
-    let (fake, mut writer) = writer();
-    fake.lock().unwrap().meddle = true;
-    writer.fulfil(&wish(), None).await.unwrap();
+async fn retries_slice_conflict_and_skips_later_term() {
+    let (fake, mut writer) = fake_and_writer();
+    fake.lock().unwrap().conflict_on_next_write = true;
+    writer.sync(&primary_patch(), None).await.unwrap();
     let slice = fake.lock().unwrap().slice.clone();
     assert_eq!(slice["endpoints"][0]["addresses"], json!(["10.0.0.1"]));
     assert_eq!(slice["metadata"]["annotations"]["domicile.dev/term"], "1");
 
     fake.lock().unwrap().slice["metadata"]["annotations"]["domicile.dev/term"] = json!("2");
-    let before = writes(&fake);
-    let mut moved = wish();
+    let before = write_count(&fake);
+    let mut moved = primary_patch();
     moved.read_write.as_mut().unwrap().addresses = BTreeSet::from(["10.0.0.9".parse().unwrap()]);
-    assert!(!writer.fulfil(&moved, None).await.unwrap());
-    assert_eq!(writes(&fake), before);
+    assert!(!writer.sync(&moved, None).await.unwrap());
+    assert_eq!(write_count(&fake), before);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_could_not_be_written_is_written_when_the_api_server_is_back() {
-    let (fake, writer) = writer();
+async fn writes_latest_status_after_api_server_outage() {
+    let (fake, writer) = fake_and_writer();
     fake.lock().unwrap().down = true;
-    let (wishes, wish_rx) = watch::channel(None);
+    let (desired_tx, desired_rx) = watch::channel(None);
     let (_views, view_rx) = watch::channel(None);
-    let task = tokio::spawn(writer.run(wish_rx, view_rx));
-    wishes.send_replace(Some(wish()));
+    let task = tokio::spawn(writer.run(desired_rx, view_rx));
+    desired_tx.send_replace(Some(primary_patch()));
     tokio::time::sleep(Duration::from_secs(120)).await;
-    let attempts = fake.lock().unwrap().asked.len();
+    let attempts = fake.lock().unwrap().requests.len();
     assert!(
         (5..60).contains(&attempts),
         "{attempts} attempts in two minutes"
@@ -371,19 +371,19 @@ async fn what_could_not_be_written_is_written_when_the_api_server_is_back() {
     let newest = StatusPatch {
         entry: InstanceStatus {
             message: Some("newest".into()),
-            ..wish().entry
+            ..primary_patch().entry
         },
-        ..wish()
+        ..primary_patch()
     };
-    wishes.send_replace(Some(newest));
+    desired_tx.send_replace(Some(newest));
     fake.lock().unwrap().down = false;
     tokio::time::sleep(Duration::from_secs(60)).await;
-    let after = fake.lock().unwrap().asked.clone();
-    let taken: Vec<_> = after
+    let requests = fake.lock().unwrap().requests.clone();
+    let patches: Vec<_> = requests
         .iter()
         .filter(|(m, _, _)| *m == Method::PATCH)
         .collect();
-    let last = taken.last().unwrap();
+    let last = patches.last().unwrap();
     assert_eq!(last.2["status"]["instances"][0]["message"], "newest");
     task.abort();
 }

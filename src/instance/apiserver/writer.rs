@@ -16,47 +16,47 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
-use super::slices::publish;
+use super::slices::sync_slice;
 use super::store_view::{self, Endpoints, StatusPatch};
-use super::{CALL, LOOK_EVERY, Pause, StoreView, reason};
-use crate::config::Config;
+use super::{REQUEST_TIMEOUT, RESYNC_INTERVAL, Backoff, StoreView, truncate_error};
+use crate::config::InstanceConfig;
 use crate::manager::own_entry;
 use domicile_api::privacy_data_store::{
     AgreedConfiguration, InstanceElsewhere, InstanceStatus, LastFailover,
 };
 use domicile_api::{GROUP, PrivacyDataStore, VERSION, names};
 
-const WRITE_EVERY: Duration = Duration::from_secs(1);
+const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay for status changes that are not urgent. During a failover, each instance goes through
 /// several states, and each write costs the API server far more than a commit costs PostgreSQL. A
 /// zone outage fails over many stores at once. Most intermediate states are gone after this delay.
-pub(super) const PATIENCE: Duration = Duration::from_millis(1500);
+pub(super) const STATUS_DEBOUNCE: Duration = Duration::from_millis(1500);
 /// How long the watch may lag behind this instance's write before a difference is attributed to
 /// another client.
-const SETTLE: Duration = Duration::from_secs(10);
+const MAX_WATCH_LAG: Duration = Duration::from_secs(10);
 
 /// Waits for `MIN_WRITE_INTERVAL`, or until the read-write endpoints change.
-async fn rest(wish: &mut watch::Receiver<Option<StatusPatch>>, routed: Option<&Endpoints>) {
-    let moved = wish.wait_for(|w| {
+async fn throttle(desired: &mut watch::Receiver<Option<StatusPatch>>, routed: Option<&Endpoints>) {
+    let endpoints_changed = desired.wait_for(|w| {
         w.as_ref()
             .is_some_and(|w| w.read_write.is_some() && w.read_write.as_ref() != routed)
     });
-    let _ = tokio::time::timeout(WRITE_EVERY, moved).await;
+    let _ = tokio::time::timeout(MIN_WRITE_INTERVAL, endpoints_changed).await;
 }
 
 /// Reconciles the API server with the latest [`StatusPatch`].
-pub(super) struct Writer {
+pub(super) struct StatusWriter {
     stores: Api<PrivacyDataStore>,
     slices: Api<EndpointSlice>,
-    config: Config,
+    config: InstanceConfig,
     pub(super) written: Option<(StatusReport, Instant)>,
     /// When a status change that is not urgent was first deferred.
-    held: Option<Instant>,
+    deferred_since: Option<Instant>,
     read_write: Option<(Endpoints, Instant)>,
     read_only: Option<(Endpoints, Instant)>,
     /// The term of the last failover, and when the read-write Service was first pointed at this
     /// instance in that term.
-    routed: Option<(i64, jiff::Timestamp)>,
+    routed_at: Option<(i64, jiff::Timestamp)>,
 }
 
 /// What an instance writes into the store's status.
@@ -65,18 +65,18 @@ pub(super) struct StatusReport {
     entry: InstanceStatus,
     configuration: Option<AgreedConfiguration>,
     failover: Option<LastFailover>,
-    elsewhere: Option<Vec<InstanceElsewhere>>,
+    remote_instances: Option<Vec<InstanceElsewhere>>,
 }
 
-impl Writer {
-    pub(super) fn new(client: Client, config: Config) -> Self {
+impl StatusWriter {
+    pub(super) fn new(client: Client, config: InstanceConfig) -> Self {
         Self {
             stores: Api::namespaced(client.clone(), &config.namespace),
             slices: Api::namespaced(client, &config.namespace),
             config,
             written: None,
-            held: None,
-            routed: None,
+            deferred_since: None,
+            routed_at: None,
             read_write: None,
             read_only: None,
         }
@@ -85,91 +85,91 @@ impl Writer {
     /// Writes changes until one of the channels is closed.
     pub(super) async fn run(
         mut self,
-        mut wish: watch::Receiver<Option<StatusPatch>>,
+        mut desired: watch::Receiver<Option<StatusPatch>>,
         mut store: watch::Receiver<StoreView>,
     ) {
-        let mut pause = Pause::default();
+        let mut backoff = Backoff::default();
         loop {
-            let now = wish.borrow_and_update().clone();
+            let patch = desired.borrow_and_update().clone();
             let view = store.borrow_and_update().clone();
             let mut failed = false;
-            if let Some(now) = now {
-                match self.fulfil(&now, view.as_deref()).await {
+            if let Some(patch) = patch {
+                match self.sync(&patch, view.as_deref()).await {
                     Ok(wrote) => {
-                        pause.reset();
+                        backoff.reset();
                         if wrote {
-                            rest(&mut wish, now.read_write.as_ref()).await;
+                            throttle(&mut desired, patch.read_write.as_ref()).await;
                         }
                     }
                     Err(e) => {
                         failed = true;
                         warn!(
-                            error = %reason(&format!("{e:#}")),
+                            error = %truncate_error(&format!("{e:#}")),
                             "failed to write the instance status or endpoints to the API server"
                         );
                     }
                 }
             }
             if failed {
-                pause.wait().await;
+                backoff.wait().await;
                 continue;
             }
             tokio::select! {
-                changed = wish.changed() => if changed.is_err() { return },
+                changed = desired.changed() => if changed.is_err() { return },
                 changed = store.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(self.until_due()) => {}
+                () = tokio::time::sleep(self.next_sync_delay()) => {}
             }
         }
     }
 
     /// Writes everything that differs from `desired`. Returns whether anything was written.
-    pub(super) async fn fulfil(
+    pub(super) async fn sync(
         &mut self,
-        wish: &StatusPatch,
+        desired: &StatusPatch,
         view: Option<&PrivacyDataStore>,
     ) -> anyhow::Result<bool> {
         let mut wrote = false;
         // Write the read-write endpoints first, because clients are waiting for them.
-        if let Some(endpoints) = &wish.read_write {
+        if let Some(endpoints) = &desired.read_write {
             let name = names::rw(&self.config.store);
-            let written = publish(&self.slices, &name, endpoints, &mut self.read_write).await?;
+            let written = sync_slice(&self.slices, &name, endpoints, &mut self.read_write).await?;
             // Record the time only once per failover. The endpoints are also rewritten when the
             // primary raises its term, or after another client has emptied them.
             if written
-                && let Some(failover) = &wish.failover
+                && let Some(failover) = &desired.failover
                 && endpoints.term >= failover.term
-                && self.routed.is_none_or(|(term, _)| term != failover.term)
+                && self.routed_at.is_none_or(|(term, _)| term != failover.term)
             {
-                self.routed = Some((failover.term, jiff::Timestamp::now()));
+                self.routed_at = Some((failover.term, jiff::Timestamp::now()));
             }
             wrote |= written;
         }
-        let report = self.wanted(wish);
-        if !self.differs(&report, wish, view) {
-            self.held = None;
-        } else if !self.holds(&report, wish, view) {
-            self.report(wish, &report).await?;
+        let report = self.build_report(desired);
+        if !self.needs_write(&report, desired, view) {
+            self.deferred_since = None;
+        } else if !self.should_defer(&report, desired, view) {
+            self.patch_status(desired, &report).await?;
             self.written = Some((report, Instant::now()));
-            self.held = None;
+            self.deferred_since = None;
             wrote = true;
         }
-        if let Some(endpoints) = &wish.read_only {
+        if let Some(endpoints) = &desired.read_only {
             let name = names::ro(&self.config.store);
-            wrote |= publish(&self.slices, &name, endpoints, &mut self.read_only).await?;
+            wrote |= sync_slice(&self.slices, &name, endpoints, &mut self.read_only).await?;
         }
         Ok(wrote)
     }
 
     /// Returns whether to defer writing a changed report, and starts the debounce timer if so.
-    fn holds(
+    fn should_defer(
         &mut self,
         report: &StatusReport,
-        wish: &StatusPatch,
+        desired: &StatusPatch,
         view: Option<&PrivacyDataStore>,
     ) -> bool {
         let status = view.and_then(|v| v.status.as_ref());
-        let seen = view.and_then(|v| store_view::entry(v, &self.config.instance));
-        let (Some(status), Some(seen)) = (status, seen) else {
+        let observed = view.and_then(|v| store_view::instance_status(v, &self.config.instance));
+        let (Some(status), Some(observed)) = (status, observed) else {
             return false;
         };
         // Within a term, each configuration change waits until the previous one is published, so it
@@ -180,65 +180,65 @@ impl Writer {
         });
         // The final status of an instance that is shutting down cannot be deferred.
         let can_wait =
-            wish.create && !changed && own_entry::can_wait(&own_fields(seen), &report.entry);
-        can_wait && self.held.get_or_insert_with(Instant::now).elapsed() < PATIENCE
+            desired.may_create_entry && !changed && own_entry::can_defer_update(&own_fields(observed), &report.entry);
+        can_wait && self.deferred_since.get_or_insert_with(Instant::now).elapsed() < STATUS_DEBOUNCE
     }
 
     /// Returns the time until the next sync, if nothing changes before then.
-    pub(super) fn until_due(&self) -> Duration {
-        let usual = LOOK_EVERY / 4;
-        self.held
-            .map_or(usual, |since| PATIENCE.saturating_sub(since.elapsed()))
+    pub(super) fn next_sync_delay(&self) -> Duration {
+        let default_delay = RESYNC_INTERVAL / 4;
+        self.deferred_since
+            .map_or(default_delay, |since| STATUS_DEBOUNCE.saturating_sub(since.elapsed()))
     }
 
-    fn wanted(&self, wish: &StatusPatch) -> StatusReport {
-        let mut failover = wish.failover.clone();
+    fn build_report(&self, desired: &StatusPatch) -> StatusReport {
+        let mut failover = desired.failover.clone();
         if let Some(failover) = &mut failover
-            && let Some((term, at)) = self.routed
+            && let Some((term, at)) = self.routed_at
             && failover.term == term
         {
             failover.routed_at = Some(MicroTime(at));
         }
         StatusReport {
-            entry: wish.entry.clone(),
-            configuration: wish.configuration.clone(),
+            entry: desired.entry.clone(),
+            configuration: desired.configuration.clone(),
             failover,
-            elsewhere: wish.elsewhere.clone(),
+            remote_instances: desired.remote_instances.clone(),
         }
     }
 
-    fn differs(
+    fn needs_write(
         &self,
         report: &StatusReport,
-        wish: &StatusPatch,
+        desired: &StatusPatch,
         view: Option<&PrivacyDataStore>,
     ) -> bool {
-        let present = view.and_then(|v| store_view::entry(v, &self.config.instance));
-        if present.is_none() && !wish.create {
+        let observed = view.and_then(|v| store_view::instance_status(v, &self.config.instance));
+        if observed.is_none() && !desired.may_create_entry {
             return false;
         }
         if let Some((written, at)) = &self.written
             && written == report
         {
             // The watch may not have delivered this instance's own write yet.
-            if at.elapsed() < SETTLE {
+            if at.elapsed() < MAX_WATCH_LAG {
                 return false;
             }
             // Compare only the instance's own entry. If the shared fields differ, another instance
             // has taken them over.
-            return present.map(own_fields).as_ref() != Some(&report.entry);
+            return observed.map(own_fields).as_ref() != Some(&report.entry);
         }
         let status = view.and_then(|v| v.status.as_ref());
-        let agreed = report.configuration.is_none()
+        let configuration_matches = report.configuration.is_none()
             || status.is_some_and(|s| s.configuration == report.configuration);
-        let told =
+        let failover_matches =
             report.failover.is_none() || status.is_some_and(|s| s.last_failover == report.failover);
-        let abroad = report.elsewhere.as_ref();
-        let abroad = abroad.is_none_or(|said| status.is_some_and(|s| s.elsewhere == *said));
-        !agreed || !told || !abroad || present.map(own_fields).as_ref() != Some(&report.entry)
+        let remote_matches = report.remote_instances.as_ref();
+        let remote_matches = remote_matches.is_none_or(|instances| status.is_some_and(|s| s.elsewhere == *instances));
+        !configuration_matches || !failover_matches || !remote_matches || observed.map(own_fields).as_ref() != Some(&report.entry)
     }
 
-    async fn report(&self, wish: &StatusPatch, report: &StatusReport) -> anyhow::Result<()> {
+    async fn patch_status(&self, desired: &StatusPatch, report: &StatusReport) -> anyhow::Result<()> {
         let mut status = json!({"instances": [report.entry]});
         if let Some(configuration) = &report.configuration {
             status["configuration"] = json!(configuration);
@@ -246,11 +246,11 @@ impl Writer {
         if let Some(failover) = &report.failover {
             status["lastFailover"] = json!(failover);
         }
-        if let Some(elsewhere) = &report.elsewhere {
-            status["elsewhere"] = json!(elsewhere);
+        if let Some(remote_instances) = &report.remote_instances {
+            status["elsewhere"] = json!(remote_instances);
         }
         let mut metadata = json!({"name": self.config.store});
-        if let Some(uid) = &wish.uid {
+        if let Some(uid) = &desired.uid {
             metadata["uid"] = json!(uid);
         }
         let patch = json!({
@@ -265,9 +265,9 @@ impl Writer {
         let call = self
             .stores
             .patch_status(&self.config.store, &params, &patch);
-        tokio::time::timeout(CALL, call)
+        tokio::time::timeout(REQUEST_TIMEOUT, call)
             .await
-            .with_context(|| format!("timed out after {CALL:?} patching the store status"))?
+            .with_context(|| format!("timed out after {REQUEST_TIMEOUT:?} patching the store status"))?
             .context("failed to patch the store status")?;
         debug!("patched the store status");
         Ok(())

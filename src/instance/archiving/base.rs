@@ -17,7 +17,7 @@ use rustix::process::{Pid, setpriority_process};
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Args, STATEMENT, line, memory, position};
+use super::{ArchiveArgs, STATEMENT_TIMEOUT, line, memory, parse_lsn};
 use crate::postgres::session::Session;
 use crate::postgres::{postmaster, programs};
 use domicile_api::names;
@@ -31,92 +31,92 @@ use domicile_shared::files;
 use domicile_shared::sealing::sealing;
 
 /// Number of chunks that are uploaded concurrently.
-const AT_ONCE: usize = 2;
+const UPLOAD_CONCURRENCY: usize = 2;
 /// Nice value for reading and compressing. Under CPU contention, the backup gets a tenth of the
 /// share of a PostgreSQL process.
 const NICENESS: i32 = postmaster::NICENESS + 10;
 /// Size of the pipe from `pg_basebackup`. This is the maximum for an unprivileged process.
-const PIPE: i32 = 1 << 20;
+const PIPE_BUFFER_BYTES: i32 = 1 << 20;
 /// Number of bytes to keep from the start of the tar stream. It begins with `backup_label`, which
 /// holds the start LSN.
-const LABEL: usize = 4096;
+const LABEL_PREFIX_BYTES: usize = 4096;
 /// How long to wait for the WAL that a backup needs to be archived.
-const PATIENCE: Duration = Duration::from_secs(3600);
+const WAL_ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// First interval between checks for that WAL. It doubles after each check.
-const LOOK: Duration = Duration::from_millis(50);
-const LOOK_MAX: Duration = Duration::from_secs(1);
+const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Start of the backup's `postgresql.conf`. Domicile ignores that file; it applies when a user
 /// starts PostgreSQL on an unpacked backup manually.
-const BY_HAND: &str = "# This backup contains data subjects who were erased later. TCP connections are disabled until you change this.\n\
+const MANUAL_RESTORE_CONF: &str = "# This backup contains data subjects who were erased later. TCP connections are disabled until you change this.\n\
     listen_addresses = ''\n";
 /// Selects the settings that must be at least as high during recovery as on the server that wrote
 /// the WAL.
-const FLOORS: &str = "SELECT name || ' = ' || setting || E'\\n' FROM pg_settings WHERE name IN ('max_connections', \
+const RECOVERY_MINIMUMS_SQL: &str = "SELECT name || ' = ' || setting || E'\\n' FROM pg_settings WHERE name IN ('max_connections', \
     'max_worker_processes', 'max_wal_senders', 'max_prepared_transactions', 'max_locks_per_transaction') ORDER BY 1";
 
 /// Takes the base backup `id`. Returns an error message on failure.
-pub async fn make(args: Args, mounted: Mounted, id: String) -> Result<(), String> {
-    Box::pin(make_all(&args, &mounted, &id))
+pub async fn take_base_backup(args: ArchiveArgs, destination: Mounted, id: String) -> Result<(), String> {
+    Box::pin(try_take_base_backup(&args, &destination, &id))
         .await
         .map_err(|e| format!("{e:#}"))
 }
 
-async fn make_all(args: &Args, mounted: &Mounted, id: &str) -> anyhow::Result<()> {
-    let session = Session::connect(&args.run_dir, args.port, "postgres", STATEMENT).await?;
-    let store = Bucket::open(&mounted.place, &mounted.access)?;
-    let Some(folder) = line::newest(&store, &mounted.place.store_uid).await? else {
+async fn try_take_base_backup(args: &ArchiveArgs, destination: &Mounted, id: &str) -> anyhow::Result<()> {
+    let session = Session::connect(&args.run_dir, args.port, "postgres", STATEMENT_TIMEOUT).await?;
+    let store_bucket = Bucket::open(&destination.place, &destination.access)?;
+    let Some(lineage_dir) = line::find_latest(&store_bucket, &destination.place.store_uid).await? else {
         anyhow::bail!("the primary has not started WAL archiving yet");
     };
-    let bucket = store.within(&folder);
-    let done = format!("{}{DONE}", base_folder(id));
-    if bucket.get(&done, 64 << 10).await?.is_some() {
+    let bucket = store_bucket.within(&lineage_dir);
+    let manifest_key = format!("{}{DONE}", base_folder(id));
+    if bucket.get(&manifest_key, 64 << 10).await?.is_some() {
         return Ok(());
     }
-    let mut conf = BY_HAND.to_owned();
-    for row in session.rows(FLOORS).await? {
+    let mut conf = MANUAL_RESTORE_CONF.to_owned();
+    for row in session.query_all(RECOVERY_MINIMUMS_SQL).await? {
         conf.push_str(row.try_get(0)?);
     }
     files::replace(&args.data.join("postgresql.conf"), conf.as_bytes(), 0o600)?;
-    let begun_at = Timestamp::now();
-    let recipient = mounted.recipient(&retention::day(begun_at));
+    let started_at = Timestamp::now();
+    let recipient = destination.recipient(&retention::day(started_at));
     let recipient =
         recipient.ok_or_else(|| anyhow::anyhow!("no backup encryption key is available yet"))?;
-    let sent = send(args, &bucket, id, recipient).await?;
-    let end = line::received(&session).await?;
-    let since = Instant::now();
-    let bytes = "SELECT bytes_per_wal_segment::bigint FROM pg_control_init()";
-    let segment = u64::try_from(session.row(bytes).await?.try_get::<_, i64>(0)?)?;
-    until_archived(&bucket, sent.start, end, segment).await?;
-    let behind = since.elapsed().as_millis().div_ceil(1000);
-    let behind = u64::try_from(behind).unwrap_or(u64::MAX);
-    let content = Done {
+    let uploaded = upload_backup(args, &bucket, id, recipient).await?;
+    let end = line::query_wal_end(&session).await?;
+    let wait_started_at = Instant::now();
+    let sql = "SELECT bytes_per_wal_segment::bigint FROM pg_control_init()";
+    let segment_bytes = u64::try_from(session.query_one(sql).await?.try_get::<_, i64>(0)?)?;
+    wait_for_archived_wal(&bucket, uploaded.start_lsn, end, segment_bytes).await?;
+    let behind_seconds = wait_started_at.elapsed().as_millis().div_ceil(1000);
+    let behind_seconds = u64::try_from(behind_seconds).unwrap_or(u64::MAX);
+    let manifest = Done {
         id: id.to_owned(),
-        begun_at,
+        begun_at: started_at,
         finished_at: Timestamp::now(),
-        start: sent.start,
+        start: uploaded.start_lsn,
         end,
-        pieces: sent.pieces,
-        bytes: sent.bytes,
-        unpacked_bytes: sent.unpacked,
-        behind_seconds: Some(behind),
+        pieces: uploaded.chunks,
+        bytes: uploaded.bytes,
+        unpacked_bytes: uploaded.uncompressed_bytes,
+        behind_seconds: Some(behind_seconds),
         key: Some(key_end(recipient).to_owned()),
     };
     bucket
-        .put(&done, serde_json::to_vec_pretty(&content)?)
+        .put(&manifest_key, serde_json::to_vec_pretty(&manifest)?)
         .await?;
     Ok(())
 }
 
 /// The result of uploading the backup stream.
-struct Sent {
-    start: u64,
-    pieces: u64,
+struct UploadSummary {
+    start_lsn: u64,
+    chunks: u64,
     bytes: u64,
-    unpacked: u64,
+    uncompressed_bytes: u64,
 }
 
-async fn send(args: &Args, bucket: &Bucket, id: &str, recipient: &str) -> anyhow::Result<Sent> {
+async fn upload_backup(args: &ArchiveArgs, bucket: &Bucket, id: &str, recipient: &str) -> anyhow::Result<UploadSummary> {
     let mut command = programs::command(&args.bin, "pg_basebackup");
     command
         .args(["--pgdata=-", "--format=tar", "--wal-method=none"])
@@ -129,63 +129,63 @@ async fn send(args: &Args, bucket: &Bucket, id: &str, recipient: &str) -> anyhow
         .stderr(Stdio::piped());
     let mut child = command.spawn()?;
     // PostgreSQL sends no faster than this process reads, so the lower priority throttles it too.
-    stand_back(child.id());
-    let out = child
+    lower_cpu_priority(child.id());
+    let stdout = child
         .stdout
         .take()
         .map(tokio::process::ChildStdout::into_owned_fd);
-    let out =
-        out.ok_or_else(|| anyhow::anyhow!("failed to capture the output of pg_basebackup"))??;
-    let words = child.stderr.take();
-    let words = tokio::spawn(async move {
+    let stdout =
+        stdout.ok_or_else(|| anyhow::anyhow!("failed to capture the output of pg_basebackup"))??;
+    let stderr = child.stderr.take();
+    let stderr = tokio::spawn(async move {
         let mut text = String::new();
-        if let Some(words) = words {
-            let _ = words.take(1 << 16).read_to_string(&mut text).await;
+        if let Some(stderr) = stderr {
+            let _ = stderr.take(1 << 16).read_to_string(&mut text).await;
         }
         text
     });
-    let (pieces, to_send) = mpsc::channel(1);
+    let (chunks_tx, chunks_rx) = mpsc::channel(1);
     let recipient = recipient.to_owned();
-    let (done, packed) = oneshot::channel();
+    let (result_tx, packed) = oneshot::channel();
     // Use a dedicated thread, because a thread cannot raise its priority again.
     std::thread::Builder::new()
         .name("base-backup".to_owned())
         .spawn(move || {
-            stand_back(None);
-            let _ = done.send(pack_stream(out, &recipient, pieces));
+            lower_cpu_priority(None);
+            let _ = result_tx.send(compress_and_encrypt(stdout, &recipient, chunks_tx));
         })?;
     let (mut count, mut bytes) = (0, 0);
-    let numbered = futures::stream::unfold(to_send, |mut to_send: mpsc::Receiver<Bytes>| async {
-        Some((to_send.recv().await?, to_send))
+    let numbered = futures::stream::unfold(chunks_rx, |mut chunks_rx: mpsc::Receiver<Bytes>| async {
+        Some((chunks_rx.recv().await?, chunks_rx))
     })
     .enumerate();
-    let sending = numbered.map(|(number, piece)| async move {
+    let uploads = numbered.map(|(number, chunk)| async move {
         let name = base_piece(id, u64::try_from(number).unwrap_or(u64::MAX));
-        let length = piece.len();
-        bucket.put(&name, piece).await.map(|()| length)
+        let length = chunk.len();
+        bucket.put(&name, chunk).await.map(|()| length)
     });
-    let mut sending = Box::pin(sending.buffered(AT_ONCE));
-    while let Some(length) = sending.next().await {
+    let mut uploads = Box::pin(uploads.buffered(UPLOAD_CONCURRENCY));
+    while let Some(length) = uploads.next().await {
         count += 1;
         bytes += length? as u64;
     }
-    drop(sending);
+    drop(uploads);
     let packed = packed.await?;
     let status = child.wait().await?;
     if !status.success() {
-        let words = words.await.unwrap_or_default();
-        let last: String = error_line(&words).chars().take(300).collect();
-        anyhow::bail!("pg_basebackup failed ({status}): {last}");
+        let stderr = stderr.await.unwrap_or_default();
+        let message: String = error_line(&stderr).chars().take(300).collect();
+        anyhow::bail!("pg_basebackup failed ({status}): {message}");
     }
-    let (unpacked, label) = packed?;
-    let start = start(&label).ok_or_else(|| {
+    let (uncompressed_bytes, label) = packed?;
+    let start = parse_start_lsn(&label).ok_or_else(|| {
         anyhow::anyhow!("the output of pg_basebackup does not contain the start WAL location")
     })?;
-    Ok(Sent {
-        start: position(&start)?,
-        pieces: count,
+    Ok(UploadSummary {
+        start_lsn: parse_lsn(&start)?,
+        chunks: count,
         bytes,
-        unpacked,
+        uncompressed_bytes,
     })
 }
 
@@ -193,14 +193,14 @@ async fn send(args: &Args, bucket: &Bucket, id: &str, recipient: &str) -> anyhow
 /// Details and hints follow their error.
 fn error_line(stderr: &str) -> &str {
     const PREFIXES: [&str; 4] = ["pg_basebackup: error:", "ERROR:", "FATAL:", "PANIC:"];
-    let last = |fits: fn(&str) -> bool| stderr.lines().rfind(|line| fits(line));
-    last(|line| PREFIXES.iter().any(|prefix| line.starts_with(prefix)))
-        .or_else(|| last(|line| !line.trim().is_empty()))
+    let find_last = |predicate: fn(&str) -> bool| stderr.lines().rfind(|line| predicate(line));
+    find_last(|line| PREFIXES.iter().any(|prefix| line.starts_with(prefix)))
+        .or_else(|| find_last(|line| !line.trim().is_empty()))
         .unwrap_or_default()
 }
 
 /// Lowers the CPU priority of `process`, or of the current thread if it is `None`.
-fn stand_back(process: Option<u32>) {
+fn lower_cpu_priority(process: Option<u32>) {
     let id = process.and_then(|id| Pid::from_raw(id.try_into().ok()?));
     if process.is_none() || id.is_some() {
         // Best effort: the backup also works at normal priority.
@@ -210,74 +210,74 @@ fn stand_back(process: Option<u32>) {
 
 /// Compresses and encrypts the stream into chunks. Returns its uncompressed length and its first
 /// `LABEL_PREFIX_BYTES` bytes.
-fn pack_stream(
-    out: OwnedFd,
+fn compress_and_encrypt(
+    stdout: OwnedFd,
     recipient: &str,
-    pieces: mpsc::Sender<Bytes>,
+    chunks_tx: mpsc::Sender<Bytes>,
 ) -> anyhow::Result<(u64, Vec<u8>)> {
     // Best effort: a larger pipe means fewer context switches.
-    let _ = fcntl(&out, FcntlArg::F_SETPIPE_SZ(PIPE));
-    let mut out = std::fs::File::from(out);
-    let sealed = sealing(recipient, Pieces::new(pieces)).map_err(anyhow::Error::msg)?;
-    let mut small = zstd::stream::write::Encoder::new(sealed, pack::LEVEL)?;
-    let (mut all, mut first) = (0, Vec::with_capacity(LABEL));
+    let _ = fcntl(&stdout, FcntlArg::F_SETPIPE_SZ(PIPE_BUFFER_BYTES));
+    let mut stdout = std::fs::File::from(stdout);
+    let encryptor = sealing(recipient, ChunkWriter::new(chunks_tx)).map_err(anyhow::Error::msg)?;
+    let mut compressor = zstd::stream::write::Encoder::new(encryptor, pack::LEVEL)?;
+    let (mut total_bytes, mut prefix) = (0, Vec::with_capacity(LABEL_PREFIX_BYTES));
     let mut buffer = vec![0; 256 << 10];
     loop {
-        let read = out.read(&mut buffer)?;
+        let read = stdout.read(&mut buffer)?;
         let Some(part) = buffer.get(..read).filter(|part| !part.is_empty()) else {
             break;
         };
-        let missing = LABEL.saturating_sub(first.len()).min(part.len());
-        first.extend_from_slice(part.get(..missing).unwrap_or_default());
-        small.write_all(part)?;
-        all += read as u64;
+        let missing = LABEL_PREFIX_BYTES.saturating_sub(prefix.len()).min(part.len());
+        prefix.extend_from_slice(part.get(..missing).unwrap_or_default());
+        compressor.write_all(part)?;
+        total_bytes += read as u64;
     }
-    small.finish()?.finish()?.finish()?;
-    Ok((all, first))
+    compressor.finish()?.finish()?.finish()?;
+    Ok((total_bytes, prefix))
 }
 
 /// A writer that splits its input into fixed-size chunks and sends them to a channel.
-struct Pieces {
-    piece: Vec<u8>,
-    size: usize,
-    to: mpsc::Sender<Bytes>,
+struct ChunkWriter {
+    chunk: Vec<u8>,
+    chunk_size: usize,
+    sender: mpsc::Sender<Bytes>,
 }
 
-impl Pieces {
-    fn new(to: mpsc::Sender<Bytes>) -> Self {
-        let size = memory::piece();
+impl ChunkWriter {
+    fn new(sender: mpsc::Sender<Bytes>) -> Self {
+        let size = memory::chunk_size();
         Self {
-            piece: Vec::with_capacity(size),
-            size,
-            to,
+            chunk: Vec::with_capacity(size),
+            chunk_size: size,
+            sender,
         }
     }
 
-    fn hand_on(&mut self) -> std::io::Result<()> {
-        let piece = std::mem::replace(&mut self.piece, Vec::with_capacity(self.size));
+    fn send_chunk(&mut self) -> std::io::Result<()> {
+        let chunk = std::mem::replace(&mut self.chunk, Vec::with_capacity(self.chunk_size));
         // A closed channel means that the upload failed. The uploader reports the cause.
-        self.to
-            .blocking_send(piece.into())
+        self.sender
+            .blocking_send(chunk.into())
             .map_err(|_| std::io::Error::other("failed to upload a chunk of the base backup"))
     }
 
     fn finish(mut self) -> std::io::Result<()> {
-        if self.piece.is_empty() {
+        if self.chunk.is_empty() {
             return Ok(());
         }
-        self.hand_on()
+        self.send_chunk()
     }
 }
 
-impl Write for Pieces {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        let room = (self.size - self.piece.len()).min(bytes.len());
-        self.piece
-            .extend_from_slice(bytes.get(..room).unwrap_or_default());
-        if self.piece.len() == self.size {
-            self.hand_on()?;
+        let accepted = (self.chunk_size - self.chunk.len()).min(bytes.len());
+        self.chunk
+            .extend_from_slice(bytes.get(..accepted).unwrap_or_default());
+        if self.chunk.len() == self.chunk_size {
+            self.send_chunk()?;
         }
-        Ok(room)
+        Ok(accepted)
     }
 
     fn flush(&mut self) -> std::io::Result<()> {
@@ -286,7 +286,7 @@ impl Write for Pieces {
 }
 
 /// Extracts the start LSN from `backup_label` at the beginning of a tar stream.
-fn start(tar: &[u8]) -> Option<String> {
+fn parse_start_lsn(tar: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(tar);
     let (_, rest) = text.split_once("START WAL LOCATION: ")?;
     rest.split_whitespace().next().map(str::to_owned)
@@ -296,38 +296,38 @@ fn start(tar: &[u8]) -> Option<String> {
 ///
 /// A standby can have WAL that a later primary discards. That WAL is never archived, so the wait
 /// times out and the backup is not marked as complete.
-async fn until_archived(bucket: &Bucket, start: u64, end: u64, bytes: u64) -> anyhow::Result<()> {
-    let (mut log, mut last) = (Extent::new(bytes), String::new());
+async fn wait_for_archived_wal(bucket: &Bucket, start: u64, end: u64, segment_bytes: u64) -> anyhow::Result<()> {
+    let (mut extent, mut last_key) = (Extent::new(segment_bytes), String::new());
     let archived = async {
-        let mut pause = LOOK;
+        let mut interval = INITIAL_POLL_INTERVAL;
         loop {
             // List only new objects, because a lineage can have many thousands.
-            let after = last.clone();
+            let after = last_key.clone();
             let mut pages = bucket.pages("wal/", &after);
             while let Some(page) = pages.next().await? {
                 for object in page {
-                    log.add(&object);
-                    last = object.name;
+                    extent.add(&object);
+                    last_key = object.name;
                 }
             }
-            let there = log.end().is_some_and(|(at, _)| at >= end);
-            match log.gap(start) {
-                None if there => return anyhow::Ok(()),
+            let reached_end = extent.end().is_some_and(|(at, _)| at >= end);
+            match extent.gap(start) {
+                None if reached_end => return anyhow::Ok(()),
                 None => {}
                 // Segments are uploaded concurrently and can arrive out of order, so list from the
                 // start again.
-                Some(_) => (log, last) = (Extent::new(bytes), String::new()),
+                Some(_) => (extent, last_key) = (Extent::new(segment_bytes), String::new()),
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(LOOK_MAX);
+            tokio::time::sleep(interval).await;
+            interval = (interval * 2).min(MAX_POLL_INTERVAL);
         }
     };
-    tokio::time::timeout(PATIENCE, archived)
+    tokio::time::timeout(WAL_ARCHIVE_TIMEOUT, archived)
         .await
         .map_err(|_| {
             anyhow::anyhow!(
                 "timed out after {}s waiting for the primary to archive the WAL that the base backup needs",
-                PATIENCE.as_secs()
+                WAL_ARCHIVE_TIMEOUT.as_secs()
             )
         })?
 }
@@ -337,7 +337,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_error_is_reported_instead_of_its_details_and_hints() {
+    fn error_line_skips_details_and_hints() {
         let error = "pg_basebackup: error: checksum error occurred";
         for rest in [
             "",
@@ -353,9 +353,9 @@ mod tests {
     }
 
     #[test]
-    fn a_label_says_where_the_log_begins() {
+    fn parses_start_lsn_from_backup_label() {
         let tar = b"backup_label\0\0START WAL LOCATION: 1/3000028 (file 000000010000000100000003)\nCHECKPOINT";
-        assert_eq!(start(tar).as_deref(), Some("1/3000028"));
-        assert_eq!(start(b"PG_VERSION"), None);
+        assert_eq!(parse_start_lsn(tar).as_deref(), Some("1/3000028"));
+        assert_eq!(parse_start_lsn(b"PG_VERSION"), None);
     }
 }

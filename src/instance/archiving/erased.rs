@@ -18,142 +18,142 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde_json::json;
 
-use super::STATEMENT;
-use super::sending::LogSender;
+use super::STATEMENT_TIMEOUT;
+use super::sending::WalUploader;
 use crate::postgres::session::Session;
 use domicile_backup::bucket::Bucket;
 use domicile_backup::erased::{WRITTEN, WrittenUpTo};
 use domicile_backup::layout;
 
 /// Must match the `LIMIT` in `PENDING_ROWS_SQL`. Each row can cover hundreds of data subjects.
-const MOST: usize = 200;
+const MAX_ROWS_PER_OBJECT: usize = 200;
 /// Size limit for reading `written.json`.
-const SMALL: usize = 1 << 10;
+const MAX_WATERMARK_BYTES: usize = 1 << 10;
 /// Interval for checking whether the table exists, and for deleting expired rows.
-const SELDOM: Duration = Duration::from_secs(5);
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(5);
 
-const THERE: &str = "SELECT to_regclass('domicile.erased') IS NOT NULL, EXISTS (SELECT FROM pg_database WHERE datname LIKE 'rights-%')";
-const NEW: &str = "SELECT id::text, sealed FROM domicile.erased WHERE object IS NULL ORDER BY erased_at, id LIMIT 200";
-const KEPT: &str = "UPDATE domicile.erased SET object = $1::text::bigint WHERE id::text = ANY ($2::text::text[]) RETURNING 1";
-const LAST: &str = "SELECT coalesce(max(object), 0)::bigint FROM domicile.erased";
-const OLD: &str = "DELETE FROM domicile.erased WHERE object < (SELECT max(object) FROM domicile.erased) AND erased_at < $1::text::date - 1 RETURNING 1";
+const JOURNAL_AND_LEDGERS_EXIST_SQL: &str = "SELECT to_regclass('domicile.erased') IS NOT NULL, EXISTS (SELECT FROM pg_database WHERE datname LIKE 'rights-%')";
+const PENDING_ROWS_SQL: &str = "SELECT id::text, sealed FROM domicile.erased WHERE object IS NULL ORDER BY erased_at, id LIMIT 200";
+const MARK_ARCHIVED_SQL: &str = "UPDATE domicile.erased SET object = $1::text::bigint WHERE id::text = ANY ($2::text::text[]) RETURNING 1";
+const LAST_OBJECT_NUMBER_SQL: &str = "SELECT coalesce(max(object), 0)::bigint FROM domicile.erased";
+const DELETE_EXPIRED_ROWS_SQL: &str = "DELETE FROM domicile.erased WHERE object < (SELECT max(object) FROM domicile.erased) AND erased_at < $1::text::date - 1 RETURNING 1";
 
 /// Uploads new journal rows from the primary.
-pub struct Exporter {
+pub struct JournalUploader {
     term: u64,
     /// The number of the last object, from any term.
-    last: u64,
+    last_number: u64,
     /// The end of this lineage's journal, or `None` if it has no objects.
-    written: Option<WrittenUpTo>,
+    watermark: Option<WrittenUpTo>,
     /// Whether this uploader has written `written.json`. It is rewritten after each start, because
     /// a lifecycle rule could otherwise expire it.
-    written_said: bool,
+    watermark_uploaded: bool,
     session: Option<(String, Session)>,
-    looked: Option<Instant>,
-    there: bool,
-    ledgers_said: bool,
+    last_housekeeping: Option<Instant>,
+    table_exists: bool,
+    ledger_marker_uploaded: bool,
 }
 
-impl Exporter {
+impl JournalUploader {
     /// Creates an uploader that continues after the highest object number in the bucket.
-    pub async fn begin(sender: &LogSender, term: u64) -> anyhow::Result<Self> {
-        let mut written: Option<WrittenUpTo> = None;
-        let mut pages = sender.bucket().pages("erased/", "");
+    pub async fn new(wal_uploader: &WalUploader, term: u64) -> anyhow::Result<Self> {
+        let mut watermark: Option<WrittenUpTo> = None;
+        let mut pages = wal_uploader.bucket().pages("erased/", "");
         while let Some(page) = pages.next().await? {
-            let there = page.iter().filter_map(|object| {
+            let listed = page.iter().filter_map(|object| {
                 let erased = layout::erased_number(&object.name)?;
                 let at = object.written;
                 Some(WrittenUpTo { erased, at })
             });
-            written = there.chain(written).max_by_key(|written| written.erased);
+            watermark = listed.chain(watermark).max_by_key(|watermark| watermark.erased);
         }
-        let said = sender.bucket().get(WRITTEN, SMALL).await?;
-        let said = said.and_then(|said| serde_json::from_slice::<WrittenUpTo>(&said).ok());
-        let written = written
+        let stored = wal_uploader.bucket().get(WRITTEN, MAX_WATERMARK_BYTES).await?;
+        let stored = stored.and_then(|stored| serde_json::from_slice::<WrittenUpTo>(&stored).ok());
+        let watermark = watermark
             .into_iter()
-            .chain(said)
-            .max_by_key(|written| written.erased);
+            .chain(stored)
+            .max_by_key(|watermark| watermark.erased);
         Ok(Self {
             term,
-            last: written.map_or(0, |written| written.erased),
-            written,
-            written_said: false,
+            last_number: watermark.map_or(0, |watermark| watermark.erased),
+            watermark,
+            watermark_uploaded: false,
             session: None,
-            looked: None,
-            there: false,
-            ledgers_said: false,
+            last_housekeeping: None,
+            table_exists: false,
+            ledger_marker_uploaded: false,
         })
     }
 
     /// Uploads the rows that are not archived yet. Archived rows from before `oldest_day` may be
     /// deleted.
-    pub async fn turn(
+    pub async fn upload_pending(
         &mut self,
         bucket: &Bucket,
-        (run, port): (&Path, u16),
+        (run_dir, port): (&Path, u16),
         database: &str,
-        oldest: Option<&str>,
+        oldest_day: Option<&str>,
     ) -> anyhow::Result<()> {
-        let known = |(name, session): &(String, Session)| name == database && !session.closed();
-        if !self.session.as_ref().is_some_and(known) {
-            let session = Session::connect(run, port, database, STATEMENT).await?;
+        let is_usable = |(name, session): &(String, Session)| name == database && !session.is_closed();
+        if !self.session.as_ref().is_some_and(is_usable) {
+            let session = Session::connect(run_dir, port, database, STATEMENT_TIMEOUT).await?;
             self.session = Some((database.to_owned(), session));
-            self.looked = None;
+            self.last_housekeeping = None;
         }
         let (_, session) = self
             .session
             .as_ref()
             .context("not connected to PostgreSQL")?;
-        if self.looked.is_none_or(|at| at.elapsed() >= SELDOM) {
-            self.looked = Some(Instant::now());
-            let row = session.row(THERE).await?;
-            self.there = row.try_get(0)?;
-            if row.try_get(1)? && !self.ledgers_said {
+        if self.last_housekeeping.is_none_or(|at| at.elapsed() >= HOUSEKEEPING_INTERVAL) {
+            self.last_housekeeping = Some(Instant::now());
+            let row = session.query_one(JOURNAL_AND_LEDGERS_EXIST_SQL).await?;
+            self.table_exists = row.try_get(0)?;
+            if row.try_get(1)? && !self.ledger_marker_uploaded {
                 bucket.put(layout::WORKFLOWS, "{}").await?;
-                self.ledgers_said = true;
+                self.ledger_marker_uploaded = true;
             }
-            if self.there {
-                let last: i64 = session.row(LAST).await?.try_get(0)?;
-                self.last = self.last.max(u64::try_from(last)?);
-                if let Some(day) = oldest {
-                    session.any(OLD, &[day]).await?;
+            if self.table_exists {
+                let last: i64 = session.query_one(LAST_OBJECT_NUMBER_SQL).await?.try_get(0)?;
+                self.last_number = self.last_number.max(u64::try_from(last)?);
+                if let Some(day) = oldest_day {
+                    session.query_exists(DELETE_EXPIRED_ROWS_SQL, &[day]).await?;
                 }
             }
         }
-        if let Some(written) = self.written.filter(|_| !self.written_said) {
-            bucket.put(WRITTEN, serde_json::to_vec(&written)?).await?;
-            self.written_said = true;
+        if let Some(watermark) = self.watermark.filter(|_| !self.watermark_uploaded) {
+            bucket.put(WRITTEN, serde_json::to_vec(&watermark)?).await?;
+            self.watermark_uploaded = true;
         }
-        if !self.there {
+        if !self.table_exists {
             return Ok(());
         }
         loop {
-            let rows = session.rows(NEW).await?;
+            let rows = session.query_all(PENDING_ROWS_SQL).await?;
             if rows.is_empty() {
                 return Ok(());
             }
-            let (mut ids, mut all) = (Vec::new(), Vec::new());
+            let (mut ids, mut entries) = (Vec::new(), Vec::new());
             for row in &rows {
-                let (id, sealed): (String, Vec<u8>) = (row.try_get(0)?, row.try_get(1)?);
-                all.push(json!({ "id": id, "sealed": STANDARD.encode(sealed) }));
+                let (id, ciphertext): (String, Vec<u8>) = (row.try_get(0)?, row.try_get(1)?);
+                entries.push(json!({ "id": id, "sealed": STANDARD.encode(ciphertext) }));
                 ids.push(id);
             }
-            let number = self.last + 1;
-            let object = serde_json::to_vec(&json!({ "rows": all }))?;
+            let number = self.last_number + 1;
+            let object = serde_json::to_vec(&json!({ "rows": entries }))?;
             bucket
                 .put(&layout::erased(self.term, number), object)
                 .await?;
-            self.last = number;
-            let written = WrittenUpTo {
+            self.last_number = number;
+            let watermark = WrittenUpTo {
                 erased: number,
                 at: Timestamp::now(),
             };
-            self.written = Some(written);
-            bucket.put(WRITTEN, serde_json::to_vec(&written)?).await?;
-            self.written_said = true;
+            self.watermark = Some(watermark);
+            bucket.put(WRITTEN, serde_json::to_vec(&watermark)?).await?;
+            self.watermark_uploaded = true;
             let ids = format!("{{{}}}", ids.join(","));
-            session.any(KEPT, &[&number.to_string(), &ids]).await?;
-            if rows.len() < MOST {
+            session.query_exists(MARK_ARCHIVED_SQL, &[&number.to_string(), &ids]).await?;
+            if rows.len() < MAX_ROWS_PER_OBJECT {
                 return Ok(());
             }
         }

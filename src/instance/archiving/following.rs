@@ -11,56 +11,56 @@ use domicile_backup::bucket::Bucket;
 use domicile_backup::extent::Extent;
 use domicile_backup::place::Mounted;
 
-const EVERY: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Tracks the end of the WAL archive, and advances the standby's archive slot to it.
 #[derive(Default)]
-pub struct BucketFollower {
-    looked: Option<Instant>,
+pub struct ArchiveTracker {
+    last_poll_at: Option<Instant>,
     /// The lineage's directory, and the last object that was listed in it.
-    seen: Option<(String, String)>,
-    end: u64,
+    cursor: Option<(String, String)>,
+    archived_lsn: u64,
 }
 
-impl BucketFollower {
-    pub async fn turn(&mut self, session: &Session, mounted: &Mounted) -> anyhow::Result<()> {
-        if self.looked.is_some_and(|at| at.elapsed() < EVERY) {
+impl ArchiveTracker {
+    pub async fn poll_if_due(&mut self, session: &Session, destination: &Mounted) -> anyhow::Result<()> {
+        if self.last_poll_at.is_some_and(|at| at.elapsed() < POLL_INTERVAL) {
             return Ok(());
         }
-        self.looked = Some(Instant::now());
+        self.last_poll_at = Some(Instant::now());
         // Create the slot first, because the bucket may be unreachable.
-        slot::have(session).await?;
+        slot::ensure(session).await?;
         let bytes = "SELECT bytes_per_wal_segment::bigint FROM pg_control_init()";
-        let bytes = u64::try_from(session.row(bytes).await?.try_get::<_, i64>(0)?)?;
-        let store = Bucket::open(&mounted.place, &mounted.access)?;
-        let Some(folder) = line::newest(&store, &mounted.place.store_uid).await? else {
+        let bytes = u64::try_from(session.query_one(bytes).await?.try_get::<_, i64>(0)?)?;
+        let store_bucket = Bucket::open(&destination.place, &destination.access)?;
+        let Some(lineage_dir) = line::find_latest(&store_bucket, &destination.place.store_uid).await? else {
             return Ok(());
         };
-        let after = match &self.seen {
-            Some((known, last)) if *known == folder => last.clone(),
+        let after = match &self.cursor {
+            Some((cursor_dir, last_key)) if *cursor_dir == lineage_dir => last_key.clone(),
             _ => String::new(),
         };
-        let (mut log, mut last) = (Extent::new(bytes), after.clone());
-        let line = store.within(&folder);
-        let mut pages = line.pages("wal/", &after);
+        let (mut extent, mut last_key) = (Extent::new(bytes), after.clone());
+        let lineage = store_bucket.within(&lineage_dir);
+        let mut pages = lineage.pages("wal/", &after);
         while let Some(page) = pages.next().await? {
             for object in page {
-                log.add(&object);
-                last = object.name;
+                extent.add(&object);
+                last_key = object.name;
             }
         }
         let end = if after.is_empty() {
-            log.goes_on_at()
-        } else if log.gap(self.end).is_some() {
+            extent.goes_on_at()
+        } else if extent.gap(self.archived_lsn).is_some() {
             // The missing segments may have arrived since, but sort before the cursor. List from
             // the start next time.
-            self.seen = None;
+            self.cursor = None;
             return Ok(());
         } else {
-            log.end().map(|(end, _)| end)
+            extent.end().map(|(end, _)| end)
         };
-        self.end = self.end.max(end.unwrap_or(0));
-        self.seen = Some((folder, last));
-        slot::advance(session, self.end).await
+        self.archived_lsn = self.archived_lsn.max(end.unwrap_or(0));
+        self.cursor = Some((lineage_dir, last_key));
+        slot::advance(session, self.archived_lsn).await
     }
 }

@@ -11,10 +11,10 @@ use anyhow::{Context as _, bail};
 use jiff::Timestamp;
 use tracing::info;
 
-use super::orders::Orders;
-use super::{log_folder, position};
+use super::orders::ArchiverDirective;
+use super::{wal_dir, parse_lsn};
 use crate::postgres::session::Session;
-use crate::postgres::wal::{self, Left};
+use crate::postgres::wal::{self, TimelineHistory};
 use crate::restore::again;
 use domicile_backup::bucket::Bucket;
 use domicile_backup::extent::Extent;
@@ -23,50 +23,50 @@ use domicile_backup::place::Mounted;
 use domicile_failover::History;
 
 /// Size limit for reading `line.json`.
-const SMALL: usize = 64 << 10;
+const MAX_METADATA_BYTES: usize = 64 << 10;
 
 /// The identity and timeline history of the local WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Own {
+pub struct LocalWalHistory {
     /// The properties that all WAL of a lineage shares.
-    pub line: Line,
+    pub metadata: Line,
     /// The current timeline.
     pub timeline: u32,
     /// The earlier timelines, each with the LSN at which it ended.
-    pub left: Left,
+    pub ancestors: TimelineHistory,
     /// The terms in which the timelines were written, as far as they are known.
     pub eras: History,
 }
 
-const OWN: &str = "SELECT s.system_identifier::text, i.bytes_per_wal_segment::bigint, \
+const WAL_IDENTITY_SQL: &str = "SELECT s.system_identifier::text, i.bytes_per_wal_segment::bigint, \
     current_setting('server_version_num')::integer / 10000, pg_walfile_name(pg_current_wal_lsn()) \
     FROM pg_control_system() s, pg_control_init() i";
 
-impl Own {
+impl LocalWalHistory {
     /// Reads the history from a running primary.
-    pub async fn read(session: &Session, data: &Path, orders: &Orders) -> anyhow::Result<Self> {
-        let row = session.row(OWN).await?;
+    pub async fn query(session: &Session, data: &Path, directive: &ArchiverDirective) -> anyhow::Result<Self> {
+        let row = session.query_one(WAL_IDENTITY_SQL).await?;
         let file: String = row.try_get(3)?;
         let timeline = file.get(..8).and_then(|t| u32::from_str_radix(t, 16).ok());
         let timeline = timeline.context("PostgreSQL did not report a valid timeline")?;
-        let left = if timeline == 1 {
-            Left::new()
+        let ancestors = if timeline == 1 {
+            TimelineHistory::new()
         } else {
-            let left = wal::history(&log_folder(data), timeline);
-            left.with_context(|| format!("failed to read the history file of timeline {timeline}"))?
+            let ancestors = wal::read_history(&wal_dir(data), timeline);
+            ancestors.with_context(|| format!("failed to read the history file of timeline {timeline}"))?
         };
         Ok(Self {
-            line: Line {
+            metadata: Line {
                 system_identifier: row.try_get(0)?,
                 segment_bytes: u64::try_from(row.try_get::<_, i64>(1)?)?,
                 postgres: u32::try_from(row.try_get::<_, i32>(2)?)?,
-                database: orders.database.clone(),
-                owner: orders.owner.clone(),
+                database: directive.database.clone(),
+                owner: directive.owner.clone(),
                 begun_at: None,
-                restored: again::restored(data),
+                restored: again::restore_source(data),
             },
             timeline,
-            left,
+            ancestors,
             eras: History::new(),
         })
     }
@@ -74,15 +74,15 @@ impl Own {
     /// Returns whether WAL that ends at `end` on `timeline`, and was written in `term`, is a prefix
     /// of the local WAL.
     #[must_use]
-    pub fn goes_on(&self, timeline: u32, end: u64, term: u64) -> bool {
+    pub fn continues_from(&self, timeline: u32, end: u64, term: u64) -> bool {
         if !self.may_have_written(timeline, term) {
             return false;
         }
         if timeline == self.timeline {
             return true;
         }
-        let left = self.left.iter().find(|(known, _)| *known == timeline);
-        left.is_some_and(|(_, at)| end <= *at)
+        let ancestor = self.ancestors.iter().find(|(id, _)| *id == timeline);
+        ancestor.is_some_and(|(_, switch_lsn)| end <= *switch_lsn)
     }
 
     /// Returns whether `timeline` of the local history can have been written in `term`.
@@ -91,124 +91,124 @@ impl Own {
     /// its ID. The terms tell the two apart. A primary can raise its own term, so any term before
     /// the next primary's matches.
     fn may_have_written(&self, timeline: u32, term: u64) -> bool {
-        let Some(at) = self.eras.iter().position(|era| era.timeline == timeline) else {
+        let Some(index) = self.eras.iter().position(|era| era.timeline == timeline) else {
             return true;
         };
-        let mut terms = self.eras.iter().skip(at).map(|era| era.term);
+        let mut terms = self.eras.iter().skip(index).map(|era| era.term);
         terms.next().is_none_or(|from| from <= term) && terms.next().is_none_or(|next| term < next)
     }
 
     /// Returns the timeline that has the complete WAL segment ending at `end`.
     #[must_use]
-    pub fn timeline_of(&self, end: u64) -> u32 {
-        let before = self.left.iter().find(|(_, at)| *at >= end);
-        before.map_or(self.timeline, |(timeline, _)| *timeline)
+    pub fn timeline_of_segment(&self, end: u64) -> u32 {
+        let ancestor = self.ancestors.iter().find(|(_, switch_lsn)| *switch_lsn >= end);
+        ancestor.map_or(self.timeline, |(timeline, _)| *timeline)
     }
 
     /// Returns the LSN at which the current timeline began.
     #[must_use]
-    pub fn fork(&self) -> u64 {
-        self.left.last().map_or(0, |(_, at)| *at)
+    pub fn fork_lsn(&self) -> u64 {
+        self.ancestors.last().map_or(0, |(_, switch_lsn)| *switch_lsn)
     }
 }
 
 /// Returns the directory of the store's latest lineage, if it has one.
-pub async fn newest(bucket: &Bucket, store_uid: &str) -> anyhow::Result<Option<String>> {
-    let folders = bucket.folders("").await?;
-    let ours = folders.into_iter().filter_map(|folder| {
-        let term = layout::line_term(&folder, Some(store_uid))?;
-        Some((term, folder))
+pub async fn find_latest(bucket: &Bucket, store_uid: &str) -> anyhow::Result<Option<String>> {
+    let dirs = bucket.folders("").await?;
+    let lineages = dirs.into_iter().filter_map(|dir| {
+        let term = layout::line_term(&dir, Some(store_uid))?;
+        Some((term, dir))
     });
-    Ok(ours.max().map(|(_, folder)| folder))
+    Ok(lineages.max().map(|(_, dir)| dir))
 }
 
 /// Returns the lineage that the local WAL continues, and the LSN at which archiving resumes.
 /// Creates a new lineage if the latest one does not match.
-pub async fn find_or_begin(
-    mounted: &Mounted,
-    own: &Own,
+pub async fn find_or_create(
+    destination: &Mounted,
+    local: &LocalWalHistory,
     term: u64,
 ) -> anyhow::Result<(Bucket, Option<u64>)> {
-    let open = || Bucket::open(&mounted.place, &mounted.access);
-    let store = open()?;
-    if let Some(folder) = newest(&store, &mounted.place.store_uid).await? {
-        let line = open()?.within(&folder);
-        let known = line.get(LINE, SMALL).await?;
-        let known: Option<Line> = known.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    let open = || Bucket::open(&destination.place, &destination.access);
+    let store_bucket = open()?;
+    if let Some(dir) = find_latest(&store_bucket, &destination.place.store_uid).await? {
+        let lineage = open()?.within(&dir);
+        let stored = lineage.get(LINE, MAX_METADATA_BYTES).await?;
+        let stored: Option<Line> = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         // A lifecycle rule may have expired `line.json`. The WAL history alone then decides.
-        let same = known.as_ref().is_none_or(|known| {
-            known.system_identifier == own.line.system_identifier
-                && known.segment_bytes == own.line.segment_bytes
+        let same_system = stored.as_ref().is_none_or(|stored| {
+            stored.system_identifier == local.metadata.system_identifier
+                && stored.segment_bytes == local.metadata.segment_bytes
         });
         // Earlier releases did not record the database owner.
-        let described = Line {
-            owner: own.line.owner.clone(),
-            ..known.unwrap_or_else(|| own.line.clone())
+        let metadata = Line {
+            owner: local.metadata.owner.clone(),
+            ..stored.unwrap_or_else(|| local.metadata.clone())
         };
-        let log = extent(&line, own.line.segment_bytes).await?;
-        match (log.newest(), log.end()) {
+        let archived = list_archived_wal(&lineage, local.metadata.segment_bytes).await?;
+        match (archived.newest(), archived.end()) {
             (Some((timeline, term)), Some((end, _)))
-                if same && own.goes_on(timeline, end, term) =>
+                if same_system && local.continues_from(timeline, end, term) =>
             {
-                describe(&store, &line, &described).await?;
-                return Ok((line, log.goes_on_at()));
+                write_metadata(&store_bucket, &lineage, &metadata).await?;
+                return Ok((lineage, archived.goes_on_at()));
             }
-            (None, _) if same => {
-                describe(&store, &line, &described).await?;
-                return Ok((line, None));
+            (None, _) if same_system => {
+                write_metadata(&store_bucket, &lineage, &metadata).await?;
+                return Ok((lineage, None));
             }
             _ => info!(
-                line = folder,
+                line = dir,
                 "the latest backups in the bucket do not match this store's WAL history; starting a new lineage (a separate series of \
                  backups)"
             ),
         }
-        if layout::line_term(&folder, None).is_some_and(|begun| begun >= term) {
+        if layout::line_term(&dir, None).is_some_and(|start_term| start_term >= term) {
             bail!(
-                "the backups in bucket folder {folder} do not match this store's WAL history, which means that another store is \
+                "the backups in bucket folder {dir} do not match this store's WAL history, which means that another store is \
                  writing to the same prefix; give each cluster its own spec.s3.prefix in its BackupLocation"
             );
         }
     }
-    let folder = layout::line_folder(&mounted.place.store_uid, term);
-    let line = open()?.within(&folder);
-    let begun = Line {
+    let dir = layout::line_folder(&destination.place.store_uid, term);
+    let lineage = open()?.within(&dir);
+    let start_term = Line {
         begun_at: Some(Timestamp::now()),
-        ..own.line.clone()
+        ..local.metadata.clone()
     };
-    describe(&store, &line, &begun).await?;
-    info!(line = folder, "started a new backup lineage in the bucket");
-    Ok((line, None))
+    write_metadata(&store_bucket, &lineage, &start_term).await?;
+    info!(line = dir, "started a new backup lineage in the bucket");
+    Ok((lineage, None))
 }
 
 /// Writes the lineage's metadata and the instructions for a manual restore.
 ///
 /// Lifecycle rules can expire old objects, so they are rewritten whenever archiving starts. That
 /// happens daily, because each day has its own key.
-async fn describe(store: &Bucket, line: &Bucket, what: &Line) -> anyhow::Result<()> {
-    store.put(README, &include_bytes!("readme.txt")[..]).await?;
-    let by_hand = &include_bytes!("restore-by-hand.sh")[..];
-    store.put(BY_HAND, by_hand).await?;
-    line.put(LINE, serde_json::to_vec_pretty(what)?).await?;
+async fn write_metadata(store_bucket: &Bucket, lineage: &Bucket, metadata: &Line) -> anyhow::Result<()> {
+    store_bucket.put(README, &include_bytes!("readme.txt")[..]).await?;
+    let script = &include_bytes!("restore-by-hand.sh")[..];
+    store_bucket.put(BY_HAND, script).await?;
+    lineage.put(LINE, serde_json::to_vec_pretty(metadata)?).await?;
     Ok(())
 }
 
 /// Lists the lineage's WAL objects and returns the range that they cover.
-async fn extent(line: &Bucket, segment_bytes: u64) -> anyhow::Result<Extent> {
-    let (mut log, mut pages) = (Extent::new(segment_bytes), line.pages("wal/", ""));
+async fn list_archived_wal(lineage: &Bucket, segment_bytes: u64) -> anyhow::Result<Extent> {
+    let (mut archived, mut pages) = (Extent::new(segment_bytes), lineage.pages("wal/", ""));
     while let Some(page) = pages.next().await? {
         for object in &page {
-            log.add(object);
+            archived.add(object);
         }
     }
-    Ok(log)
+    Ok(archived)
 }
 
 /// Returns the received LSN on a standby, or the flush LSN on a primary.
-pub async fn received(session: &Session) -> anyhow::Result<u64> {
+pub async fn query_wal_end(session: &Session) -> anyhow::Result<u64> {
     let sql = "SELECT CASE WHEN pg_is_in_recovery() THEN greatest(coalesce(pg_last_wal_receive_lsn(), '0/0'), \
         coalesce(pg_last_wal_replay_lsn(), '0/0')) ELSE pg_current_wal_flush_lsn() END::text";
-    position(session.row(sql).await?.try_get(0)?)
+    parse_lsn(session.query_one(sql).await?.try_get(0)?)
 }
 
 #[cfg(test)]
@@ -217,9 +217,9 @@ mod tests {
     use domicile_failover::Era;
 
     #[test]
-    fn a_log_goes_on_what_is_its_own_beginning() {
-        let own = Own {
-            line: Line {
+    fn continues_only_from_prefix_of_own_history() {
+        let local = LocalWalHistory {
+            metadata: Line {
                 system_identifier: "7".into(),
                 segment_bytes: 100,
                 postgres: 17,
@@ -227,7 +227,7 @@ mod tests {
                 ..Line::default()
             },
             timeline: 4,
-            left: vec![(1, 150), (2, 320)],
+            ancestors: vec![(1, 150), (2, 320)],
             eras: [(5, 2), (1009, 4)]
                 .map(|(term, timeline)| Era {
                     term,
@@ -236,7 +236,7 @@ mod tests {
                 })
                 .into(),
         };
-        for (timeline, end, term, goes_on) in [
+        for (timeline, end, term, expected) in [
             (4, 9999, 1009, true),
             // The primary raised its own term.
             (4, 9999, 1010, true),
@@ -251,13 +251,13 @@ mod tests {
             (5, 1, 8, false),
         ] {
             assert_eq!(
-                own.goes_on(timeline, end, term),
-                goes_on,
+                local.continues_from(timeline, end, term),
+                expected,
                 "{timeline} {end} {term}"
             );
         }
-        let timelines = [100, 200, 300, 400].map(|end| own.timeline_of(end));
+        let timelines = [100, 200, 300, 400].map(|end| local.timeline_of_segment(end));
         assert_eq!(timelines, [1, 2, 2, 4]);
-        assert_eq!(own.fork(), 320);
+        assert_eq!(local.fork_lsn(), 320);
     }
 }

@@ -9,25 +9,25 @@ use std::path::Path;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
-const GROUP: &str = "/sys/fs/cgroup";
+const CGROUP_DIR: &str = "/sys/fs/cgroup";
 /// Maximum size of a base backup chunk. Five chunks are in memory at a time.
-const PIECE: u64 = 16 << 20;
+const MAX_CHUNK_BYTES: u64 = 16 << 20;
 /// Minimum chunk size, because each chunk becomes an object.
-const PIECE_MIN: u64 = 2 << 20;
+const MIN_CHUNK_BYTES: u64 = 2 << 20;
 /// How much the process may allocate beyond its initial size, which is more than it ever needs.
 /// Past this limit an allocation fails, only the archiver exits, and the manager restarts it.
-const MOST: u64 = 256 << 20;
+const MAX_HEAP_GROWTH_BYTES: u64 = 256 << 20;
 
 /// Sets the OOM score and the data size limit of this process.
-pub fn bound() {
-    offer(Path::new(GROUP), Path::new("/proc/self/oom_score_adj"));
-    let Some(reserved) = reserved() else {
+pub fn apply_limits() {
+    prefer_as_oom_victim(Path::new(CGROUP_DIR), Path::new("/proc/self/oom_score_adj"));
+    let Some(reserved) = data_segment_bytes() else {
         return;
     };
     let hard = getrlimit(Resource::Data).maximum;
-    let most = reserved + MOST;
+    let soft = reserved + MAX_HEAP_GROWTH_BYTES;
     let limit = Rlimit {
-        current: Some(hard.map_or(most, |hard| hard.min(most))),
+        current: Some(hard.map_or(soft, |hard| hard.min(soft))),
         maximum: hard,
     };
     if let Err(e) = setrlimit(Resource::Data, limit) {
@@ -37,7 +37,7 @@ pub fn bound() {
 
 /// Returns the process's current `VmData`. It consists mostly of barely used stacks, one thread per
 /// CPU.
-fn reserved() -> Option<u64> {
+fn data_segment_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let mut lines = status.lines();
     let kilobytes = lines.find_map(|line| line.strip_prefix("VmData:"))?;
@@ -46,31 +46,31 @@ fn reserved() -> Option<u64> {
 }
 
 /// Makes the OOM killer choose this process first, unless that would kill the whole container.
-fn offer(group: &Path, score: &Path) {
-    let together = std::fs::read_to_string(group.join("memory.oom.group"));
-    if !together.is_ok_and(|said| said.trim() == "1") {
-        let _ = std::fs::write(score, "1000");
+fn prefer_as_oom_victim(cgroup_dir: &Path, score_path: &Path) {
+    let oom_group = std::fs::read_to_string(cgroup_dir.join("memory.oom.group"));
+    if !oom_group.is_ok_and(|content| content.trim() == "1") {
+        let _ = std::fs::write(score_path, "1000");
     }
 }
 
 /// Returns the size of a base backup chunk for this container, in bytes.
-pub fn piece() -> usize {
-    piece_within(limit(Path::new(GROUP)))
+pub fn chunk_size() -> usize {
+    chunk_size_for_limit(container_memory_limit(Path::new(CGROUP_DIR)))
 }
 
 /// Returns 1/64 of the memory limit, clamped to the allowed chunk sizes.
-fn piece_within(limit: Option<u64>) -> usize {
-    let piece = limit.map_or(PIECE, |limit| limit / 64);
-    usize::try_from(piece.clamp(PIECE_MIN, PIECE)).unwrap_or(usize::MAX)
+fn chunk_size_for_limit(limit: Option<u64>) -> usize {
+    let size = limit.map_or(MAX_CHUNK_BYTES, |limit| limit / 64);
+    usize::try_from(size.clamp(MIN_CHUNK_BYTES, MAX_CHUNK_BYTES)).unwrap_or(usize::MAX)
 }
 
 /// Returns the container's memory limit in bytes, or `None` if it has none.
-fn limit(group: &Path) -> Option<u64> {
+fn container_memory_limit(cgroup_dir: &Path) -> Option<u64> {
     let files = ["memory.max", "memory/memory.limit_in_bytes"];
-    let mut said = files
+    let mut contents = files
         .iter()
-        .filter_map(|file| std::fs::read_to_string(group.join(file)).ok());
-    said.next()?.trim().parse().ok()
+        .filter_map(|file| std::fs::read_to_string(cgroup_dir.join(file)).ok());
+    contents.next()?.trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -78,35 +78,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_is_pointed_here_only_where_it_ends_one_process_alone() {
-        for (said, score) in [(Some("1\n"), "0"), (Some("0\n"), "1000"), (None, "1000")] {
+    fn raises_oom_score_only_without_group_kill() {
+        for (content, score) in [(Some("1\n"), "0"), (Some("0\n"), "1000"), (None, "1000")] {
             let dir = tempfile::tempdir().unwrap();
             let file = dir.path().join("score");
             std::fs::write(&file, "0").unwrap();
-            if let Some(said) = said {
-                std::fs::write(dir.path().join("memory.oom.group"), said).unwrap();
+            if let Some(content) = content {
+                std::fs::write(dir.path().join("memory.oom.group"), content).unwrap();
             }
-            offer(dir.path(), &file);
-            assert_eq!(std::fs::read_to_string(&file).unwrap(), score, "{said:?}");
+            prefer_as_oom_victim(dir.path(), &file);
+            assert_eq!(std::fs::read_to_string(&file).unwrap(), score, "{content:?}");
         }
     }
 
     #[test]
-    fn what_is_reserved_at_the_beginning_is_known() {
-        assert!(reserved().is_some_and(|bytes| bytes > 0));
+    fn reads_data_segment_size() {
+        assert!(data_segment_bytes().is_some_and(|bytes| bytes > 0));
     }
 
     #[test]
-    fn a_small_container_sends_small_pieces() {
+    fn chunk_size_scales_with_memory_limit() {
         let dir = tempfile::tempdir().unwrap();
-        let piece = |said: &str| {
-            std::fs::write(dir.path().join("memory.max"), said).unwrap();
-            piece_within(limit(dir.path())) >> 20
+        let chunk_mib = |content: &str| {
+            std::fs::write(dir.path().join("memory.max"), content).unwrap();
+            chunk_size_for_limit(container_memory_limit(dir.path())) >> 20
         };
-        assert_eq!(piece("max\n"), 16);
-        assert_eq!(piece("4294967296\n"), 16);
-        assert_eq!(piece("268435456\n"), 4);
-        assert_eq!(piece("1048576\n"), 2);
-        assert_eq!(limit(Path::new("/nowhere")), None);
+        assert_eq!(chunk_mib("max\n"), 16);
+        assert_eq!(chunk_mib("4294967296\n"), 16);
+        assert_eq!(chunk_mib("268435456\n"), 4);
+        assert_eq!(chunk_mib("1048576\n"), 2);
+        assert_eq!(container_memory_limit(Path::new("/nowhere")), None);
     }
 }

@@ -27,18 +27,18 @@ use std::time::{Duration, Instant};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use self::erased::Exporter;
-use self::following::BucketFollower;
-use self::orders::{ArchivingState, BaseState, Orders};
-use self::sending::LogSender;
+use self::erased::JournalUploader;
+use self::following::ArchiveTracker;
+use self::orders::{ArchiverStatus, BaseBackupStatus, ArchiverDirective};
+use self::sending::WalUploader;
 use crate::postgres::session::Session;
 use domicile_backup::place::Mounted;
 
-pub use self::slot::SLOT;
+pub use self::slot::ARCHIVE_SLOT_NAME;
 
 /// Archives WAL and uploads base backups to a bucket. Started by the instance manager.
 #[derive(clap::Args, Clone, Debug)]
-pub struct Args {
+pub struct ArchiveArgs {
     /// Directory for sockets and configuration files.
     #[arg(long)]
     pub run_dir: PathBuf,
@@ -57,222 +57,222 @@ pub struct Args {
 }
 
 /// Loop interval while there are no errors.
-const PAUSE: Duration = Duration::from_millis(200);
+const TICK_INTERVAL: Duration = Duration::from_millis(200);
 /// Delay after the first failure. It doubles with each further failure.
-const BACKOFF: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// Delay after the first failed base backup. It doubles with each further failure.
-const BASE_AGAIN: Duration = Duration::from_secs(60);
-const STATEMENT: Duration = Duration::from_secs(30);
+const BASE_BACKUP_INITIAL_BACKOFF: Duration = Duration::from_secs(60);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the archiver until backups are disabled. Errors are reported to the manager and retried,
 /// not returned.
-pub async fn run(args: Args) -> anyhow::Result<()> {
-    memory::bound();
+pub async fn run(args: ArchiveArgs) -> anyhow::Result<()> {
+    memory::apply_limits();
     let mut archiver = Archiver {
         args,
         session: None,
-        role: None,
-        base: None,
-        state: ArchivingState::default(),
+        assignment: None,
+        base_backup: None,
+        state: ArchiverStatus::default(),
         failures: 0,
     };
     loop {
-        let mounted = match Mounted::read(&archiver.args.backup) {
-            Ok(Some(mounted)) => mounted,
+        let destination = match Mounted::read(&archiver.args.backup) {
+            Ok(Some(destination)) => destination,
             Ok(None) => return Ok(()),
-            Err(why) => {
-                archiver.fail(&why).await;
+            Err(error) => {
+                archiver.record_failure_and_back_off(&error).await;
                 continue;
             }
         };
-        let orders = orders::read_orders(&archiver.args.run_dir);
-        match orders {
+        let directive = orders::read_directive(&archiver.args.run_dir);
+        match directive {
             None => {}
-            Some(orders) => match archiver.turn(&mounted, &orders).await {
-                Ok(()) => archiver.succeed(),
-                Err(why) => {
-                    archiver.fail(&format!("{why:#}")).await;
+            Some(directive) => match archiver.tick(&destination, &directive).await {
+                Ok(()) => archiver.record_success(),
+                Err(error) => {
+                    archiver.record_failure_and_back_off(&format!("{error:#}")).await;
                     continue;
                 }
             },
         }
-        archiver.report();
-        tokio::time::sleep(PAUSE).await;
+        archiver.write_status();
+        tokio::time::sleep(TICK_INTERVAL).await;
     }
 }
 
 struct Archiver {
-    args: Args,
+    args: ArchiveArgs,
     session: Option<Session>,
-    role: Option<Role>,
-    base: Option<Base>,
-    state: ArchivingState,
+    assignment: Option<Assignment>,
+    base_backup: Option<BaseBackupJob>,
+    state: ArchiverStatus,
     failures: u32,
 }
 
 /// The archiver's current work, and the conditions under which it began. The work restarts when any
 /// of them changes.
-struct Role {
-    mounted: Mounted,
-    leads: bool,
+struct Assignment {
+    destination: Mounted,
+    is_primary: bool,
     term: u64,
-    work: Work,
+    worker: RoleWorker,
 }
 
-enum Work {
-    Sends(Box<(LogSender, Exporter)>),
-    Follows(BucketFollower),
+enum RoleWorker {
+    Primary(Box<(WalUploader, JournalUploader)>),
+    Standby(ArchiveTracker),
 }
 
 /// A running or finished base backup.
-struct Base {
+struct BaseBackupJob {
     id: String,
     task: Option<AbortOnDropHandle<Result<(), String>>>,
-    again: Option<Instant>,
+    retry_at: Option<Instant>,
     failures: u32,
 }
 
 impl Archiver {
-    async fn turn(&mut self, mounted: &Mounted, orders: &Orders) -> anyhow::Result<()> {
-        if self.session.as_ref().is_none_or(Session::closed) {
-            self.role = None;
+    async fn tick(&mut self, destination: &Mounted, directive: &ArchiverDirective) -> anyhow::Result<()> {
+        if self.session.as_ref().is_none_or(Session::is_closed) {
+            self.assignment = None;
             let (run, port) = (&self.args.run_dir, self.args.port);
-            self.session = Some(Session::connect(run, port, "postgres", STATEMENT).await?);
+            self.session = Some(Session::connect(run, port, "postgres", STATEMENT_TIMEOUT).await?);
         }
         let Some(session) = &self.session else {
             return Ok(());
         };
-        let same = |role: &Role| {
-            role.leads == orders.leads && role.term == orders.term && role.mounted == *mounted
+        let is_current = |assignment: &Assignment| {
+            assignment.is_primary == directive.is_primary && assignment.term == directive.term && assignment.destination == *destination
         };
-        if !self.role.as_ref().is_some_and(same) {
+        if !self.assignment.as_ref().is_some_and(is_current) {
             // Discard what the previous worker knew about the bucket, because another instance may
             // have written to it since.
-            self.role = None;
-            let work = if orders.leads {
+            self.assignment = None;
+            let worker = if directive.is_primary {
                 let data = &self.args.data;
-                let sender = LogSender::begin(session, mounted, orders, data).await?;
-                let exporter = Exporter::begin(&sender, orders.term).await?;
-                Work::Sends(Box::new((sender, exporter)))
+                let uploader = WalUploader::new(session, destination, directive, data).await?;
+                let journal = JournalUploader::new(&uploader, directive.term).await?;
+                RoleWorker::Primary(Box::new((uploader, journal)))
             } else {
-                Work::Follows(BucketFollower::default())
+                RoleWorker::Standby(ArchiveTracker::default())
             };
-            self.role = Some(Role {
-                mounted: mounted.clone(),
-                leads: orders.leads,
-                term: orders.term,
-                work,
+            self.assignment = Some(Assignment {
+                destination: destination.clone(),
+                is_primary: directive.is_primary,
+                term: directive.term,
+                worker,
             });
         }
-        let Some(role) = &mut self.role else {
+        let Some(assignment) = &mut self.assignment else {
             return Ok(());
         };
-        match &mut role.work {
-            Work::Sends(both) => {
-                let (sender, exporter) = &mut **both;
-                sender.turn(session, &mut self.state).await?;
-                let place = (self.args.run_dir.as_path(), self.args.port);
-                let oldest = mounted.place.oldest_day.as_deref();
-                exporter
-                    .turn(sender.bucket(), place, &orders.database, oldest)
+        match &mut assignment.worker {
+            RoleWorker::Primary(uploaders) => {
+                let (uploader, journal) = &mut **uploaders;
+                uploader.upload_pending(session, &mut self.state).await?;
+                let socket = (self.args.run_dir.as_path(), self.args.port);
+                let oldest_day = destination.place.oldest_day.as_deref();
+                journal
+                    .upload_pending(uploader.bucket(), socket, &directive.database, oldest_day)
                     .await?;
             }
-            Work::Follows(follower) => {
+            RoleWorker::Standby(tracker) => {
                 self.state.behind = 0;
-                follower.turn(session, mounted).await?;
+                tracker.poll_if_due(session, destination).await?;
             }
         }
-        self.make_base(mounted, orders);
+        self.reconcile_base_backup(destination, directive);
         Ok(())
     }
 
     /// Starts the requested base backup, or collects its result.
-    fn make_base(&mut self, mounted: &Mounted, orders: &Orders) {
-        let Some(id) = &orders.backup else {
-            self.base = None;
+    fn reconcile_base_backup(&mut self, destination: &Mounted, directive: &ArchiverDirective) {
+        let Some(id) = &directive.backup else {
+            self.base_backup = None;
             self.state.base = None;
             return;
         };
-        if self.base.as_ref().is_none_or(|base| base.id != *id) {
-            self.base = Some(Base {
+        if self.base_backup.as_ref().is_none_or(|job| job.id != *id) {
+            self.base_backup = Some(BaseBackupJob {
                 id: id.clone(),
                 task: None,
-                again: None,
+                retry_at: None,
                 failures: 0,
             });
-            self.state.base = Some(BaseState::Running { id: id.clone() });
+            self.state.base = Some(BaseBackupStatus::Running { id: id.clone() });
         }
-        let Some(base) = &mut self.base else {
+        let Some(job) = &mut self.base_backup else {
             return;
         };
-        if let Some(task) = base.task.take_if(|task| task.is_finished()) {
+        if let Some(task) = job.task.take_if(|task| task.is_finished()) {
             use futures::FutureExt as _;
-            let ended = task.now_or_never();
-            let result = match ended {
+            let joined = task.now_or_never();
+            let result = match joined {
                 Some(Ok(result)) => result,
                 Some(Err(e)) => Err(format!("the base backup task exited unexpectedly: {e}")),
                 None => return,
             };
             self.state.base = Some(match result {
                 Ok(()) => {
-                    info!(backup = base.id, "base backup completed");
-                    BaseState::Done { id: id.clone() }
+                    info!(backup = job.id, "base backup completed");
+                    BaseBackupStatus::Done { id: id.clone() }
                 }
-                Err(why) => {
-                    warn!(backup = base.id, error = %why, "base backup failed");
+                Err(error) => {
+                    warn!(backup = job.id, error = %error, "base backup failed");
                     // Each attempt uploads everything again, and some failures are permanent, such
                     // as a corrupt page.
-                    let pause = BASE_AGAIN.saturating_mul(1 << base.failures.min(8));
-                    base.failures = base.failures.saturating_add(1);
-                    base.again = Some(Instant::now() + pause);
+                    let backoff = BASE_BACKUP_INITIAL_BACKOFF.saturating_mul(1 << job.failures.min(8));
+                    job.failures = job.failures.saturating_add(1);
+                    job.retry_at = Some(Instant::now() + backoff);
                     let id = id.clone();
-                    BaseState::Failed { id, why }
+                    BaseBackupStatus::Failed { id, error }
                 }
             });
         }
-        let done = matches!(self.state.base, Some(BaseState::Done { .. }));
-        let rests = base.again.is_some_and(|at| Instant::now() < at);
-        if base.task.is_none() && !done && !rests {
+        let done = matches!(self.state.base, Some(BaseBackupStatus::Done { .. }));
+        let backing_off = job.retry_at.is_some_and(|at| Instant::now() < at);
+        if job.task.is_none() && !done && !backing_off {
             info!(backup = id, "starting base backup");
-            let work = base::make(self.args.clone(), mounted.clone(), id.clone());
-            base.task = Some(AbortOnDropHandle::new(tokio::spawn(work)));
+            let backup = base::take_base_backup(self.args.clone(), destination.clone(), id.clone());
+            job.task = Some(AbortOnDropHandle::new(tokio::spawn(backup)));
         }
     }
 
-    fn succeed(&mut self) {
+    fn record_success(&mut self) {
         self.failures = 0;
-        self.state.trouble = None;
+        self.state.error = None;
     }
 
-    async fn fail(&mut self, why: &str) {
-        let pause = BACKOFF.saturating_mul(1 << self.failures.min(8));
-        let pause = pause.min(BACKOFF_MAX);
-        if self.state.trouble.as_deref() != Some(why) {
-            warn!(error = %why, "WAL archiving failed");
+    async fn record_failure_and_back_off(&mut self, error: &str) {
+        let backoff = INITIAL_BACKOFF.saturating_mul(1 << self.failures.min(8));
+        let backoff = backoff.min(MAX_BACKOFF);
+        if self.state.error.as_deref() != Some(error) {
+            warn!(error = %error, "WAL archiving failed");
         }
         self.failures = self.failures.saturating_add(1);
-        self.state.trouble = Some(why.to_owned());
+        self.state.error = Some(error.to_owned());
         // The failed step may be half done, so the next attempt starts from scratch.
-        self.role = None;
+        self.assignment = None;
         self.session = None;
-        self.report();
-        tokio::time::sleep(pause).await;
+        self.write_status();
+        tokio::time::sleep(backoff).await;
     }
 
-    fn report(&self) {
-        if let Err(e) = orders::write_state(&self.args.run_dir, &self.state) {
+    fn write_status(&self) {
+        if let Err(e) = orders::write_status(&self.args.run_dir, &self.state) {
             warn!(error = %e, "failed to report the archiver status to the instance manager");
         }
     }
 }
 
 /// Parses an LSN in PostgreSQL's text format.
-fn position(text: &str) -> anyhow::Result<u64> {
+fn parse_lsn(text: &str) -> anyhow::Result<u64> {
     crate::postgres::wal::parse_lsn(text)
         .ok_or_else(|| anyhow::anyhow!("PostgreSQL did not report a valid LSN"))
 }
 
-fn log_folder(data: &Path) -> PathBuf {
+fn wal_dir(data: &Path) -> PathBuf {
     data.join("pg_wal")
 }

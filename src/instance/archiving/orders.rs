@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 /// The manager's instructions to the archiver (`orders.json`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Orders {
+pub struct ArchiverDirective {
     /// Whether this instance is the primary.
-    pub leads: bool,
+    #[serde(rename = "leads")] pub is_primary: bool,
     /// The store's term.
     pub term: u64,
     /// The term that wrote each part of the local WAL. Timeline IDs alone are ambiguous.
@@ -32,7 +32,7 @@ pub struct Orders {
 /// The archiver's status (`state.json`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ArchivingState {
+pub struct ArchiverStatus {
     /// The LSN up to which WAL is archived (primary only).
     pub archived: Option<u64>,
     /// Bytes of durable WAL that are not archived yet (primary only).
@@ -40,13 +40,13 @@ pub struct ArchivingState {
     /// Bytes of WAL that have been uploaded.
     pub sent: u64,
     /// Why archiving is failing.
-    pub trouble: Option<String>,
+    #[serde(rename = "trouble")] pub error: Option<String>,
     /// The status of the requested base backup.
-    pub base: Option<BaseState>,
+    pub base: Option<BaseBackupStatus>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum BaseState {
+pub enum BaseBackupStatus {
     Running {
         id: String,
     },
@@ -57,43 +57,43 @@ pub enum BaseState {
     /// The last attempt failed, and the archiver will retry.
     Failed {
         id: String,
-        why: String,
+        #[serde(rename = "why")] error: String,
     },
 }
 
-fn path(run: &Path, name: &str) -> PathBuf {
-    run.join("archiving").join(name)
+fn file_path(run_dir: &Path, name: &str) -> PathBuf {
+    run_dir.join("archiving").join(name)
 }
 
-fn write<T: Serialize>(run: &Path, name: &str, what: &T) -> io::Result<()> {
-    let path = path(run, name);
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder)?;
+fn write_json<T: Serialize>(run_dir: &Path, name: &str, value: &T) -> io::Result<()> {
+    let path = file_path(run_dir, name);
+    if let Some(dir) = path.parent() {
+        std::fs::create_dir_all(dir)?;
     }
-    files::replace(&path, &serde_json::to_vec(what)?, 0o600)
+    files::replace(&path, &serde_json::to_vec(value)?, 0o600)
 }
 
-fn read<T: for<'de> Deserialize<'de>>(run: &Path, name: &str) -> Option<T> {
-    let bytes = files::read_bounded(&path(run, name), 64 << 10).ok()??;
+fn read_json<T: for<'de> Deserialize<'de>>(run_dir: &Path, name: &str) -> Option<T> {
+    let bytes = files::read_bounded(&file_path(run_dir, name), 64 << 10).ok()??;
     serde_json::from_slice(&bytes).ok()
 }
 
-pub fn write_orders(run: &Path, orders: &Orders) -> io::Result<()> {
-    write(run, "orders.json", orders)
+pub fn write_directive(run_dir: &Path, directive: &ArchiverDirective) -> io::Result<()> {
+    write_json(run_dir, "orders.json", directive)
 }
 
 /// Returns the manager's directive, or `None` if there is no valid one yet.
 #[must_use]
-pub fn read_orders(run: &Path) -> Option<Orders> {
-    read(run, "orders.json")
+pub fn read_directive(run_dir: &Path) -> Option<ArchiverDirective> {
+    read_json(run_dir, "orders.json")
 }
 
-pub fn write_state(run: &Path, state: &ArchivingState) -> io::Result<()> {
-    write(run, "state.json", state)
+pub fn write_status(run_dir: &Path, status: &ArchiverStatus) -> io::Result<()> {
+    write_json(run_dir, "state.json", status)
 }
 
 /// Returns the archiver's status, or `None` if there is no valid one yet.
 #[must_use]
-pub fn read_state(run: &Path) -> Option<ArchivingState> {
-    read(run, "state.json")
+pub fn read_status(run_dir: &Path) -> Option<ArchiverStatus> {
+    read_json(run_dir, "state.json")
 }

@@ -12,9 +12,9 @@ use futures::StreamExt as _;
 use jiff::Timestamp;
 use tracing::{info, warn};
 
-use super::line::{self, Own};
-use super::orders::{ArchivingState, Orders};
-use super::{flushed, log_folder, slot};
+use super::line::{self, LocalWalHistory};
+use super::orders::{ArchiverStatus, ArchiverDirective};
+use super::{flushed, wal_dir, slot};
 use crate::postgres::session::Session;
 use crate::postgres::wal;
 use domicile_backup::bucket::Bucket;
@@ -25,66 +25,66 @@ use domicile_backup::place::Mounted;
 use domicile_backup::{pack, retention};
 
 /// Number of segments that are uploaded concurrently.
-const AT_ONCE: usize = 4;
+const UPLOAD_CONCURRENCY: usize = 4;
 /// Limits the length of one tick, so that the archiver's other work is not starved.
-const IN_A_TURN: usize = 16;
+const MAX_SEGMENTS_PER_TICK: usize = 16;
 
 /// Uploads the primary's WAL to one lineage.
-pub struct LogSender {
+pub struct WalUploader {
     bucket: Bucket,
-    mounted: Mounted,
+    destination: Mounted,
     term: u64,
-    own: Own,
-    folder: PathBuf,
+    history: LocalWalHistory,
+    wal_dir: PathBuf,
     /// All WAL before this LSN is archived in complete segments.
-    next: u64,
+    next_segment_lsn: u64,
     /// The end of the archived WAL, including the partial segment.
-    begun: u64,
-    begun_at: Option<Instant>,
-    told_history: bool,
-    sent: u64,
+    archived_lsn: u64,
+    partial_uploaded_at: Option<Instant>,
+    history_file_uploaded: bool,
+    uploaded_bytes: u64,
 }
 
-impl LogSender {
+impl WalUploader {
     /// Selects the lineage and determines where archiving resumes.
-    pub async fn begin(
+    pub async fn new(
         session: &Session,
-        mounted: &Mounted,
-        orders: &Orders,
+        destination: &Mounted,
+        directive: &ArchiverDirective,
         data: &Path,
     ) -> anyhow::Result<Self> {
-        let term = orders.term;
-        let mut own = Own::read(session, data, orders).await?;
-        own.eras.clone_from(&orders.eras);
+        let term = directive.term;
+        let mut history = LocalWalHistory::query(session, data, directive).await?;
+        history.eras.clone_from(&directive.eras);
         // Create the slot first, so that the existing WAL is retained until it is uploaded.
-        slot::have(session).await?;
-        let (bucket, end) = line::find_or_begin(mounted, &own, term).await?;
-        let bytes = own.line.segment_bytes;
-        let folder = log_folder(data);
-        let oldest = oldest(&folder, bytes).context("pg_wal contains no WAL segments")?;
-        let wanted = end.map_or(oldest, |end| end / bytes * bytes);
-        if wanted < oldest {
+        slot::ensure(session).await?;
+        let (bucket, end) = line::find_or_create(destination, &history, term).await?;
+        let segment_bytes = history.metadata.segment_bytes;
+        let dir = wal_dir(data);
+        let oldest = oldest_segment_lsn(&dir, segment_bytes).context("pg_wal contains no WAL segments")?;
+        let resume_lsn = end.map_or(oldest, |end| end / segment_bytes * segment_bytes);
+        if resume_lsn < oldest {
             warn!(
-                from = wal::show_lsn(wanted),
-                to = wal::show_lsn(oldest),
+                from = wal::format_lsn(resume_lsn),
+                to = wal::format_lsn(oldest),
                 "WAL was removed before it was archived; the archive has a gap and a new base backup is required"
             );
         }
         info!(
-            from = wal::show_lsn(wanted.max(oldest)),
+            from = wal::format_lsn(resume_lsn.max(oldest)),
             "starting WAL archiving"
         );
         Ok(Self {
             bucket,
-            mounted: mounted.clone(),
+            destination: destination.clone(),
             term,
-            folder,
-            next: wanted.max(oldest),
-            begun: end.unwrap_or(0),
-            begun_at: None,
-            told_history: own.timeline == 1,
-            sent: 0,
-            own,
+            wal_dir: dir,
+            next_segment_lsn: resume_lsn.max(oldest),
+            archived_lsn: end.unwrap_or(0),
+            partial_uploaded_at: None,
+            history_file_uploaded: history.timeline == 1,
+            uploaded_bytes: 0,
+            history,
         })
     }
 
@@ -94,91 +94,91 @@ impl LogSender {
     }
 
     /// Uploads the durable WAL that is not archived yet, and updates `status`.
-    pub async fn turn(
+    pub async fn upload_pending(
         &mut self,
         session: &Session,
-        state: &mut ArchivingState,
+        status: &mut ArchiverStatus,
     ) -> anyhow::Result<()> {
-        let Some(certain) = flushed::read(session).await? else {
+        let Some(durable) = flushed::query(session).await? else {
             return Ok(());
         };
-        let bytes = self.own.line.segment_bytes;
-        let tail = Duration::from_secs(self.mounted.place.tail_seconds);
-        let before = (self.next, self.begun);
+        let segment_bytes = self.history.metadata.segment_bytes;
+        let partial_interval = Duration::from_secs(self.destination.place.tail_seconds);
+        let before = (self.next_segment_lsn, self.archived_lsn);
         // Upload the timeline history first, because a restore needs to know where the timelines
         // forked.
-        if !self.told_history && certain > self.own.fork() {
-            let file = format!("{:08X}.history", self.own.timeline);
-            let history = std::fs::read(self.folder.join(&file))
+        if !self.history_file_uploaded && durable > self.history.fork_lsn() {
+            let file = format!("{:08X}.history", self.history.timeline);
+            let history = std::fs::read(self.wal_dir.join(&file))
                 .context("failed to read the timeline history file")?;
-            self.keep(file, None, history).await?;
-            self.told_history = true;
+            self.encrypt_and_upload(file, None, history).await?;
+            self.history_file_uploaded = true;
         }
-        let whole = (certain.saturating_sub(self.next) / bytes) as usize;
-        let places: Vec<u64> = (0..whole.min(IN_A_TURN) as u64)
-            .map(|n| self.next + n * bytes)
+        let complete_segments = (durable.saturating_sub(self.next_segment_lsn) / segment_bytes) as usize;
+        let start_lsns: Vec<u64> = (0..complete_segments.min(MAX_SEGMENTS_PER_TICK) as u64)
+            .map(|n| self.next_segment_lsn + n * segment_bytes)
             .collect();
         let this = &*self;
-        let mut sending = futures::stream::iter(places)
-            .map(|at| this.send_file(at))
-            .buffered(AT_ONCE);
-        let mut upto = self.next;
+        let mut uploads = futures::stream::iter(start_lsns)
+            .map(|start_lsn| this.upload_segment(start_lsn))
+            .buffered(UPLOAD_CONCURRENCY);
+        let mut uploaded_to = self.next_segment_lsn;
         let mut failed = None;
-        while let Some(sent) = sending.next().await {
-            match sent {
-                Ok(at) => upto = at + bytes,
+        while let Some(result) = uploads.next().await {
+            match result {
+                Ok(start_lsn) => uploaded_to = start_lsn + segment_bytes,
                 // Stop here: when the next uploader resumes, it detects a missing segment only
                 // among the last few ([`Log::goes_on_at`]).
-                Err(why) => {
-                    failed = Some(why);
+                Err(error) => {
+                    failed = Some(error);
                     break;
                 }
             }
         }
-        drop(sending);
-        self.sent += upto - self.next;
-        self.next = upto;
-        self.begun = self.begun.max(upto);
-        let due = self.begun_at.is_none_or(|at| at.elapsed() >= tail);
-        let fits = certain > self.next && certain < self.next + bytes;
-        if failed.is_none() && due && fits && certain > self.begun && certain > self.own.fork() {
-            self.send_begun(certain).await?;
-            self.begun = certain;
-            self.begun_at = Some(Instant::now());
+        drop(uploads);
+        self.uploaded_bytes += uploaded_to - self.next_segment_lsn;
+        self.next_segment_lsn = uploaded_to;
+        self.archived_lsn = self.archived_lsn.max(uploaded_to);
+        let due = self.partial_uploaded_at.is_none_or(|start_lsn| start_lsn.elapsed() >= partial_interval);
+        let within_segment = durable > self.next_segment_lsn && durable < self.next_segment_lsn + segment_bytes;
+        if failed.is_none() && due && within_segment && durable > self.archived_lsn && durable > self.history.fork_lsn() {
+            self.upload_partial_segment(durable).await?;
+            self.archived_lsn = durable;
+            self.partial_uploaded_at = Some(Instant::now());
         }
-        if before != (self.next, self.begun) {
+        if before != (self.next_segment_lsn, self.archived_lsn) {
             // The slot may have been invalidated by a write load that filled the volume.
-            slot::have(session).await?;
-            slot::advance(session, self.begun).await?;
+            slot::ensure(session).await?;
+            slot::advance(session, self.archived_lsn).await?;
         }
-        state.archived = Some(self.begun);
-        state.behind = certain.saturating_sub(self.begun);
-        state.sent = self.sent;
+        status.archived = Some(self.archived_lsn);
+        status.behind = durable.saturating_sub(self.archived_lsn);
+        status.sent = self.uploaded_bytes;
         failed.map_or(Ok(()), Err)
     }
 
     /// Uploads the complete segment that starts at `start_lsn`, and returns that LSN.
-    async fn send_file(&self, at: u64) -> anyhow::Result<u64> {
-        let bytes = self.own.line.segment_bytes;
-        let timeline = self.own.timeline_of(at + bytes);
-        let file = segment_name(timeline, at / bytes, bytes);
-        let content = self.read(file.clone(), at, bytes).await?;
-        self.keep(file, None, content).await?;
-        Ok(at)
+    async fn upload_segment(&self, start_lsn: u64) -> anyhow::Result<u64> {
+        let segment_bytes = self.history.metadata.segment_bytes;
+        let timeline = self.history.timeline_of_segment(start_lsn + segment_bytes);
+        let file = segment_name(timeline, start_lsn / segment_bytes, segment_bytes);
+        let content = self.read_segment(file.clone(), start_lsn, segment_bytes).await?;
+        self.encrypt_and_upload(file, None, content).await?;
+        Ok(start_lsn)
     }
 
     /// Uploads the current segment up to `end_lsn`, padded with zeros.
-    async fn send_begun(&self, upto: u64) -> anyhow::Result<()> {
-        let bytes = self.own.line.segment_bytes;
-        let file = segment_name(self.own.timeline, self.next / bytes, bytes);
-        let mut content = self.read(file.clone(), self.next, upto - self.next).await?;
-        content.resize(usize::try_from(bytes)?, 0);
-        self.keep(file, Some(upto - self.next), content).await
+    async fn upload_partial_segment(&self, end_lsn: u64) -> anyhow::Result<()> {
+        let segment_bytes = self.history.metadata.segment_bytes;
+        let file = segment_name(self.history.timeline, self.next_segment_lsn / segment_bytes, segment_bytes);
+        let mut content = self.read_segment(file.clone(), self.next_segment_lsn, end_lsn - self.next_segment_lsn).await?;
+        content.resize(usize::try_from(segment_bytes)?, 0);
+        self.encrypt_and_upload(file, Some(end_lsn - self.next_segment_lsn), content).await
     }
 
     /// Reads the first `length` bytes of a segment, and verifies that they belong at `start_lsn`.
-    async fn read(&self, file: String, at: u64, length: u64) -> anyhow::Result<Vec<u8>> {
-        let path = self.folder.join(&file);
+    async fn read_segment(&self, file: String, start_lsn: u64, length: u64) -> anyhow::Result<Vec<u8>> {
+        let path = self.wal_dir.join(&file);
         let read = move || {
             use std::io::Read as _;
             let mut content = Vec::with_capacity(usize::try_from(length).unwrap_or(0));
@@ -189,17 +189,17 @@ impl LogSender {
         let content = tokio::task::spawn_blocking(read).await?;
         let content = content.with_context(|| format!("failed to read WAL segment {file}"))?;
         // A segment that PostgreSQL has recycled holds the content of another position.
-        let whole = content.len() as u64 == length && belongs_there(&content, at);
+        let is_valid = content.len() as u64 == length && has_expected_page_addresses(&content, start_lsn);
         anyhow::ensure!(
-            whole,
+            is_valid,
             "WAL segment {file} is truncated or has been recycled"
         );
         Ok(content)
     }
 
-    async fn keep(&self, file: String, upto: Option<u64>, content: Vec<u8>) -> anyhow::Result<()> {
+    async fn encrypt_and_upload(&self, file: String, partial_length: Option<u64>, content: Vec<u8>) -> anyhow::Result<()> {
         let today = retention::day(Timestamp::now());
-        let recipient = self.mounted.recipient(&today);
+        let recipient = self.destination.recipient(&today);
         let recipient = recipient.context("no backup encryption key is available yet")?;
         let recipient = recipient.to_owned();
         let packed = tokio::task::spawn_blocking(move || pack::pack(&recipient, &content)).await?;
@@ -207,7 +207,7 @@ impl LogSender {
         let object = LogObject {
             term: self.term,
             file,
-            upto,
+            upto: partial_length,
         };
         Ok(self.bucket.put(&object.name(), packed).await?)
     }
@@ -215,27 +215,27 @@ impl LogSender {
 
 /// Returns whether `content` is the WAL that starts at `lsn`. Every page header holds its own
 /// address, except in the pages that a WAL switch leaves empty.
-fn belongs_there(content: &[u8], at: u64) -> bool {
-    const PAGE: usize = 8192;
-    let mut pages = content.chunks(PAGE).zip((at..).step_by(PAGE));
-    let first = content.get(..PAGE.min(content.len())).unwrap_or_default();
-    wal::in_place(first, at)
-        && pages.all(|(page, at)| {
+fn has_expected_page_addresses(content: &[u8], lsn: u64) -> bool {
+    const WAL_PAGE_SIZE: usize = 8192;
+    let mut pages = content.chunks(WAL_PAGE_SIZE).zip((lsn..).step_by(WAL_PAGE_SIZE));
+    let first = content.get(..WAL_PAGE_SIZE.min(content.len())).unwrap_or_default();
+    wal::has_valid_page_addresses(first, lsn)
+        && pages.all(|(page, lsn)| {
             let empty = page
                 .get(..24)
                 .is_some_and(|head| head.iter().all(|b| *b == 0));
-            empty || wal::in_place(page, at)
+            empty || wal::has_valid_page_addresses(page, lsn)
         })
 }
 
 /// Returns the start LSN of the oldest segment in `dir`.
-fn oldest(folder: &Path, bytes: u64) -> Option<u64> {
-    let files = std::fs::read_dir(folder).ok()?.flatten();
+fn oldest_segment_lsn(dir: &Path, segment_bytes: u64) -> Option<u64> {
+    let files = std::fs::read_dir(dir).ok()?.flatten();
     let numbers = files.filter_map(|file| {
-        let (_, number) = segment(file.file_name().to_str()?, bytes)?;
+        let (_, number) = segment(file.file_name().to_str()?, segment_bytes)?;
         Some(number)
     });
-    numbers.min().map(|number| number * bytes)
+    numbers.min().map(|number| number * segment_bytes)
 }
 
 #[cfg(test)]
@@ -243,19 +243,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_was_left_early_has_empty_pages_and_no_others() {
-        let page = |at: u64| {
+    fn accepts_empty_pages_after_switch_but_not_recycled_pages() {
+        let page = |lsn: u64| {
             let mut page = vec![1; 8192];
-            page[8..16].copy_from_slice(&at.to_ne_bytes());
+            page[8..16].copy_from_slice(&lsn.to_ne_bytes());
             page
         };
         let empty = vec![0; 8192];
-        let at = 0x40_0000;
-        assert!(belongs_there(
-            &[page(at), page(at + 8192), empty.clone()].concat(),
-            at
+        let lsn = 0x40_0000;
+        assert!(has_expected_page_addresses(
+            &[page(lsn), page(lsn + 8192), empty.clone()].concat(),
+            lsn
         ));
-        assert!(!belongs_there(&[page(at), page(8192)].concat(), at));
-        assert!(!belongs_there(&[empty, page(at + 8192)].concat(), at));
+        assert!(!has_expected_page_addresses(&[page(lsn), page(8192)].concat(), lsn));
+        assert!(!has_expected_page_addresses(&[empty, page(lsn + 8192)].concat(), lsn));
     }
 }

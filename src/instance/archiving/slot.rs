@@ -5,27 +5,27 @@
 //! so an unreachable bucket cannot fill the volume.
 
 use crate::postgres::session::Session;
-use crate::postgres::wal::show_lsn;
+use crate::postgres::wal::format_lsn;
 
-pub const SLOT: &str = domicile_api::names::ARCHIVE_SLOT;
+pub const ARCHIVE_SLOT_NAME: &str = domicile_api::names::ARCHIVE_SLOT;
 
-const MAKE: &str = "SELECT CASE WHEN EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1::text::name) \
+const CREATE_SLOT_SQL: &str = "SELECT CASE WHEN EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1::text::name) \
     THEN NULL ELSE (SELECT slot_name FROM pg_create_physical_replication_slot($1::text::name, true)) END";
-const DROP_LOST: &str = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
+const DROP_LOST_SLOT_SQL: &str = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
     WHERE slot_name = $1::text::name AND wal_status = 'lost'";
-const ADVANCE: &str = "SELECT pg_replication_slot_advance(slot_name, $2::text::pg_lsn) FROM pg_replication_slots \
+const ADVANCE_SLOT_SQL: &str = "SELECT pg_replication_slot_advance(slot_name, $2::text::pg_lsn) FROM pg_replication_slots \
     WHERE slot_name = $1::text::name AND restart_lsn < $2::text::pg_lsn";
 
 /// Creates the slot if it is missing or invalidated. A new slot retains WAL from the latest
 /// checkpoint.
-pub async fn have(session: &Session) -> anyhow::Result<()> {
-    session.any(DROP_LOST, &[SLOT]).await?;
-    session.any(MAKE, &[SLOT]).await?;
+pub async fn ensure(session: &Session) -> anyhow::Result<()> {
+    session.query_exists(DROP_LOST_SLOT_SQL, &[ARCHIVE_SLOT_NAME]).await?;
+    session.query_exists(CREATE_SLOT_SQL, &[ARCHIVE_SLOT_NAME]).await?;
     Ok(())
 }
 
 /// Advances the slot to `archived_lsn`, which releases the WAL before it.
-pub async fn advance(session: &Session, upto: u64) -> anyhow::Result<()> {
-    session.any(ADVANCE, &[SLOT, &show_lsn(upto)]).await?;
+pub async fn advance(session: &Session, archived_lsn: u64) -> anyhow::Result<()> {
+    session.query_exists(ADVANCE_SLOT_SQL, &[ARCHIVE_SLOT_NAME, &format_lsn(archived_lsn)]).await?;
     Ok(())
 }

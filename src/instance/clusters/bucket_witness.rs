@@ -18,40 +18,40 @@ use tracing::{info, warn};
 use uuid::Uuid;
 
 use crate::agent::voter_names::IN_BUCKET;
-use crate::apiserver::store_view::Shelf;
+use crate::apiserver::store_view::WitnessStorage;
 use domicile_backup::bucket::Bucket;
 use domicile_backup::place::Mounted;
 
 /// The name of the witness object in the store's directory.
-const OBJECT: &str = "witness.json";
+const WITNESS_OBJECT: &str = "witness.json";
 /// Interval for rereading the mounted configuration and retrying the bucket test.
-const FILES: Duration = Duration::from_secs(5);
+const CONFIG_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The mounted configuration, and either the tested bucket or the reason why it is unusable.
 #[derive(Clone)]
-struct Way {
-    mounted: Option<Mounted>,
+struct BucketState {
+    config: Option<Mounted>,
     bucket: Result<Arc<Bucket>, String>,
 }
 
 /// `None` if no bucket is configured.
-type Known = Arc<Mutex<Option<Way>>>;
+type SharedBucketState = Arc<Mutex<Option<BucketState>>>;
 
-fn lock(known: &Known) -> MutexGuard<'_, Option<Way>> {
-    known.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(state: &SharedBucketState) -> MutexGuard<'_, Option<BucketState>> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Witness storage that uses the bucket if one is configured, and the API server otherwise.
 pub struct BucketWitness {
-    api: Arc<dyn Shelf>,
-    known: Known,
+    fallback: Arc<dyn WitnessStorage>,
+    state: SharedBucketState,
     task: JoinHandle<()>,
 }
 
 impl std::fmt::Debug for BucketWitness {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("BucketWitness")
-            .field("api", &self.api)
+            .field("api", &self.fallback)
             .finish_non_exhaustive()
     }
 }
@@ -66,88 +66,88 @@ impl BucketWitness {
     /// Starts watching the configuration in `config_dir`. The bucket is tested in advance, because
     /// the test takes longer than a vote may.
     #[must_use]
-    pub fn start(folder: PathBuf, instance: &str, api: Arc<dyn Shelf>) -> Self {
-        let waits = || Err("the witness bucket is still being checked".to_owned());
-        let known = look(&folder, waits);
-        let known = Arc::new(Mutex::new(known));
+    pub fn start(config_dir: PathBuf, instance: &str, fallback: Arc<dyn WitnessStorage>) -> Self {
+        let pending = || Err("the witness bucket is still being checked".to_owned());
+        let state = read_config(&config_dir, pending);
+        let state = Arc::new(Mutex::new(state));
         // Each instance has its own test object, so that concurrent tests do not interfere.
-        let trial = format!("trial-{instance}.json");
-        let task = tokio::spawn(follow(folder, trial, known.clone()));
-        Self { api, known, task }
+        let test_object = format!("trial-{instance}.json");
+        let task = tokio::spawn(watch_config(config_dir, test_object, state.clone()));
+        Self { fallback, state, task }
     }
 
     /// Returns the bucket, or `None` if the witness is in the API server.
     fn bucket(&self) -> anyhow::Result<Option<Arc<Bucket>>> {
-        let way = lock(&self.known).clone();
-        way.map(|way| way.bucket)
+        let current = lock(&self.state).clone();
+        current.map(|current| current.bucket)
             .transpose()
             .map_err(anyhow::Error::msg)
     }
 }
 
 /// Reads the mounted configuration. `untested` supplies the initial state of the configured bucket.
-fn look(folder: &Path, untried: impl FnOnce() -> Result<Arc<Bucket>, String>) -> Option<Way> {
-    match Mounted::read(folder) {
+fn read_config(config_dir: &Path, untested: impl FnOnce() -> Result<Arc<Bucket>, String>) -> Option<BucketState> {
+    match Mounted::read(config_dir) {
         Ok(None) => None,
-        Ok(mounted) => Some(Way {
-            mounted,
-            bucket: untried(),
+        Ok(config) => Some(BucketState {
+            config,
+            bucket: untested(),
         }),
-        Err(e) => Some(Way {
-            mounted: None,
+        Err(e) => Some(BucketState {
+            config: None,
             bucket: Err(e),
         }),
     }
 }
 
 /// Keeps `state` in sync with the mounted configuration, forever.
-async fn follow(folder: PathBuf, trial: String, known: Known) {
-    let mut again = interval(FILES);
+async fn watch_config(config_dir: PathBuf, test_object: String, state: SharedBucketState) {
+    let mut ticker = interval(CONFIG_POLL_INTERVAL);
     loop {
-        again.tick().await;
-        let before = lock(&known).clone();
-        let mut found = look(&folder, || Err(String::new()));
-        if let Some(way) = &mut found
-            && let Some(mounted) = &way.mounted
+        ticker.tick().await;
+        let previous = lock(&state).clone();
+        let mut next = read_config(&config_dir, || Err(String::new()));
+        if let Some(current) = &mut next
+            && let Some(config) = &current.config
         {
-            let same = before.as_ref().filter(|b| b.mounted == way.mounted);
-            if same.is_some_and(|b| b.bucket.is_ok()) {
+            let unchanged = previous.as_ref().filter(|b| b.config == current.config);
+            if unchanged.is_some_and(|b| b.bucket.is_ok()) {
                 continue;
             }
-            way.bucket = open(mounted, &trial).await.map_err(|e| format!("{e:#}"));
+            current.bucket = open_and_verify(config, &test_object).await.map_err(|e| format!("{e:#}"));
         }
-        let trouble = |way: &Option<Way>| {
-            way.as_ref()
-                .and_then(|way| way.bucket.as_ref().err().cloned())
+        let error_of = |current: &Option<BucketState>| {
+            current.as_ref()
+                .and_then(|current| current.bucket.as_ref().err().cloned())
         };
-        match (&found, trouble(&found)) {
-            (_, Some(why)) if trouble(&before).as_ref() != Some(&why) => {
-                warn!(reason = %why, "the witness bucket is not usable");
+        match (&next, error_of(&next)) {
+            (_, Some(error)) if error_of(&previous).as_ref() != Some(&error) => {
+                warn!(reason = %error, "the witness bucket is not usable");
             }
             (Some(_), None) => info!("the witness bucket is usable"),
             _ => {}
         }
-        *lock(&known) = found;
+        *lock(&state) = next;
     }
 }
 
-async fn open(mounted: &Mounted, trial: &str) -> anyhow::Result<Arc<Bucket>> {
-    let bucket = Bucket::open(&mounted.place, &mounted.access)?;
-    try_conditions(&bucket, trial).await?;
+async fn open_and_verify(config: &Mounted, test_object: &str) -> anyhow::Result<Arc<Bucket>> {
+    let bucket = Bucket::open(&config.place, &config.access)?;
+    verify_conditional_writes(&bucket, test_object).await?;
     Ok(Arc::new(bucket))
 }
 
 /// Verifies that only one of two writes with the same precondition succeeds. The test object is
 /// left in place, because deleting it would require another permission.
-async fn try_conditions(bucket: &Bucket, trial: &str) -> anyhow::Result<()> {
-    bucket.exchange(trial, None, "0").await?;
-    let tag = bucket.tagged(trial).await?.map(|(_, tag)| tag);
-    let tag = tag.context("the bucket did not return a test object that was just written")?;
-    let text = |what: &str| format!("{what} {}", Uuid::new_v4());
-    let made_again = bucket.exchange(trial, None, text("1")).await?;
-    let first = bucket.exchange(trial, Some(&tag), text("2")).await?;
-    let second = bucket.exchange(trial, Some(&tag), text("3")).await?;
-    if made_again || !first || second {
+async fn verify_conditional_writes(bucket: &Bucket, test_object: &str) -> anyhow::Result<()> {
+    bucket.exchange(test_object, None, "0").await?;
+    let etag = bucket.tagged(test_object).await?.map(|(_, etag)| etag);
+    let etag = etag.context("the bucket did not return a test object that was just written")?;
+    let text = |label: &str| format!("{label} {}", Uuid::new_v4());
+    let recreated = bucket.exchange(test_object, None, text("1")).await?;
+    let first = bucket.exchange(test_object, Some(&etag), text("2")).await?;
+    let second = bucket.exchange(test_object, Some(&etag), text("3")).await?;
+    if recreated || !first || second {
         bail!(
             "the object store does not enforce conditional writes (If-Match, If-None-Match), so two clusters could both win the witness \
              vote; use another object store"
@@ -156,29 +156,29 @@ async fn try_conditions(bucket: &Bucket, trial: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn read(bucket: &Bucket) -> anyhow::Result<ConfigMap> {
+async fn read_or_create(bucket: &Bucket) -> anyhow::Result<ConfigMap> {
     loop {
-        if let Some((text, tag)) = bucket.tagged(OBJECT).await? {
-            let mut found: ConfigMap = serde_json::from_slice(&text)
+        if let Some((text, etag)) = bucket.tagged(WITNESS_OBJECT).await? {
+            let mut object: ConfigMap = serde_json::from_slice(&text)
                 .context("invalid content; delete the object so that a new witness replaces it")?;
-            found.metadata.resource_version = Some(tag);
-            return Ok(found);
+            object.metadata.resource_version = Some(etag);
+            return Ok(object);
         }
         // The first reader creates the object. After a deletion, it returns with a new UID, as a
         // different voter.
-        let mut made = ConfigMap::default();
-        made.metadata.uid = Some(format!("{IN_BUCKET}{}", Uuid::new_v4()));
-        let text = serde_json::to_vec(&made)?;
-        bucket.exchange(OBJECT, None, text).await?;
+        let mut created = ConfigMap::default();
+        created.metadata.uid = Some(format!("{IN_BUCKET}{}", Uuid::new_v4()));
+        let text = serde_json::to_vec(&created)?;
+        bucket.exchange(WITNESS_OBJECT, None, text).await?;
     }
 }
 
-impl Shelf for BucketWitness {
+impl WitnessStorage for BucketWitness {
     fn read(&self) -> BoxFuture<'_, anyhow::Result<Option<ConfigMap>>> {
         async {
             match self.bucket()? {
-                Some(bucket) => read(&bucket).await.map(Some),
-                None => self.api.read().await,
+                Some(bucket) => read_or_create(&bucket).await.map(Some),
+                None => self.fallback.read().await,
             }
         }
         .boxed()
@@ -188,27 +188,27 @@ impl Shelf for BucketWitness {
         async move {
             let uid = object.metadata.uid.as_deref();
             if !uid.is_some_and(|uid| uid.starts_with(IN_BUCKET)) {
-                return self.api.replace(object).await;
+                return self.fallback.replace(object).await;
             }
             let bucket = self
                 .bucket()?
                 .context("the witness bucket is no longer configured")?;
-            let tag = object.metadata.resource_version.take();
-            let tag = tag.context("the ETag of the object is unknown")?;
+            let etag = object.metadata.resource_version.take();
+            let etag = etag.context("the ETag of the object is unknown")?;
             let text = serde_json::to_vec(&object)?;
-            Ok(bucket.exchange(OBJECT, Some(&tag), text).await?)
+            Ok(bucket.exchange(WITNESS_OBJECT, Some(&etag), text).await?)
         }
         .boxed()
     }
 
-    fn trouble(&self) -> Option<String> {
-        lock(&self.known).as_ref()?.bucket.as_ref().err().cloned()
+    fn known_error(&self) -> Option<String> {
+        lock(&self.state).as_ref()?.bucket.as_ref().err().cloned()
     }
 
-    fn place(&self) -> &'static str {
-        match &*lock(&self.known) {
+    fn location(&self) -> &'static str {
+        match &*lock(&self.state) {
             Some(_) => "the bucket",
-            None => self.api.place(),
+            None => self.fallback.location(),
         }
     }
 }

@@ -13,7 +13,7 @@ use domicile_api::{PrivacyDataStore, names};
 /// One cluster's part of a store, according to that cluster's API server.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct ClusterWord {
+pub struct ClusterReport {
     /// The names of the clusters in the sender's `spec.clusters`, by cluster number.
     pub clusters: BTreeMap<u32, String>,
     /// The latest term that the sender's cluster knows.
@@ -35,24 +35,24 @@ struct Frame<T> {
     cluster: T,
 }
 
-impl ClusterWord {
+impl ClusterReport {
     /// Builds the local cluster's report. Returns `None` for a single-cluster store.
     #[must_use]
-    pub fn of(store: &PrivacyDataStore) -> Option<Self> {
+    pub fn from_store(store: &PrivacyDataStore) -> Option<Self> {
         let name = store.metadata.name.as_deref()?;
-        let here = number(store.spec.cluster()?);
+        let local_number = cluster_number(store.spec.cluster()?);
         if store.spec.other_clusters().is_empty() {
             return None;
         }
         let status = store.status.clone().unwrap_or_default();
-        let ours = status.instances.iter();
-        let ours = ours.filter(|entry| names::cluster_of(name, &entry.name) == Some(here));
+        let local_instances = status.instances.iter();
+        let local_instances = local_instances.filter(|entry| names::cluster_of(name, &entry.name) == Some(local_number));
         Some(Self {
-            clusters: listed(store),
+            clusters: listed_clusters(store),
             term: status.term.unwrap_or(0),
             primary: status.primary.clone(),
             system_identifier: status.system_identifier.clone(),
-            instances: ours.map(|entry| told(entry, &status)).collect(),
+            instances: local_instances.map(|entry| shared_fields(entry, &status)).collect(),
             detection_seconds: Some(store.spec.failover.detection_seconds),
         })
     }
@@ -72,20 +72,20 @@ impl ClusterWord {
 
 /// Returns a cluster's number, which is the hundreds digit of its instance numbers.
 #[must_use]
-pub fn number(cluster: &domicile_api::privacy_data_store::Cluster) -> u32 {
+pub fn cluster_number(cluster: &domicile_api::privacy_data_store::Cluster) -> u32 {
     cluster.first() / 100
 }
 
 /// Returns the names in `spec.clusters`, by cluster number.
 #[must_use]
-pub fn listed(store: &PrivacyDataStore) -> BTreeMap<u32, String> {
-    let all = store.spec.clusters.iter();
-    all.map(|cluster| (number(cluster), cluster.name.clone()))
+pub fn listed_clusters(store: &PrivacyDataStore) -> BTreeMap<u32, String> {
+    let clusters = store.spec.clusters.iter();
+    clusters.map(|cluster| (cluster_number(cluster), cluster.name.clone()))
         .collect()
 }
 
 /// Returns the fields of an instance's status that other clusters need.
-fn told(entry: &InstanceStatus, status: &PrivacyDataStoreStatus) -> InstanceStatus {
+fn shared_fields(entry: &InstanceStatus, status: &PrivacyDataStoreStatus) -> InstanceStatus {
     // After the primary's volume has grown, the volumes in other clusters must grow too.
     let volume = entry.volume_wanted.as_ref().or(status.volume_size.as_ref());
     let is_primary = status.primary.as_ref() == Some(&entry.name);
@@ -120,12 +120,12 @@ fn told(entry: &InstanceStatus, status: &PrivacyDataStoreStatus) -> InstanceStat
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peers::LIMIT;
+    use crate::peers::MAX_MESSAGE_BYTES;
     use domicile_api::privacy_data_store::InstanceRole;
 
     /// A cluster that joins later sizes its volumes by this value.
     #[test]
-    fn the_primary_tells_how_large_its_volume_has_become() {
+    fn reports_volume_size_of_primary() {
         let cluster = |name: &str, first: i32| serde_json::json!({ "name": name, "firstInstance": first, "placement": [], "address": "{instance}.example.com" });
         let store = serde_json::json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "metadata": { "name": "s" },
@@ -133,13 +133,13 @@ mod tests {
                       "clusters": [cluster("west", 1), cluster("east", 101)] },
             "status": { "primary": "s-2", "volumeSize": "7Gi", "instances": [{ "name": "s-1" }, { "name": "s-2" }] },
         });
-        let word = ClusterWord::of(&serde_json::from_value(store).unwrap()).unwrap();
-        let sizes = word.instances.iter().map(|i| i.volume_wanted.as_deref());
+        let report = ClusterReport::from_store(&serde_json::from_value(store).unwrap()).unwrap();
+        let sizes = report.instances.iter().map(|i| i.volume_wanted.as_deref());
         assert_eq!(Vec::from_iter(sizes), [None, Some("7Gi")]);
     }
 
     #[test]
-    fn the_longest_word_fits_a_frame() {
+    fn largest_report_fits_in_frame() {
         let long = |length: usize| Some("x".repeat(length));
         let entry = InstanceStatus {
             name: "x".repeat(63),
@@ -166,17 +166,17 @@ mod tests {
             primary: long(63),
             ..PrivacyDataStoreStatus::default()
         };
-        let word = ClusterWord {
+        let report = ClusterReport {
             clusters: (0..5).map(|n| (n, "x".repeat(63))).collect(),
             term: i64::MAX,
             primary: long(63),
             system_identifier: long(32),
-            instances: vec![told(&entry, &status); 32],
+            instances: vec![shared_fields(&entry, &status); 32],
             detection_seconds: Some(300),
         };
-        let body = word.encode().unwrap();
-        assert!(body.len() * 2 < LIMIT, "{} bytes", body.len());
-        assert_eq!(ClusterWord::decode(&body), Some(word));
-        assert_eq!(ClusterWord::decode(b"{\"from\": \"s-1/x\"}"), None);
+        let body = report.encode().unwrap();
+        assert!(body.len() * 2 < MAX_MESSAGE_BYTES, "{} bytes", body.len());
+        assert_eq!(ClusterReport::decode(&body), Some(report));
+        assert_eq!(ClusterReport::decode(b"{\"from\": \"s-1/x\"}"), None);
     }
 }

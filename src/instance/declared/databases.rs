@@ -11,78 +11,78 @@ use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::Client;
 use tracing::info;
 
-use super::Wanted;
-use crate::postgres::session::without_words;
+use super::DeclaredObjects;
+use crate::postgres::session::redact_error;
 use domicile_api::names::DECLARED_MARK;
 
 /// The result of reconciling the databases.
-pub(super) struct Databases {
-    pub(super) troubles: Vec<String>,
+pub(super) struct DatabaseReport {
+    pub(super) errors: Vec<String>,
     /// The declared databases that accept connections.
-    pub(super) there: BTreeSet<String>,
+    pub(super) ready: BTreeSet<String>,
     /// The databases that are no longer declared.
-    pub(super) left: Vec<String>,
+    pub(super) orphaned: Vec<String>,
 }
 
-struct Seen {
+struct ObservedDatabase {
     name: String,
     owner: String,
-    open: bool,
+    allows_connections: bool,
     /// Whether the database has the marker of a declared database.
     marked: bool,
 }
 
-const STATE: &str = "SELECT d.datname::text, pg_get_userbyid(d.datdba)::text, d.datallowconn, EXISTS (SELECT FROM pg_db_role_setting s \
+const LIST_DATABASES_SQL: &str = "SELECT d.datname::text, pg_get_userbyid(d.datdba)::text, d.datallowconn, EXISTS (SELECT FROM pg_db_role_setting s \
       WHERE s.setdatabase = d.oid AND s.setrole = 0 AND $1 = ANY (s.setconfig)) \
     FROM pg_database d ORDER BY 1";
 
 /// Creates the missing databases and updates the existing ones. Fails only if the databases cannot
 /// be listed; other errors are in the report.
-pub(super) async fn make(client: &Client, wanted: &Wanted) -> anyhow::Result<Databases> {
-    let mark = format!("{DECLARED_MARK}=on");
-    let rows = client.query(STATE, &[&mark]).await;
-    let mut seen = Vec::new();
-    for row in rows.map_err(|e| without_words(&e))? {
-        seen.push(Seen {
+pub(super) async fn reconcile(client: &Client, desired: &DeclaredObjects) -> anyhow::Result<DatabaseReport> {
+    let marker = format!("{DECLARED_MARK}=on");
+    let rows = client.query(LIST_DATABASES_SQL, &[&marker]).await;
+    let mut observed = Vec::new();
+    for row in rows.map_err(|e| redact_error(&e))? {
+        observed.push(ObservedDatabase {
             name: row.try_get(0)?,
             owner: row.try_get(1)?,
-            open: row.try_get(2)?,
+            allows_connections: row.try_get(2)?,
             marked: row.try_get(3)?,
         });
     }
-    let mut all = Databases {
-        troubles: Vec::new(),
-        there: BTreeSet::new(),
-        left: Vec::new(),
+    let mut report = DatabaseReport {
+        errors: Vec::new(),
+        ready: BTreeSet::new(),
+        orphaned: Vec::new(),
     };
-    for (name, owner) in &wanted.databases {
-        let done = match seen.iter().find(|d| d.name == *name) {
-            Some(found) => keep(client, found, owner.as_ref()).await,
-            None => create(client, name, owner.as_ref().unwrap_or(&wanted.owner)).await,
+    for (name, owner) in &desired.databases {
+        let result = match observed.iter().find(|d| d.name == *name) {
+            Some(existing) => update_existing(client, existing, owner.as_ref()).await,
+            None => create(client, name, owner.as_ref().unwrap_or(&desired.owner)).await,
         };
-        match done {
-            Ok(()) => drop(all.there.insert(name.clone())),
-            Err(e) => all
-                .troubles
+        match result {
+            Ok(()) => drop(report.ready.insert(name.clone())),
+            Err(e) => report
+                .errors
                 .push(format!("failed to create or update database {name}: {e:#}")),
         }
     }
-    let left = seen.into_iter().filter(|d| {
-        d.marked && !wanted.databases.contains_key(&d.name) && d.name != wanted.application
+    let orphaned = observed.into_iter().filter(|d| {
+        d.marked && !desired.databases.contains_key(&d.name) && d.name != desired.app_database
     });
-    all.left = left.map(|d| d.name).collect();
-    Ok(all)
+    report.orphaned = orphaned.map(|d| d.name).collect();
+    Ok(report)
 }
 
-async fn keep(client: &Client, found: &Seen, owner: Option<&String>) -> anyhow::Result<()> {
-    let name = &found.name;
-    match (found.marked, found.open) {
+async fn update_existing(client: &Client, existing: &ObservedDatabase, owner: Option<&String>) -> anyhow::Result<()> {
+    let name = &existing.name;
+    match (existing.marked, existing.allows_connections) {
         (true, _) => {}
-        (false, true) => take_over(client, name).await?,
+        (false, true) => adopt(client, name).await?,
         // Its creation was interrupted.
-        (false, false) => open(client, name).await?,
+        (false, false) => restrict_and_enable(client, name).await?,
     }
-    if let Some(owner) = owner.filter(|owner| **owner != found.owner) {
+    if let Some(owner) = owner.filter(|owner| **owner != existing.owner) {
         info!(
             database = name,
             owner, "setting the declared owner of a database"
@@ -104,10 +104,10 @@ async fn create(client: &Client, name: &str, owner: &str) -> anyhow::Result<()> 
         "CREATE DATABASE {quoted} OWNER {owner} TEMPLATE template0 ALLOW_CONNECTIONS false"
     );
     execute(client, &sql).await?;
-    open(client, name).await
+    restrict_and_enable(client, name).await
 }
 
-async fn open(client: &Client, name: &str) -> anyhow::Result<()> {
+async fn restrict_and_enable(client: &Client, name: &str) -> anyhow::Result<()> {
     let quoted = escape_identifier(name);
     let sql = format!(
         "REVOKE ALL ON DATABASE {quoted} FROM PUBLIC; ALTER DATABASE {quoted} SET {DECLARED_MARK} = 'on'; \
@@ -117,13 +117,13 @@ async fn open(client: &Client, name: &str) -> anyhow::Result<()> {
 }
 
 /// Marks a database that a user created with SQL as declared, without changing its privileges.
-async fn take_over(client: &Client, name: &str) -> anyhow::Result<()> {
+async fn adopt(client: &Client, name: &str) -> anyhow::Result<()> {
     let quoted = escape_identifier(name);
     let sql = format!("ALTER DATABASE {quoted} SET {DECLARED_MARK} = 'on'");
     execute(client, &sql).await
 }
 
 async fn execute(client: &Client, sql: &str) -> anyhow::Result<()> {
-    let done = client.batch_execute(sql).await;
-    done.map_err(|e| without_words(&e))
+    let result = client.batch_execute(sql).await;
+    result.map_err(|e| redact_error(&e))
 }

@@ -20,38 +20,38 @@ use futures::FutureExt as _;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
-use crate::postgres::session::{Link, Session};
+use crate::postgres::session::{LocalConnection, Session};
 use crate::workflows::PostgresSocket;
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{DeclaredRole, declared_fingerprint};
 use domicile_shared::tls::Passwords;
 
 /// Interval between runs while the spec is unchanged.
-const AGAIN: Duration = Duration::from_secs(60);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval while an object cannot be created, since a user may have fixed the cause.
-const AGAIN_INCOMPLETE: Duration = Duration::from_secs(30);
+const RESYNC_INTERVAL_WITH_ERRORS: Duration = Duration::from_secs(30);
 /// Delay after the first failed run. It doubles with each further failure.
-const PAUSE: Duration = Duration::from_secs(2);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(2);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// Number of consecutive failures after which the error is reported. A single failure may be caused
 /// by a failover.
-const TOLD_AFTER: u32 = 3;
-const CONNECT: Duration = Duration::from_secs(5);
+const REPORT_AFTER_FAILURES: u32 = 3;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout is long because some extensions create thousands of functions. It is set on the
 /// server so that an abandoned statement ends there too.
-const OPTIONS: &str = "-c statement_timeout=180s";
+const SESSION_OPTIONS: &str = "-c statement_timeout=180s";
 /// This limit and the next two come from the schema of the store's status.
-const TROUBLES_MAX: usize = 32;
-const LEFT_MAX: usize = 64;
-const MESSAGE_MAX: usize = 512;
+const MAX_ERRORS: usize = 32;
+const MAX_ORPHANED_DATABASES: usize = 64;
+const MAX_MESSAGE_CHARS: usize = 512;
 
 /// The databases, roles and extensions that must exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wanted {
+pub struct DeclaredObjects {
     /// Reported in the status, so that the operator knows which spec was reconciled. `None` if
     /// nothing is declared.
     fingerprint: Option<String>,
-    application: String,
+    app_database: String,
     /// The owner of the application's database, and the default owner of the others.
     owner: String,
     /// The additional databases, each with its explicit owner, if any.
@@ -63,25 +63,25 @@ pub struct Wanted {
     extensions: BTreeMap<String, Vec<String>>,
 }
 
-impl Wanted {
+impl DeclaredObjects {
     #[must_use]
-    pub fn of(store: &PrivacyDataStore, passwords: &Passwords) -> Self {
+    pub fn from_store(store: &PrivacyDataStore, passwords: &Passwords) -> Self {
         let spec = &store.spec;
-        let own = (&spec.database.name, &spec.database.extensions);
+        let app = (&spec.database.name, &spec.database.extensions);
         let others = spec.databases.iter().map(|d| (&d.name, &d.extensions));
-        let extensions = std::iter::once(own).chain(others);
+        let extensions = std::iter::once(app).chain(others);
         let databases = spec.databases.iter();
         let databases = databases.map(|d| (d.name.clone(), d.owner.clone()));
         Self {
             fingerprint: declared_fingerprint(spec),
-            application: spec.database.name.clone(),
+            app_database: spec.database.name.clone(),
             owner: spec.database.owner.clone(),
             databases: databases.collect(),
             roles: spec.roles.clone(),
             passwords: passwords.clone(),
             extensions: extensions
-                .filter(|(_, all)| !all.is_empty())
-                .map(|(name, all)| (name.clone(), all.clone()))
+                .filter(|(_, names)| !names.is_empty())
+                .map(|(name, names)| (name.clone(), names.clone()))
                 .collect(),
         }
     }
@@ -89,141 +89,141 @@ impl Wanted {
 
 /// The result of one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Found {
+struct ReconcileReport {
     /// One message per missing object, with the cause and the remedy.
-    troubles: Vec<String>,
+    errors: Vec<String>,
     /// Databases that are no longer declared.
-    left: Vec<String>,
+    orphaned_databases: Vec<String>,
     /// Whether a role's password has not been mounted yet.
-    waits: bool,
+    awaiting_password: bool,
 }
 
 /// Schedules the runs and holds the last result. It is discarded when PostgreSQL exits, so that a
 /// new primary reconciles again.
 #[derive(Debug, Default)]
-pub struct DeclaredKeeper {
-    done: Option<(Wanted, Instant)>,
-    work: Option<(Wanted, AbortOnDropHandle<anyhow::Result<Found>>)>,
+pub struct DeclaredReconciler {
+    last_run: Option<(DeclaredObjects, Instant)>,
+    task: Option<(DeclaredObjects, AbortOnDropHandle<anyhow::Result<ReconcileReport>>)>,
     failures: u32,
     not_before: Option<Instant>,
-    found: Found,
+    report: ReconcileReport,
 }
 
-impl DeclaredKeeper {
+impl DeclaredReconciler {
     /// Returns the fingerprint of the last reconciled spec. Returns `None` while a password is
     /// missing, because that role cannot log in yet.
     #[must_use]
     pub fn fingerprint(&self) -> Option<String> {
-        if self.found.waits {
+        if self.report.awaiting_password {
             return None;
         }
-        self.done.as_ref()?.0.fingerprint.clone()
+        self.last_run.as_ref()?.0.fingerprint.clone()
     }
 
     /// Returns the error messages of the last run, truncated to fit the status.
     #[must_use]
-    pub fn troubles(&self) -> Vec<String> {
-        let troubles = self.found.troubles.iter().take(TROUBLES_MAX);
-        troubles
-            .map(|words| words.chars().take(MESSAGE_MAX).collect())
+    pub fn errors(&self) -> Vec<String> {
+        let errors = self.report.errors.iter().take(MAX_ERRORS);
+        errors
+            .map(|message| message.chars().take(MAX_MESSAGE_CHARS).collect())
             .collect()
     }
 
     /// Returns the databases that are no longer declared. They are left untouched.
     #[must_use]
-    pub fn left(&self) -> Vec<String> {
-        self.found.left.iter().take(LEFT_MAX).cloned().collect()
+    pub fn orphaned_databases(&self) -> Vec<String> {
+        self.report.orphaned_databases.iter().take(MAX_ORPHANED_DATABASES).cloned().collect()
     }
 
     /// Collects the result of a finished run, and starts the next run if it is due.
-    pub fn turn(&mut self, wanted: &Wanted, socket: &PostgresSocket, now: Instant) {
-        self.collect(now);
-        if self.work.is_none() && self.due(wanted, now) {
-            let work = make(wanted.clone(), socket.clone());
-            self.work = Some((wanted.clone(), AbortOnDropHandle::new(tokio::spawn(work))));
+    pub fn tick(&mut self, desired: &DeclaredObjects, socket: &PostgresSocket, now: Instant) {
+        self.collect_result(now);
+        if self.task.is_none() && self.is_due(desired, now) {
+            let task = reconcile(desired.clone(), socket.clone());
+            self.task = Some((desired.clone(), AbortOnDropHandle::new(tokio::spawn(task))));
         }
     }
 
-    fn due(&self, wanted: &Wanted, now: Instant) -> bool {
+    fn is_due(&self, desired: &DeclaredObjects, now: Instant) -> bool {
         if self.not_before.is_some_and(|at| now < at) {
             return false;
         }
-        match &self.done {
+        match &self.last_run {
             None => true,
-            Some((done, _)) if done != wanted => true,
-            Some(_) if wanted.fingerprint.is_none() => false,
+            Some((reconciled, _)) if reconciled != desired => true,
+            Some(_) if desired.fingerprint.is_none() => false,
             Some((_, at)) => {
-                let complete = self.found.troubles.is_empty();
-                let pause = if complete { AGAIN } else { AGAIN_INCOMPLETE };
-                now.saturating_duration_since(*at) >= pause
+                let complete = self.report.errors.is_empty();
+                let interval = if complete { RESYNC_INTERVAL } else { RESYNC_INTERVAL_WITH_ERRORS };
+                now.saturating_duration_since(*at) >= interval
             }
         }
     }
 
-    fn collect(&mut self, now: Instant) {
-        let Some((wanted, work)) = self.work.take_if(|(_, work)| work.is_finished()) else {
+    fn collect_result(&mut self, now: Instant) {
+        let Some((desired, task)) = self.task.take_if(|(_, task)| task.is_finished()) else {
             return;
         };
-        let outcome = match work.now_or_never() {
+        let outcome = match task.now_or_never() {
             Some(Ok(outcome)) => outcome,
             _ => Err(anyhow::anyhow!("the background task exited unexpectedly")),
         };
         match outcome {
-            Ok(found) => {
-                let new = found.troubles.iter();
-                let new = new.filter(|words| !self.found.troubles.contains(words));
-                new.for_each(|words| warn!("{words}"));
-                self.found = found;
-                self.done = Some((wanted, now));
+            Ok(report) => {
+                let new_errors = report.errors.iter();
+                let new_errors = new_errors.filter(|message| !self.report.errors.contains(message));
+                new_errors.for_each(|message| warn!("{message}"));
+                self.report = report;
+                self.last_run = Some((desired, now));
                 (self.failures, self.not_before) = (0, None);
             }
             Err(e) => {
-                let words =
+                let message =
                     format!("failed to apply the declared roles, databases and extensions: {e:#}");
-                let pause = PAUSE.saturating_mul(1 << self.failures.min(8));
-                self.not_before = Some(now + pause.min(PAUSE_MAX));
+                let backoff = INITIAL_BACKOFF.saturating_mul(1 << self.failures.min(8));
+                self.not_before = Some(now + backoff.min(MAX_BACKOFF));
                 self.failures = self.failures.saturating_add(1);
-                if self.failures == TOLD_AFTER {
-                    warn!("{words}");
+                if self.failures == REPORT_AFTER_FAILURES {
+                    warn!("{message}");
                 }
-                if self.failures >= TOLD_AFTER {
-                    self.found.troubles = vec![words];
+                if self.failures >= REPORT_AFTER_FAILURES {
+                    self.report.errors = vec![message];
                 }
             }
         }
     }
 }
 
-async fn connect(socket: &PostgresSocket, database: &str) -> anyhow::Result<Link> {
-    let link = Link::connect(&socket.run, socket.port, database, OPTIONS, CONNECT);
-    link.await
+async fn connect(socket: &PostgresSocket, database: &str) -> anyhow::Result<LocalConnection> {
+    let connection = LocalConnection::connect(&socket.run_dir, socket.port, database, SESSION_OPTIONS, CONNECT_TIMEOUT);
+    connection.await
         .with_context(|| format!("failed to connect to database {database}"))
 }
 
 /// Creates the missing objects. Roles come first, because they own the databases.
-async fn make(wanted: Wanted, socket: PostgresSocket) -> anyhow::Result<Found> {
-    let session = Session::connect(&socket.run, socket.port, "postgres", CONNECT).await?;
-    let roles = roles::make(&session, &wanted).await?;
+async fn reconcile(desired: DeclaredObjects, socket: PostgresSocket) -> anyhow::Result<ReconcileReport> {
+    let session = Session::connect(&socket.run_dir, socket.port, "postgres", CONNECT_TIMEOUT).await?;
+    let roles = roles::reconcile(&session, &desired).await?;
     drop(session);
-    let link = connect(&socket, "postgres").await?;
-    let mut found = databases::make(&link.client, &wanted).await?;
-    drop(link);
-    for (database, names) in &wanted.extensions {
+    let connection = connect(&socket, "postgres").await?;
+    let mut database_report = databases::reconcile(&connection.client, &desired).await?;
+    drop(connection);
+    for (database, names) in &desired.extensions {
         // A database that could not be created has already been reported.
-        if *database != wanted.application && !found.there.contains(database) {
+        if *database != desired.app_database && !database_report.ready.contains(database) {
             continue;
         }
-        match extensions::make(&socket, database, names).await {
-            Ok(troubles) => found.troubles.extend(troubles),
-            Err(e) => found.troubles.push(format!(
+        match extensions::create_missing(&socket, database, names).await {
+            Ok(errors) => database_report.errors.extend(errors),
+            Err(e) => database_report.errors.push(format!(
                 "failed to create the extensions of database {database}: {e:#}"
             )),
         }
     }
-    Ok(Found {
-        troubles: [roles.troubles, found.troubles].concat(),
-        left: found.left,
-        waits: roles.waits,
+    Ok(ReconcileReport {
+        errors: [roles.errors, database_report.errors].concat(),
+        orphaned_databases: database_report.orphaned,
+        awaiting_password: roles.awaiting_password,
     })
 }
 
@@ -231,28 +231,28 @@ async fn make(wanted: Wanted, socket: PostgresSocket) -> anyhow::Result<Found> {
 mod tests {
     use super::*;
 
-    fn wanted(fingerprint: Option<&str>) -> Wanted {
-        Wanted {
+    fn with_fingerprint(fingerprint: Option<&str>) -> DeclaredObjects {
+        DeclaredObjects {
             fingerprint: fingerprint.map(str::to_owned),
-            ..Wanted::default()
+            ..DeclaredObjects::default()
         }
     }
 
     #[test]
-    fn it_is_looked_at_again_when_the_spec_changes_or_time_has_passed() {
-        let begin = Instant::now();
-        let (nothing, one) = (wanted(None), wanted(Some("1")));
-        let mut keeper = DeclaredKeeper::default();
-        assert!(keeper.due(&nothing, begin), "a database may have been removed from the spec");
-        keeper.done = Some((nothing.clone(), begin));
-        assert!(!keeper.due(&nothing, begin + AGAIN * 9), "an empty spec is not resynced");
-        assert!(keeper.due(&one, begin));
-        keeper.done = Some((one.clone(), begin));
-        assert!(!keeper.due(&one, begin + AGAIN_INCOMPLETE));
-        assert!(keeper.due(&one, begin + AGAIN));
-        keeper.found.troubles = vec!["a typo".into()];
-        assert!(keeper.due(&one, begin + AGAIN_INCOMPLETE));
-        keeper.not_before = Some(begin + AGAIN * 2);
-        assert!(!keeper.due(&one, begin + AGAIN));
+    fn reconciles_on_spec_change_or_after_interval() {
+        let start = Instant::now();
+        let (empty, declared) = (with_fingerprint(None), with_fingerprint(Some("1")));
+        let mut reconciler = DeclaredReconciler::default();
+        assert!(reconciler.is_due(&empty, start), "a database may have been removed from the spec");
+        reconciler.last_run = Some((empty.clone(), start));
+        assert!(!reconciler.is_due(&empty, start + RESYNC_INTERVAL * 9), "an empty spec is not resynced");
+        assert!(reconciler.is_due(&declared, start));
+        reconciler.last_run = Some((declared.clone(), start));
+        assert!(!reconciler.is_due(&declared, start + RESYNC_INTERVAL_WITH_ERRORS));
+        assert!(reconciler.is_due(&declared, start + RESYNC_INTERVAL));
+        reconciler.report.errors = vec!["a typo".into()];
+        assert!(reconciler.is_due(&declared, start + RESYNC_INTERVAL_WITH_ERRORS));
+        reconciler.not_before = Some(start + RESYNC_INTERVAL * 2);
+        assert!(!reconciler.is_due(&declared, start + RESYNC_INTERVAL));
     }
 }

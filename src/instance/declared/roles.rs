@@ -11,34 +11,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use postgres_protocol::escape::escape_identifier;
 use tracing::info;
 
-use super::Wanted;
-use crate::postgres::roles::set_password;
+use super::DeclaredObjects;
+use crate::postgres::roles::ensure_role_password;
 use crate::postgres::session::Session;
 use domicile_api::names::{DECLARED_ROLE, SUPERUSER};
 use domicile_api::privacy_data_store::{DeclaredRole, PERMITTED_GROUPS};
 
 /// The result of reconciling the roles.
 #[derive(Default)]
-pub(super) struct Roles {
-    pub(super) troubles: Vec<String>,
+pub(super) struct RoleReport {
+    pub(super) errors: Vec<String>,
     /// Whether a role's password has not been mounted yet.
-    pub(super) waits: bool,
+    pub(super) awaiting_password: bool,
 }
 
-struct Seen {
+struct ObservedRole {
     can_log_in: bool,
-    limit: i32,
+    connection_limit: i32,
     /// The memberships that the superuser has granted to the role.
     groups: BTreeSet<String>,
     /// Whether the role could bypass Domicile's guarantees, directly or through a membership.
-    mighty: bool,
+    privileged: bool,
     /// Whether the role has open sessions.
     connected: bool,
 }
 
 /// Selects the roles in `$1` (comma-separated) and all members of the group `$2`. `$3` lists the
 /// predefined roles that are harmless.
-const STATE: &str = "SELECT r.rolname::text, r.rolcanlogin, r.rolconnlimit, \
+const LIST_ROLES_SQL: &str = "SELECT r.rolname::text, r.rolcanlogin, r.rolconnlimit, \
       ARRAY(SELECT g.rolname::text FROM pg_auth_members m JOIN pg_roles g ON g.oid = m.roleid \
         WHERE m.member = r.oid AND m.grantor = (SELECT oid FROM pg_roles WHERE rolname = current_user)), \
       EXISTS (SELECT FROM pg_roles g WHERE pg_has_role(r.oid, g.oid, 'MEMBER') \
@@ -50,109 +50,109 @@ const STATE: &str = "SELECT r.rolname::text, r.rolcanlogin, r.rolconnlimit, \
       OR EXISTS (SELECT FROM pg_auth_members m JOIN pg_roles g ON g.oid = m.roleid \
         WHERE m.member = r.oid AND g.rolname = $2::text::name)";
 
-async fn look(
+async fn query_roles(
     session: &Session,
-    wanted: &[DeclaredRole],
-) -> anyhow::Result<BTreeMap<String, Seen>> {
-    let named = wanted
+    desired: &[DeclaredRole],
+) -> anyhow::Result<BTreeMap<String, ObservedRole>> {
+    let named = desired
         .iter()
         .flat_map(|r| r.member_of.iter().chain([&r.name]));
     let named: Vec<&str> = named.map(String::as_str).collect();
-    let of = [
+    let params = [
         &*named.join(","),
         DECLARED_ROLE,
         &*PERMITTED_GROUPS.join(","),
     ];
-    let rows = session.ask(STATE, &of).await?;
-    let read = |row: &tokio_postgres::Row| {
+    let rows = session.query(LIST_ROLES_SQL, &params).await?;
+    let parse_row = |row: &tokio_postgres::Row| {
         let groups: Vec<String> = row.try_get(3)?;
-        let seen = Seen {
+        let role = ObservedRole {
             can_log_in: row.try_get(1)?,
-            limit: row.try_get(2)?,
+            connection_limit: row.try_get(2)?,
             groups: groups.into_iter().collect(),
-            mighty: row.try_get(4)?,
+            privileged: row.try_get(4)?,
             connected: row.try_get(5)?,
         };
-        Ok((row.try_get(0)?, seen))
+        Ok((row.try_get(0)?, role))
     };
-    let all: Result<_, tokio_postgres::Error> = rows.iter().map(read).collect();
-    Ok(all?)
+    let roles: Result<_, tokio_postgres::Error> = rows.iter().map(parse_row).collect();
+    Ok(roles?)
 }
 
 /// Creates and updates the declared roles, and locks out roles that are no longer declared. Errors
 /// for a single declared role go into the report.
-pub(super) async fn make(
+pub(super) async fn reconcile(
     session: &Session,
-    Wanted {
-        roles: wanted,
+    DeclaredObjects {
+        roles: desired,
         passwords,
         owner,
         ..
-    }: &Wanted,
-) -> anyhow::Result<Roles> {
+    }: &DeclaredObjects,
+) -> anyhow::Result<RoleReport> {
     // Every error message must start with "role ": support reports omit such log lines, because a role name can identify a person.
-    let mut all = Roles::default();
-    let mut seen = look(session, wanted).await?;
-    for role in wanted.iter().filter(|r| !seen.contains_key(&r.name)) {
+    let mut report = RoleReport::default();
+    let mut observed = query_roles(session, desired).await?;
+    for role in desired.iter().filter(|r| !observed.contains_key(&r.name)) {
         info!(role = role.name, "creating a declared role");
         if let Err(e) = create(session, &role.name).await {
-            all.troubles
+            report.errors
                 .push(format!("role {} could not be created: {e:#}", role.name));
         }
     }
     // Query again, because new roles may be members of each other.
-    if wanted.iter().any(|r| !seen.contains_key(&r.name)) {
-        seen = look(session, wanted).await?;
+    if desired.iter().any(|r| !observed.contains_key(&r.name)) {
+        observed = query_roles(session, desired).await?;
     }
-    for role in wanted {
-        let Some(found) = seen.get(&role.name) else {
+    for role in desired {
+        let Some(existing) = observed.get(&role.name) else {
             continue;
         };
         let name = &role.name;
-        if found.mighty {
-            all.troubles.push(format!(
+        if existing.privileged {
+            report.errors.push(format!(
                 "role {name} already exists with privileges that a declared role must not have (SUPERUSER, REPLICATION, CREATEROLE, or \
                  membership in a privileged role); revoke them with SQL, or choose another name"
             ));
             continue;
         }
-        let adjusted = adjust(session, role, found, &seen).await;
-        all.troubles.extend(adjusted);
+        let errors = update_role(session, role, existing, &observed).await;
+        report.errors.extend(errors);
         match passwords.0.get(name) {
-            None => all.waits = true,
-            Some(password) => match set_password(session, name, password.as_bytes()).await {
+            None => report.awaiting_password = true,
+            Some(password) => match ensure_role_password(session, name, password.as_bytes()).await {
                 Ok((_, true)) => info!(
                     role = name,
                     "set the password of a declared role from its Secret"
                 ),
                 Ok(_) => {}
-                Err(e) => all.troubles.push(format!(
+                Err(e) => report.errors.push(format!(
                     "role {name} could not be given its password: {e:#}"
                 )),
             },
         }
     }
-    for (name, found) in &seen {
+    for (name, existing) in &observed {
         // In a restored backup, the application's role may be marked as a declared role.
-        let kept = name == owner || name == SUPERUSER || wanted.iter().any(|r| r.name == *name);
-        if found.groups.contains(DECLARED_ROLE) && !kept {
-            lock_out(session, name, found).await?;
+        let retained = name == owner || name == SUPERUSER || desired.iter().any(|r| r.name == *name);
+        if existing.groups.contains(DECLARED_ROLE) && !retained {
+            lock_out(session, name, existing).await?;
         }
     }
-    Ok(all)
+    Ok(report)
 }
 
 /// Creates a role, which cannot log in until it has a password.
 async fn create(session: &Session, name: &str) -> anyhow::Result<()> {
     let name = escape_identifier(name);
-    group(session).await?;
+    ensure_group_role(session).await?;
     let sql = format!("CREATE ROLE {name} NOLOGIN IN ROLE {DECLARED_ROLE}");
     session.execute(&sql).await
 }
 
-async fn group(session: &Session) -> anyhow::Result<()> {
-    const THERE: &str = "SELECT 1 FROM pg_roles WHERE rolname = $1";
-    if session.any(THERE, &[DECLARED_ROLE]).await? {
+async fn ensure_group_role(session: &Session) -> anyhow::Result<()> {
+    const ROLE_EXISTS_SQL: &str = "SELECT 1 FROM pg_roles WHERE rolname = $1";
+    if session.query_exists(ROLE_EXISTS_SQL, &[DECLARED_ROLE]).await? {
         return Ok(());
     }
     let sql = format!("CREATE ROLE {DECLARED_ROLE} NOLOGIN");
@@ -161,18 +161,18 @@ async fn group(session: &Session) -> anyhow::Result<()> {
 
 /// Updates a role's memberships and connection limit. Returns a message for each change that
 /// failed.
-async fn adjust(
+async fn update_role(
     session: &Session,
     role: &DeclaredRole,
-    found: &Seen,
-    all: &BTreeMap<String, Seen>,
+    existing: &ObservedRole,
+    observed: &BTreeMap<String, ObservedRole>,
 ) -> Vec<String> {
-    let (name, mut troubles) = (&role.name, Vec::new());
+    let (name, mut errors) = (&role.name, Vec::new());
     let quoted = escape_identifier(name);
     let mut statements = Vec::new();
-    if !found.groups.contains(DECLARED_ROLE) {
-        if let Err(e) = group(session).await {
-            troubles.push(format!("role {name}: {e:#}"));
+    if !existing.groups.contains(DECLARED_ROLE) {
+        if let Err(e) = ensure_group_role(session).await {
+            errors.push(format!("role {name}: {e:#}"));
         }
         let grant = format!("GRANT {DECLARED_ROLE} TO {quoted}");
         statements.push((
@@ -181,45 +181,45 @@ async fn adjust(
         ));
     }
     let limit = role.connection_limit.unwrap_or(-1);
-    if found.limit != limit {
+    if existing.connection_limit != limit {
         let alter = format!("ALTER ROLE {quoted} CONNECTION LIMIT {limit}");
         statements.push((alter, "could not be given its connectionLimit".to_owned()));
     }
     for group in &role.member_of {
-        let words = format!("cannot be made a member of {group}");
-        match all.get(group) {
-            None => troubles.push(format!(
-                "role {name} {words}, which does not exist; correct spec.roles, or create the missing role"
+        let message = format!("cannot be made a member of {group}");
+        match observed.get(group) {
+            None => errors.push(format!(
+                "role {name} {message}, which does not exist; correct spec.roles, or create the missing role"
             )),
-            Some(group) if group.mighty => troubles.push(format!(
-                "role {name} {words}, which has privileges that a declared role must not have"
+            Some(group) if group.privileged => errors.push(format!(
+                "role {name} {message}, which has privileges that a declared role must not have"
             )),
-            Some(_) if found.groups.contains(group) => {}
+            Some(_) if existing.groups.contains(group) => {}
             Some(_) => {
                 let grant = format!("GRANT {} TO {quoted}", escape_identifier(group));
-                statements.push((grant, words));
+                statements.push((grant, message));
             }
         }
     }
-    let more = found.groups.iter();
-    for group in more.filter(|g| *g != DECLARED_ROLE && !role.member_of.contains(g)) {
+    let granted = existing.groups.iter();
+    for group in granted.filter(|g| *g != DECLARED_ROLE && !role.member_of.contains(g)) {
         let revoke = format!("REVOKE {} FROM {quoted}", escape_identifier(group));
         statements.push((revoke, format!("could not be removed from {group}")));
     }
-    for (sql, words) in statements {
+    for (sql, message) in statements {
         if let Err(e) = session.execute(&sql).await {
-            troubles.push(format!("role {name} {words}: {e:#}"));
+            errors.push(format!("role {name} {message}: {e:#}"));
         }
     }
-    troubles
+    errors
 }
 
 /// Disables login for a role, and only then terminates its sessions, so that no new session can
 /// slip in.
-async fn lock_out(session: &Session, name: &str, found: &Seen) -> anyhow::Result<()> {
-    const END: &str =
+async fn lock_out(session: &Session, name: &str, existing: &ObservedRole) -> anyhow::Result<()> {
+    const TERMINATE_SESSIONS_SQL: &str =
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1::text::name";
-    if found.can_log_in {
+    if existing.can_log_in {
         info!(
             role = name,
             "disabling login for a role that is no longer declared"
@@ -227,8 +227,8 @@ async fn lock_out(session: &Session, name: &str, found: &Seen) -> anyhow::Result
         let sql = format!("ALTER ROLE {} NOLOGIN", escape_identifier(name));
         session.execute(&sql).await?;
     }
-    if found.can_log_in || found.connected {
-        session.ask(END, &[name]).await?;
+    if existing.can_log_in || existing.connected {
+        session.query(TERMINATE_SESSIONS_SQL, &[name]).await?;
     }
     Ok(())
 }

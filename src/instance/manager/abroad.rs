@@ -15,7 +15,7 @@ use domicile_failover::Configuration;
 
 /// The state of the remote clusters, as reported to the local API server.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Abroad {
+pub(super) struct RemoteStatus {
     pub(super) instances: Vec<InstanceElsewhere>,
     /// The configuration that the remote primary has agreed on with the voters.
     pub(super) configuration: Option<Configuration<String>>,
@@ -25,69 +25,69 @@ pub(super) struct Abroad {
     pub(super) read_only: Option<Endpoints>,
 }
 
-fn is_here(store: &str, me: &str, instance: &str) -> bool {
+fn is_in_local_cluster(store: &str, me: &str, instance: &str) -> bool {
     names::cluster_of(store, instance) == names::cluster_of(store, me)
 }
 
 /// Returns the status that `me` must report, or `None` if the store has no remote clusters or
 /// another instance is the reporter. `primary_configuration` comes from the current primary's
 /// heartbeats.
-pub(super) fn tell(
-    known: &PrivacyDataStore,
+pub(super) fn build_remote_status(
+    merged_store: &PrivacyDataStore,
     me: &str,
     serving: bool,
-    told: Option<&Configuration<String>>,
-) -> Option<Abroad> {
-    let store = known.metadata.name.as_deref()?;
-    if known.spec.other_clusters().is_empty() {
+    primary_configuration: Option<&Configuration<String>>,
+) -> Option<RemoteStatus> {
+    let store = merged_store.metadata.name.as_deref()?;
+    if merged_store.spec.other_clusters().is_empty() {
         return None;
     }
-    let all = &known.status.as_ref()?.instances;
-    let (here, elsewhere): (Vec<&InstanceStatus>, Vec<_>) = all
+    let instances = &merged_store.status.as_ref()?.instances;
+    let (local, remote): (Vec<&InstanceStatus>, Vec<_>) = instances
         .iter()
-        .partition(|entry| is_here(store, me, &entry.name));
-    let told = told.filter(|c| !is_here(store, me, instance_of(&c.primary)));
-    if !serving && speaker(store, &here) != Some(me) {
+        .partition(|entry| is_in_local_cluster(store, me, &entry.name));
+    let primary_configuration = primary_configuration.filter(|c| !is_in_local_cluster(store, me, instance_of(&c.primary)));
+    if !serving && select_reporter(store, &local) != Some(me) {
         return None;
     }
-    let mut abroad = Abroad {
-        instances: elsewhere.iter().map(|entry| seen(entry)).collect(),
-        ..Abroad::default()
+    let mut status = RemoteStatus {
+        instances: remote.iter().map(|entry| to_remote_instance(entry)).collect(),
+        ..RemoteStatus::default()
     };
-    abroad.instances.sort_by(|a, b| a.name.cmp(&b.name));
-    if let Some(configuration) = told.filter(|_| !serving) {
+    status.instances.sort_by(|a, b| a.name.cmp(&b.name));
+    if let Some(configuration) = primary_configuration.filter(|_| !serving) {
         let address = |entry: &InstanceStatus| entry.address.as_deref()?.parse().ok();
         let term = i64::try_from(configuration.term).unwrap_or(i64::MAX);
         let name = instance_of(&configuration.primary);
-        let primary = elsewhere.iter().find(|entry| entry.name == name);
+        let primary = remote.iter().find(|entry| entry.name == name);
         let primary = primary.and_then(|entry| address(entry));
-        abroad.read_write = primary.map(|at| Endpoints {
-            addresses: BTreeSet::from([at]),
+        status.read_write = primary.map(|ip| Endpoints {
+            addresses: BTreeSet::from([ip]),
             term,
         });
-        let standby = |entry: &&&InstanceStatus| entry.ready == Some(true) && entry.name != name;
+        let is_ready_standby = |entry: &&&InstanceStatus| entry.ready == Some(true) && entry.name != name;
         // If no local standby is ready, remote standbys serve the reads.
-        let any = here.iter().any(|entry| standby(&entry));
-        let standbys = if any { &here } else { &elsewhere };
-        let standbys = standbys.iter().filter(standby);
-        abroad.read_only = Some(Endpoints {
+        let has_local_standby = local.iter().any(|entry| is_ready_standby(&entry));
+        let standbys = if has_local_standby { &local } else { &remote };
+        let standbys = standbys.iter().filter(is_ready_standby);
+        status.read_only = Some(Endpoints {
             addresses: standbys.filter_map(|entry| address(entry)).collect(),
             term,
         });
-        abroad.configuration = Some(configuration.clone());
+        status.configuration = Some(configuration.clone());
     }
-    Some(abroad)
+    Some(status)
 }
 
 /// Returns the lowest-numbered ready instance, or the lowest-numbered instance if none is ready.
-fn speaker<'a>(store: &str, here: &[&'a InstanceStatus]) -> Option<&'a str> {
-    let first = here
+fn select_reporter<'a>(store: &str, local: &[&'a InstanceStatus]) -> Option<&'a str> {
+    let first = local
         .iter()
         .min_by_key(|entry| (entry.ready != Some(true), names::slot(store, &entry.name)));
     first.map(|entry| entry.name.as_str())
 }
 
-fn seen(entry: &InstanceStatus) -> InstanceElsewhere {
+fn to_remote_instance(entry: &InstanceStatus) -> InstanceElsewhere {
     InstanceElsewhere {
         name: entry.name.clone(),
         region: entry.region.clone(),
@@ -124,7 +124,7 @@ mod tests {
         .unwrap()
     }
 
-    fn by(primary: &str) -> Configuration<String> {
+    fn configuration_with_primary(primary: &str) -> Configuration<String> {
         Configuration {
             term: 4,
             version: 2,
@@ -138,25 +138,25 @@ mod tests {
     }
 
     #[test]
-    fn the_first_that_serves_leads_its_cluster_to_a_primary_elsewhere() {
-        let (known, far) = (store(&[101, 1]), by("s-1/x"));
-        assert_eq!(tell(&known, "s-101", false, Some(&far)), None);
-        let abroad = tell(&known, "s-102", false, Some(&far)).unwrap();
-        let to = |at: [u8; 4]| {
+    fn first_ready_instance_routes_to_remote_primary() {
+        let (merged_store, remote_configuration) = (store(&[101, 1]), configuration_with_primary("s-1/x"));
+        assert_eq!(build_remote_status(&merged_store, "s-101", false, Some(&remote_configuration)), None);
+        let status = build_remote_status(&merged_store, "s-102", false, Some(&remote_configuration)).unwrap();
+        let endpoints = |ip: [u8; 4]| {
             Some(Endpoints {
-                addresses: BTreeSet::from([at.into()]),
+                addresses: BTreeSet::from([ip.into()]),
                 term: 4,
             })
         };
-        assert_eq!(abroad.read_write, to([192, 0, 2, 1]));
-        assert_eq!(abroad.read_only, to([10, 0, 0, 2]));
-        assert_eq!(abroad.instances.len(), 1);
+        assert_eq!(status.read_write, endpoints([192, 0, 2, 1]));
+        assert_eq!(status.read_only, endpoints([10, 0, 0, 2]));
+        assert_eq!(status.instances.len(), 1);
         // Without heartbeats from a remote primary, no primary is reported.
-        let silent = tell(&known, "s-102", false, None).unwrap();
+        let silent = build_remote_status(&merged_store, "s-102", false, None).unwrap();
         assert_eq!((silent.configuration, silent.read_write), (None, None));
         // A local primary reports the configuration and endpoints by itself.
-        let own = tell(&known, "s-101", true, None).unwrap();
-        assert_eq!((own.instances.len(), own.read_write), (1, None));
-        assert_eq!(tell(&store(&[101]), "s-102", false, Some(&far)), None);
+        let from_primary = build_remote_status(&merged_store, "s-101", true, None).unwrap();
+        assert_eq!((from_primary.instances.len(), from_primary.read_write), (1, None));
+        assert_eq!(build_remote_status(&store(&[101]), "s-102", false, Some(&remote_configuration)), None);
     }
 }

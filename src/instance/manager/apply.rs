@@ -10,39 +10,39 @@ impl Manager {
     pub(super) async fn apply(&mut self, step: &NextStep) {
         match step {
             NextStep::Wait(_) | NextStep::Fail(_) => {}
-            NextStep::ClearLeftover => {
-                let root = self.ground.volume.root().to_owned();
-                self.begin_job(
+            NextStep::RemoveLeftovers => {
+                let root = self.context.volume.root().to_owned();
+                self.start_job(
                     "clear",
                     "removing files left by an interrupted clone",
-                    async move { jobs::clear(&root).await },
+                    async move { jobs::remove_leftovers(&root).await },
                 );
             }
             NextStep::InitDb => {
-                if let Some(tools) = self.tools() {
-                    self.begin_job(
+                if let Some(tools) = self.job_context() {
+                    self.start_job(
                         "initdb",
                         "initializing the data directory with initdb",
                         async move { jobs::initdb(&tools).await },
                     );
                 }
             }
-            NextStep::Clone { replace } => self.begin_copy(*replace),
-            NextStep::Found => {
-                let _ = self.links.agent.input.send(AgentInput::Founded);
+            NextStep::Clone { replace } => self.start_rebuild(*replace),
+            NextStep::BecomeFirstVoter => {
+                let _ = self.channels.agent.input.send(AgentInput::Bootstrapped);
             }
             NextStep::Start(mode) => {
                 if let Err(e) = self.start_postgres(*mode).await {
-                    self.fail(format!("failed to start PostgreSQL: {e:#}"));
+                    self.record_failure(format!("failed to start PostgreSQL: {e:#}"));
                 }
             }
-            NextStep::Stop(why) => self.stop_postgres(why),
+            NextStep::Stop(reason) => self.stop_postgres(reason),
             NextStep::Serve(mode) => self.maintain_postgres(*mode).await,
         }
     }
 
     /// Records a failure, which delays the next attempt.
-    pub(super) fn fail(&mut self, why: String) {
-        self.retries.fail(why, &self.ground.config.timing);
+    pub(super) fn record_failure(&mut self, reason: String) {
+        self.retry.record_failure(reason, &self.context.config.timing);
     }
 }

@@ -8,26 +8,26 @@ use tokio::task::JoinHandle;
 use tracing::info;
 
 use super::Manager;
-use super::copying::{REWIND, is_rewound};
+use super::copying::{REWIND_JOB, is_rewound};
 use crate::agent::AgentInput;
 
 /// A background task and, once it has finished, its result.
-pub(super) struct Task<T> {
+pub(super) struct BackgroundTask<T> {
     pub(super) handle: JoinHandle<T>,
     pub(super) result: Option<Result<T, tokio::task::JoinError>>,
 }
 
-impl<T: Send + 'static> Task<T> {
-    pub(super) fn spawn(work: impl Future<Output = T> + Send + 'static) -> Self {
+impl<T: Send + 'static> BackgroundTask<T> {
+    pub(super) fn spawn(future: impl Future<Output = T> + Send + 'static) -> Self {
         Self {
-            handle: tokio::spawn(work),
+            handle: tokio::spawn(future),
             result: None,
         }
     }
 
     /// Waits for the task to finish and stores its result. Never completes if there is no
     /// unfinished task. Cancel-safe.
-    pub(super) async fn finished(task: Option<&mut Self>) {
+    pub(super) async fn wait_finished(task: Option<&mut Self>) {
         match task {
             Some(task) if task.result.is_none() => {
                 task.result = Some((&mut task.handle).await);
@@ -41,26 +41,26 @@ impl<T: Send + 'static> Task<T> {
 pub(super) struct Job {
     pub(super) name: &'static str,
     /// Shown in the instance's status.
-    pub(super) words: String,
-    pub(super) begun: Instant,
-    pub(super) task: Task<Result<(), String>>,
+    pub(super) description: String,
+    pub(super) started_at: Instant,
+    pub(super) task: BackgroundTask<Result<(), String>>,
 }
 
 impl Manager {
     /// Starts a job. `name` is the metric label, and `description` appears in the log and the
     /// status.
-    pub(super) fn begin_job(
+    pub(super) fn start_job(
         &mut self,
         name: &'static str,
-        words: &str,
-        work: impl Future<Output = Result<(), String>> + Send + 'static,
+        description: &str,
+        future: impl Future<Output = Result<(), String>> + Send + 'static,
     ) {
-        info!("{words}");
+        info!("{description}");
         self.job = Some(Job {
             name,
-            words: words.to_owned(),
-            begun: Instant::now(),
-            task: Task::spawn(work),
+            description: description.to_owned(),
+            started_at: Instant::now(),
+            task: BackgroundTask::spawn(future),
         });
     }
 
@@ -69,41 +69,41 @@ impl Manager {
         if let Some(job) = self.job.take_if(|j| j.task.result.is_some())
             && let Some(result) = job.task.result
         {
-            let took = job.begun.elapsed();
+            let elapsed = job.started_at.elapsed();
             match result {
                 Ok(Ok(())) => {
                     info!(
-                        seconds = took.as_secs_f64(),
+                        seconds = elapsed.as_secs_f64(),
                         job = job.name,
                         "finished an operation on the data directory"
                     );
-                    self.ground.metrics.worked(job.name, took);
-                    self.retries.succeed();
+                    self.context.metrics.record_job_duration(job.name, elapsed);
+                    self.retry.record_success();
                     if job.name != "clear" {
-                        self.ground.signs.clear_wal_gone();
+                        self.context.log_events.clear_wal_removed();
                     }
-                    if let Some(history) = self.copy.finish() {
-                        let _ = self.links.agent.input.send(AgentInput::Copied(history));
+                    if let Some(history) = self.clone_state.finish() {
+                        let _ = self.channels.agent.input.send(AgentInput::Rebuilt(history));
                     }
                 }
                 // The clone is a separate job, so that it starts from the primary's state at that
                 // time. A clone that is attributed to an earlier term would have to be repeated.
-                Ok(Err(why)) if job.name == REWIND => {
-                    info!(reason = %why, "the data directory was not rewound; re-cloning it instead");
-                    self.copy.making_from = None;
-                    self.copy.cannot_rewind = true;
+                Ok(Err(error)) if job.name == REWIND_JOB => {
+                    info!(reason = %error, "the data directory was not rewound; re-cloning it instead");
+                    self.clone_state.source_history = None;
+                    self.clone_state.rewind_failed = true;
                 }
-                Ok(Err(why)) => {
-                    self.copy.making_from = None;
-                    self.fail(why);
+                Ok(Err(error)) => {
+                    self.clone_state.source_history = None;
+                    self.record_failure(error);
                 }
                 Err(e) => {
-                    self.copy.making_from = None;
-                    self.fail(format!("the {} job exited unexpectedly: {e}", job.name));
+                    self.clone_state.source_history = None;
+                    self.record_failure(format!("the {} job exited unexpectedly: {e}", job.name));
                 }
             }
-            self.disk.content = self.ground.volume.content();
-            self.copy.rewound = is_rewound(&self.ground.volume);
+            self.disk.content = self.context.volume.content();
+            self.clone_state.rewound = is_rewound(&self.context.volume);
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::agent::AgentInput;
 use crate::agent::voter_names::instance_of;
 use crate::apiserver::store_view;
 use crate::postgres::settings;
-use crate::postgres::vitals::{LogicalSlot, Vitals};
+use crate::postgres::vitals::{LogicalSlot, ServerStatus};
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
 use domicile_failover::Rule;
@@ -69,11 +69,11 @@ pub(super) struct SlotSync {
 
 impl SlotSync {
     /// Restores the state from the store object that is cached on the volume.
-    pub(super) fn recall(store: Option<&PrivacyDataStore>, instance: &str) -> Self {
+    pub(super) fn restore(store: Option<&PrivacyDataStore>, instance: &str) -> Self {
         let Some(store) = store else {
             return Self::default();
         };
-        let counts = |name: &str| store_view::entry(store, name).map(SlotCounts::reported_in);
+        let counts = |name: &str| store_view::instance_status(store, name).map(SlotCounts::reported_in);
         let primary = store_view::primary(store);
         let local = counts(instance).unwrap_or_default();
         Self {
@@ -88,19 +88,19 @@ impl SlotSync {
 
     /// Returns the number of slots that were lost when this instance won `term`, if any were.
     pub(super) fn lost_in(&self, term: u64) -> Option<i32> {
-        let (won, lost) = self.lost?;
-        (won == term && lost > 0).then_some(lost)
+        let (won_term, lost) = self.lost?;
+        (won_term == term && lost > 0).then_some(lost)
     }
 
     /// Returns whether consumers of failover slots wait for this physical slot.
-    pub(super) fn awaits(&self, slot: &str) -> bool {
+    pub(super) fn is_awaited(&self, slot: &str) -> bool {
         self.standby_slots
             .as_ref()
             .is_some_and(|s| s.contains(slot))
     }
 
     /// Returns a status message if this standby lacks some of the primary's failover slots.
-    pub(super) fn pending_note(&self) -> Option<String> {
+    pub(super) fn pending_message(&self) -> Option<String> {
         let (ready, total) = (self.local.failover, self.primary.failover);
         (ready < total).then(|| {
             format!("{ready} of {total} failover slots are synchronized; each remaining slot is synchronized once its consumer reads \
@@ -111,11 +111,11 @@ impl SlotSync {
 
 impl Manager {
     /// Counts the slots lost in the last election, and selects the standbys that logical consumers wait for.
-    pub(super) fn track_primary_slots(&mut self, vitals: &Vitals) {
-        let view = self.links.agent.view.borrow().clone();
-        let existing = self.existing_standby_slots(vitals);
+    pub(super) fn track_primary_slots(&mut self, server_status: &ServerStatus) {
+        let view = self.channels.agent.view.borrow().clone();
+        let existing = self.existing_standby_slots(server_status);
         let sync = &mut self.slot_sync;
-        sync.local = SlotCounts::count(&vitals.logical_slots);
+        sync.local = SlotCounts::count(&server_status.logical_slots);
         sync.was_primary = true;
         // Until the agent has recorded the election, keep the previous primary's counts and the list that waits for every standby.
         let Some(configuration) = view.configuration.filter(|_| view.serving) else {
@@ -134,28 +134,28 @@ impl Manager {
             sync.lost = Some((term, lost));
         }
         sync.primary = sync.local;
-        let select = |_| select_standby_slots(&configuration.sync, vitals, existing);
+        let select = |_| select_standby_slots(&configuration.sync, server_status, existing);
         sync.standby_slots = sync.local.failover().map(select);
     }
 
     /// Enables slot synchronization while it is needed, and drops the slots that this instance had as primary.
-    pub(super) async fn track_standby_slots(&mut self, vitals: &Vitals) {
-        let primary = self.links.agent.view.borrow().primary.clone();
+    pub(super) async fn track_standby_slots(&mut self, server_status: &ServerStatus) {
+        let primary = self.channels.agent.view.borrow().primary.clone();
         // Until another primary serves, this instance may be elected again and need its slots.
-        let follows =
-            vitals.streams() && primary.is_some_and(|name| self.note_primary_slots(&name));
+        let is_following =
+            server_status.is_streaming() && primary.is_some_and(|name| self.record_primary_slots(&name));
         // A standby ignores this list. It applies from the instant of a promotion, before the manager can select standbys.
-        let all_standbys = self.existing_standby_slots(vitals);
+        let all_standbys = self.existing_standby_slots(server_status);
         let was_primary = self.slot_sync.was_primary;
-        if was_primary && !follows {
-            let own = SlotCounts::count(&vitals.logical_slots);
-            self.slot_sync.standby_slots = own.failover().map(|_| all_standbys);
+        if was_primary && !is_following {
+            let local = SlotCounts::count(&server_status.logical_slots);
+            self.slot_sync.standby_slots = local.failover().map(|_| all_standbys);
             return;
         }
         // A slot with the failover option cannot be created on a standby. Any other slot can (PostgreSQL 16 and later).
-        let (stale, kept): (Vec<_>, Vec<_>) = (vitals.logical_slots.iter())
+        let (stale, kept): (Vec<_>, Vec<_>) = (server_status.logical_slots.iter())
             .partition(|slot| !slot.synced && (was_primary || slot.failover));
-        if follows {
+        if is_following {
             match self.drop_stale_slots(&stale).await {
                 Ok(()) => self.slot_sync.was_primary = false,
                 Err(error) => warn!(%error, "failed to drop a stale logical replication slot"),
@@ -165,28 +165,28 @@ impl Manager {
         let enabled = self.slot_sync.primary.failover > 0 || kept.iter().any(|slot| slot.synced);
         self.slot_sync.local = SlotCounts::count(kept);
         self.slot_sync.standby_slots = enabled.then_some(all_standbys);
-        if enabled && follows && vitals.receiver.as_ref().is_some_and(|r| !r.uses_slot) {
-            let _ = self.links.agent.input.send(AgentInput::UseSlot);
+        if enabled && is_following && server_status.receiver.as_ref().is_some_and(|r| !r.uses_slot) {
+            let _ = self.channels.agent.input.send(AgentInput::UseSlot);
         }
     }
 
     /// Allows a requested switchover to begin once its target has all failover slots. Counts the
     /// local slots from the latest poll, not from the last status report.
-    pub(super) fn release_switchover(&self) {
-        let Some(store) = self.known.store.as_deref() else {
+    pub(super) fn allow_switchover_if_slots_ready(&self) {
+        let Some(store) = self.store_cache.store.as_deref() else {
             return;
         };
-        let Some(target) = store_view::promote(store) else {
+        let Some(target) = store_view::switchover_target(store) else {
             return;
         };
-        if !self.links.agent.view.borrow().serving {
+        if !self.channels.agent.view.borrow().serving {
             return;
         }
-        let own = SlotCounts::count(self.vitals().into_iter().flat_map(|v| &v.logical_slots));
-        let ready = store_view::entry(store, &target).and_then(|entry| entry.failover_slots);
-        if ready.unwrap_or(0) >= own.failover {
+        let local = SlotCounts::count(self.server_status().into_iter().flat_map(|v| &v.logical_slots));
+        let ready = store_view::instance_status(store, &target).and_then(|entry| entry.failover_slots);
+        if ready.unwrap_or(0) >= local.failover {
             let _ = self
-                .links
+                .channels
                 .agent
                 .input
                 .send(AgentInput::SlotsReadyOn(target));
@@ -194,21 +194,21 @@ impl Manager {
     }
 
     /// Records the slots that the serving primary reports, if it has reported yet. Returns whether that is another instance.
-    fn note_primary_slots(&mut self, primary: &str) -> bool {
-        let store = self.known.store.as_deref();
-        let entry = store.and_then(|store| store_view::entry(store, primary));
+    fn record_primary_slots(&mut self, primary: &str) -> bool {
+        let store = self.store_cache.store.as_deref();
+        let entry = store.and_then(|store| store_view::instance_status(store, primary));
         if let Some(entry) = entry.filter(|entry| entry.role == Some(InstanceRole::Primary)) {
             self.slot_sync.primary = SlotCounts::reported_in(entry);
         }
-        primary != self.ground.config.instance
+        primary != self.context.config.instance
     }
 
     /// Returns the existing physical slots of the other instances. Early releases of PostgreSQL 17
     /// reject a list that names a missing slot.
-    fn existing_standby_slots(&self, vitals: &Vitals) -> BTreeSet<String> {
-        let slots = self.others().into_iter().map(|name| settings::slot(&name));
+    fn existing_standby_slots(&self, server_status: &ServerStatus) -> BTreeSet<String> {
+        let slots = self.other_instances().into_iter().map(|name| settings::slot_name(&name));
         slots
-            .filter(|name| vitals.slots.iter().any(|slot| slot.name == *name))
+            .filter(|name| server_status.slots.iter().any(|slot| slot.name == *name))
             .collect()
     }
 
@@ -234,20 +234,20 @@ impl Manager {
 /// about to join the quorum. If too few members stream, it has the absent members too: consumers then wait, as commits do.
 fn select_standby_slots(
     quorum: &Rule<String>,
-    vitals: &Vitals,
+    server_status: &ServerStatus,
     mut existing: BTreeSet<String>,
 ) -> BTreeSet<String> {
-    let slot_of = |voter: &String| settings::slot(instance_of(voter));
-    let is_active = |name: String| vitals.slots.iter().any(|s| s.active && s.name == name);
+    let slot_of = |voter: &String| settings::slot_name(instance_of(voter));
+    let is_active = |name: String| server_status.slots.iter().any(|s| s.active && s.name == name);
     // pg_basebackup uses the slot of the instance that it clones, and confirms whole segments only.
-    let streaming: Vec<&String> = (vitals.replicas.iter())
+    let streaming: Vec<&String> = (server_status.replicas.iter())
         .filter(|replica| replica.state == "streaming" && !replica.name.ends_with("/clone"))
         .map(|replica| &replica.name)
         .filter(|voter| is_active(slot_of(voter)))
         .collect();
-    let present = streaming.iter().filter(|v| quorum.members.contains(**v));
+    let streaming_members = streaming.iter().filter(|v| quorum.members.contains(**v));
     let mut selected: BTreeSet<String> = streaming.iter().copied().map(slot_of).collect();
-    if present.count() < quorum.acks {
+    if streaming_members.count() < quorum.acks {
         selected.extend(quorum.members.iter().map(slot_of));
     }
     existing.retain(|slot| selected.contains(slot));
@@ -273,18 +273,18 @@ mod tests {
             active: active.contains(&name.as_str()),
             ..ReplicationSlot::default()
         };
-        let vitals = Vitals {
+        let server_status = ServerStatus {
             replicas: streaming.iter().map(replica).collect(),
             slots: existing.iter().map(slot).collect(),
-            ..Vitals::default()
+            ..ServerStatus::default()
         };
         let members = members.iter().map(|name| (*name).to_owned()).collect();
-        let selected = select_standby_slots(&Rule { members, acks }, &vitals, existing.into());
+        let selected = select_standby_slots(&Rule { members, acks }, &server_status, existing.into());
         Vec::from_iter(selected).join(",")
     }
 
     #[test]
-    fn consumers_wait_for_a_quorum_but_not_for_a_standby_that_commits_do_without() {
+    fn selects_absent_standbys_only_when_quorum_needs_them() {
         let (two, both) = (["s-2/a", "s-3/b"], ["s_2", "s_3"]);
         assert_eq!(select(&two, 1, &two, &both), "s_2,s_3");
         assert_eq!(select(&two, 1, &["s-3/b"], &["s_3"]), "s_3");
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn only_members_that_stream_through_their_slots_satisfy_the_quorum() {
+    fn counts_only_members_that_stream_through_their_slots() {
         let (two, both) = (["s-2/a", "s-3/b"], ["s_2", "s_3"]);
         assert_eq!(select(&two, 1, &two, &["s_3"]), "s_3");
         assert_eq!(select(&two, 1, &["s-2/clone", "s-3/b"], &both), "s_3");

@@ -8,8 +8,8 @@ use std::time::Instant;
 
 use tracing::warn;
 
-use crate::config::Config;
-use crate::postgres::settings::Backups;
+use crate::config::InstanceConfig;
+use crate::postgres::settings::BackupSettings;
 use domicile_backup::place::{self, Resting};
 use domicile_backup::retention;
 use domicile_shared::authorities;
@@ -18,80 +18,80 @@ use jiff::Timestamp;
 
 /// The last loaded contents of the mounted Secrets.
 #[derive(Default)]
-pub(super) struct Mounted {
+pub(super) struct MountedSecrets {
     pub(super) certificate: Option<Certificate>,
     /// The CAs in the certificate's trust bundle.
-    pub(super) trusted: Vec<String>,
+    pub(super) trusted_cas: Vec<String>,
     /// The CA that signed the certificate.
     pub(super) signed_by: Option<String>,
     /// The certificate's expiry time, in seconds since the Unix epoch.
-    pub(super) ends: Option<i64>,
+    pub(super) certificate_expiry: Option<i64>,
     /// The credentials of the application's role.
     pub(super) credentials: Option<Credentials>,
     /// The passwords of declared roles.
-    pub(super) roles: Passwords,
+    pub(super) role_passwords: Passwords,
     /// The backup destination. `None` if no backups are to be written.
     pub(super) backup: Option<place::Mounted>,
     /// The settings that apply while backups exist but writing to the bucket is suspended.
-    resting: Option<Resting>,
-    read_at: Option<Instant>,
+    suspended_backups: Option<Resting>,
+    loaded_at: Option<Instant>,
 }
 
-impl Mounted {
+impl MountedSecrets {
     /// Returns the backup settings that workers need, or `None` if no backup could restore erased
     /// data.
-    pub(super) fn backups(&self) -> Option<Backups> {
+    pub(super) fn backup_settings(&self) -> Option<BackupSettings> {
         let today = retention::day(Timestamp::now());
-        let Some(known) = &self.backup else {
-            return self.resting.clone().map(|resting| Backups {
-                sealed_for: resting.recipient,
-                gone_after_days: resting.gone_after_days,
-                rest: true,
+        let Some(backup) = &self.backup else {
+            return self.suspended_backups.clone().map(|suspended| BackupSettings {
+                journal_recipient: suspended.recipient,
+                expiry_days: suspended.gone_after_days,
+                suspended: true,
             });
         };
-        Some(Backups {
-            sealed_for: known.recipient(&today)?.to_owned(),
-            gone_after_days: known.place.gone_after_days,
-            rest: false,
+        Some(BackupSettings {
+            journal_recipient: backup.recipient(&today)?.to_owned(),
+            expiry_days: backup.place.gone_after_days,
+            suspended: false,
         })
     }
 
     /// Returns whether WAL must be retained for a bucket to which archiving is currently suspended.
-    pub(super) fn holds_log(&self) -> bool {
-        let resting = self.resting.as_ref();
-        resting.is_some_and(|resting| resting.holds_log(Timestamp::now()))
+    pub(super) fn retains_wal(&self) -> bool {
+        let suspended = self.suspended_backups.as_ref();
+        suspended.is_some_and(|suspended| suspended.holds_log(Timestamp::now()))
     }
 
     /// Reloads the Secrets if a reload is due or a required one is missing. Returns the certificate
     /// if it has changed. In that case the new certificate has been written for PostgreSQL, but
     /// PostgreSQL has not reloaded it.
-    pub(super) fn read(&mut self, config: &Config) -> Option<Certificate> {
+    pub(super) fn reload_if_due(&mut self, config: &InstanceConfig) -> Option<Certificate> {
         let due = self
-            .read_at
-            .is_none_or(|at| at.elapsed() >= config.timing.files);
+            .loaded_at
+            .is_none_or(|at| at.elapsed() >= config.timing.file_poll_interval);
         let missing = self.certificate.is_none() || self.credentials.is_none();
         if !due && !missing {
             return None;
         }
-        self.read_at = Some(Instant::now());
+        self.loaded_at = Some(Instant::now());
         match Credentials::read(&config.app) {
             Ok(Some(new)) => self.credentials = Some(new),
             Ok(None) => {}
             Err(e) => warn!(error = %e, "failed to read the application credentials Secret"),
         }
         match Passwords::read(&config.roles) {
-            Ok(roles) => self.roles = roles,
+            Ok(roles) => self.role_passwords = roles,
             Err(e) => {
                 warn!(error = %e, "failed to read the Secret with the passwords of declared roles");
             }
         }
         match place::Mounted::read(&config.backup) {
             Ok(backup) => self.backup = backup,
-            Err(why) => warn!(error = %why, "failed to read the backup destination Secret"),
+            Err(error) => warn!(error = %error, "failed to read the backup destination Secret"),
         }
         match Resting::read(&config.backup) {
-            Ok(resting) => self.resting = resting,
-            Err(why) => warn!(error = %why, "failed to read the backup destination Secret"),
+            Ok(suspended) => self.suspended_backups = suspended,
+            Err(error) => warn!(error = %error, "failed to read the backup destination Secret"),
         }
         let new = match Certificate::read(&config.tls) {
             Ok(new) => new.filter(|new| self.certificate.as_ref() != Some(new))?,
@@ -100,13 +100,13 @@ impl Mounted {
                 return None;
             }
         };
-        if let Err(e) = new.install_server(&config.run) {
+        if let Err(e) = new.install_server(&config.run_dir) {
             warn!(error = %e, "failed to write the server certificate for PostgreSQL");
             return None;
         }
-        self.trusted = authorities::authorities(new.ca());
+        self.trusted_cas = authorities::authorities(new.ca());
         self.signed_by = authorities::signer(new.cert());
-        self.ends = new.ends();
+        self.certificate_expiry = new.ends();
         self.certificate = Some(new.clone());
         Some(new)
     }

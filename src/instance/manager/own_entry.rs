@@ -7,35 +7,35 @@ use std::time::Duration;
 
 use super::plan::NextStep;
 use crate::postgres::postmaster::RunMode;
-use crate::postgres::settings::RULE_OVERRIDDEN;
-use crate::postgres::vitals::Vitals;
+use crate::postgres::settings::SYNC_NAMES_OVERRIDDEN_HINT;
+use crate::postgres::vitals::ServerStatus;
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
 
 /// The maximum length of a status message in characters, as set in the CRD schema.
-pub(super) const MESSAGE_MAX: usize = 512;
+pub(super) const MAX_MESSAGE_CHARS: usize = 512;
 
 /// The inputs of [`evaluate`].
 #[derive(Clone, Debug)]
-pub struct Readiness<'a> {
+pub struct ReadinessInput<'a> {
     /// The step planned in this tick.
     pub step: &'a NextStep,
     /// PostgreSQL's status in this tick, if it responded.
-    pub vitals: Option<&'a Vitals>,
+    pub server_status: Option<&'a ServerStatus>,
     /// The name of the current or last known primary.
     pub primary: Option<&'a str>,
     /// Whether heartbeats from the primary are arriving.
-    pub heard: bool,
+    pub primary_reachable: bool,
     /// The `synchronous_standby_names` that should have been applied when PostgreSQL was polled.
     /// `None` if it was being changed.
-    pub rule: Option<&'a str>,
+    pub expected_sync_names: Option<&'a str>,
     /// Whether a majority of voters confirms this instance as the primary.
     pub serving: bool,
     /// A WAL receiver that has received nothing for longer than this does not count as streaming.
-    pub silence: Duration,
+    pub receiver_timeout: Duration,
     /// The last error. It is reported only while the instance is not ready.
-    pub trouble: Option<&'a str>,
+    pub last_error: Option<&'a str>,
     /// Messages for the user that do not affect readiness.
-    pub notes: &'a [String],
+    pub warnings: &'a [String],
 }
 
 /// The role and readiness that an instance reports.
@@ -50,20 +50,20 @@ pub struct InstanceState {
 
 /// Computes the role, readiness and status message.
 #[must_use]
-pub fn judge(facts: &Readiness<'_>) -> InstanceState {
-    let (role, ready) = role_and_readiness(facts);
-    let mut words: Vec<&str> = Vec::new();
-    if let Err(why) = &ready {
-        words.push(why);
+pub fn evaluate(input: &ReadinessInput<'_>) -> InstanceState {
+    let (role, ready) = role_and_readiness(input);
+    let mut parts: Vec<&str> = Vec::new();
+    if let Err(reason) = &ready {
+        parts.push(reason);
     }
     if ready.is_err()
-        && let Some(trouble) = facts.trouble
-        && !words.contains(&trouble)
+        && let Some(last_error) = input.last_error
+        && !parts.contains(&last_error)
     {
-        words.push(trouble);
+        parts.push(last_error);
     }
-    words.extend(facts.notes.iter().map(String::as_str));
-    let message: String = words.join("; ").chars().take(MESSAGE_MAX).collect();
+    parts.extend(input.warnings.iter().map(String::as_str));
+    let message: String = parts.join("; ").chars().take(MAX_MESSAGE_CHARS).collect();
     InstanceState {
         role,
         ready,
@@ -71,14 +71,14 @@ pub fn judge(facts: &Readiness<'_>) -> InstanceState {
     }
 }
 
-fn role_and_readiness(facts: &Readiness<'_>) -> (InstanceRole, Result<(), String>) {
-    let starting = |why: &str| (InstanceRole::Starting, Err(why.to_owned()));
-    let mode = match facts.step {
-        NextStep::Fail(why) => return (InstanceRole::Failed, Err(why.clone())),
-        NextStep::Wait(why) => return starting(why),
-        NextStep::Stop(why) => return starting(&format!("stopping PostgreSQL: {why}")),
-        NextStep::ClearLeftover => return starting("removing files left by an interrupted clone"),
-        NextStep::Found => {
+fn role_and_readiness(input: &ReadinessInput<'_>) -> (InstanceRole, Result<(), String>) {
+    let starting = |reason: &str| (InstanceRole::Starting, Err(reason.to_owned()));
+    let mode = match input.step {
+        NextStep::Fail(reason) => return (InstanceRole::Failed, Err(reason.clone())),
+        NextStep::Wait(reason) => return starting(reason),
+        NextStep::Stop(reason) => return starting(&format!("stopping PostgreSQL: {reason}")),
+        NextStep::RemoveLeftovers => return starting("removing files left by an interrupted clone"),
+        NextStep::BecomeFirstVoter => {
             return starting("bootstrapping the store with this instance as its first voter");
         }
         NextStep::InitDb => return starting("initializing the data directory with initdb"),
@@ -86,17 +86,17 @@ fn role_and_readiness(facts: &Readiness<'_>) -> (InstanceRole, Result<(), String
         NextStep::Start(_) => return starting("starting PostgreSQL"),
         NextStep::Serve(mode) => *mode,
     };
-    let Some(vitals) = facts.vitals else {
+    let Some(server_status) = input.server_status else {
         return starting("waiting for PostgreSQL to respond");
     };
     match mode {
-        RunMode::Founding => starting(
+        RunMode::Bootstrap => starting(
             "not accepting clients until the store status records PostgreSQL's system identifier",
         ),
-        RunMode::Primary if !facts.serving => starting("being promoted to primary"),
-        RunMode::Primary if vitals.in_recovery => starting("PostgreSQL is in recovery"),
-        RunMode::Primary => (InstanceRole::Primary, primary_ready(facts, vitals)),
-        RunMode::Standby if !vitals.in_recovery => {
+        RunMode::Primary if !input.serving => starting("being promoted to primary"),
+        RunMode::Primary if server_status.in_recovery => starting("PostgreSQL is in recovery"),
+        RunMode::Primary => (InstanceRole::Primary, check_primary_ready(input, server_status)),
+        RunMode::Standby if !server_status.in_recovery => {
             // The agent did not promote this standby, so it was promoted manually.
             (
                 InstanceRole::Failed,
@@ -106,7 +106,7 @@ fn role_and_readiness(facts: &Readiness<'_>) -> (InstanceRole, Result<(), String
                 ),
             )
         }
-        RunMode::Standby => (InstanceRole::Standby, standby_ready(facts, vitals)),
+        RunMode::Standby => (InstanceRole::Standby, check_standby_ready(input, server_status)),
     }
 }
 
@@ -118,8 +118,8 @@ fn role_and_readiness(facts: &Readiness<'_>) -> (InstanceRole, Result<(), String
 /// those are never deferred. Neither is a primary's loss of durability, because another instance
 /// may be about to be taken down.
 #[must_use]
-pub fn can_wait(seen: &InstanceStatus, now: &InstanceStatus) -> bool {
-    let lasting = |entry: &InstanceStatus| InstanceStatus {
+pub fn can_defer_update(current: &InstanceStatus, updated: &InstanceStatus) -> bool {
+    let stable_fields = |entry: &InstanceStatus| InstanceStatus {
         role: None,
         ready: None,
         durable: None,
@@ -133,39 +133,39 @@ pub fn can_wait(seen: &InstanceStatus, now: &InstanceStatus) -> bool {
         message: None,
         ..entry.clone()
     };
-    let good_news = now.ready == Some(true) && seen.ready != Some(true);
-    let alone = now.durable == Some(false) && seen.durable == Some(true);
+    let became_ready = updated.ready == Some(true) && current.ready != Some(true);
+    let lost_durability = updated.durable == Some(false) && current.durable == Some(true);
     // A new primary reports drill databases that already existed, which is not a real change.
-    let drills = seen.role == now.role && seen.drills != now.drills;
-    !good_news && !alone && !drills && lasting(seen) == lasting(now)
+    let drills_changed = current.role == updated.role && current.drills != updated.drills;
+    !became_ready && !lost_durability && !drills_changed && stable_fields(current) == stable_fields(updated)
 }
 
 /// Returns whether PostgreSQL applies the expected `synchronous_standby_names`. During a change
 /// (`None`), PostgreSQL applies either the old or the new value, and both protect acknowledged
 /// commits.
 #[must_use]
-pub fn in_force(vitals: &Vitals, rule: Option<&str>) -> bool {
-    rule.is_none_or(|rule| rule == vitals.sync_names)
+pub fn is_quorum_applied(server_status: &ServerStatus, expected: Option<&str>) -> bool {
+    expected.is_none_or(|expected| expected == server_status.synchronous_standby_names)
 }
 
-fn primary_ready(facts: &Readiness<'_>, vitals: &Vitals) -> Result<(), String> {
-    if in_force(vitals, facts.rule) {
+fn check_primary_ready(input: &ReadinessInput<'_>, server_status: &ServerStatus) -> Result<(), String> {
+    if is_quorum_applied(server_status, input.expected_sync_names) {
         Ok(())
     } else {
         Err(format!(
-            "the quorum configuration is not applied: {RULE_OVERRIDDEN}"
+            "the quorum configuration is not applied: {SYNC_NAMES_OVERRIDDEN_HINT}"
         ))
     }
 }
 
-fn standby_ready(facts: &Readiness<'_>, vitals: &Vitals) -> Result<(), String> {
-    let primary = facts.primary.unwrap_or("the primary");
-    if !facts.heard {
+fn check_standby_ready(input: &ReadinessInput<'_>, server_status: &ServerStatus) -> Result<(), String> {
+    let primary = input.primary.unwrap_or("the primary");
+    if !input.primary_reachable {
         // PostgreSQL's replication timeout is twice as long, and the status must explain the
         // blocked writes before then.
         return Err(format!("no heartbeat from {primary}"));
     }
-    let Some(receiver) = &vitals.receiver else {
+    let Some(receiver) = &server_status.receiver else {
         return Err(format!("waiting to stream from {primary}"));
     };
     if receiver.host != primary {
@@ -179,13 +179,13 @@ fn standby_ready(facts: &Readiness<'_>, vitals: &Vitals) -> Result<(), String> {
             receiver.state
         ));
     }
-    if receiver.silent > facts.silence {
+    if receiver.since_last_message > input.receiver_timeout {
         return Err(format!(
             "the WAL receiver has received nothing from {primary} for more than {:?}",
-            facts.silence
+            input.receiver_timeout
         ));
     }
-    if vitals.replay_paused {
+    if server_status.replay_paused {
         return Err(
             "WAL replay is paused because one of these parameters is higher on the primary than on this standby: max_connections, \
              max_prepared_transactions, max_worker_processes, max_locks_per_transaction. Delete this pod to restart the standby"
@@ -198,98 +198,98 @@ fn standby_ready(facts: &Readiness<'_>, vitals: &Vitals) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::postgres::vitals::ReceiverSeen;
+    use crate::postgres::vitals::WalReceiverStatus;
 
-    fn judge_of(step: &NextStep, vitals: Option<&Vitals>, notes: &[String]) -> InstanceState {
-        judge(&Readiness {
+    fn evaluate_step(step: &NextStep, server_status: Option<&ServerStatus>, warnings: &[String]) -> InstanceState {
+        evaluate(&ReadinessInput {
             step,
-            vitals,
+            server_status,
             primary: Some("s-1"),
-            heard: true,
-            rule: Some("ANY 1 (\"s-2\")"),
+            primary_reachable: true,
+            expected_sync_names: Some("ANY 1 (\"s-2\")"),
             serving: true,
-            silence: Duration::from_secs(6),
-            trouble: Some("it crashed"),
-            notes,
+            receiver_timeout: Duration::from_secs(6),
+            last_error: Some("it crashed"),
+            warnings,
         })
     }
 
     #[test]
-    fn a_primary_needs_its_rule() {
+    fn primary_is_ready_only_with_quorum_applied() {
         let step = NextStep::Serve(RunMode::Primary);
-        let mut vitals = Vitals {
-            sync_names: "ANY 1 (\"s-2\")".into(),
-            ..Vitals::default()
+        let mut server_status = ServerStatus {
+            synchronous_standby_names: "ANY 1 (\"s-2\")".into(),
+            ..ServerStatus::default()
         };
-        let good = judge_of(&step, Some(&vitals), &[]);
+        let healthy = evaluate_step(&step, Some(&server_status), &[]);
         assert_eq!(
-            (good.role, good.ready, good.message),
+            (healthy.role, healthy.ready, healthy.message),
             (InstanceRole::Primary, Ok(()), None)
         );
-        vitals.sync_names.clear();
-        let why = judge_of(&step, Some(&vitals), &[]).ready.unwrap_err();
-        assert!(why.contains("postgresql.auto.conf"), "{why}");
-        assert!(!why.contains("ALTER SYSTEM"), "ALTER SYSTEM is disabled: {why}");
+        server_status.synchronous_standby_names.clear();
+        let reason = evaluate_step(&step, Some(&server_status), &[]).ready.unwrap_err();
+        assert!(reason.contains("postgresql.auto.conf"), "{reason}");
+        assert!(!reason.contains("ALTER SYSTEM"), "ALTER SYSTEM is disabled: {reason}");
         // PostgreSQL was polled while a new quorum configuration was being applied.
-        assert!(in_force(&vitals, None));
-        vitals.in_recovery = true;
+        assert!(is_quorum_applied(&server_status, None));
+        server_status.in_recovery = true;
         assert_eq!(
-            judge_of(&step, Some(&vitals), &[]).role,
+            evaluate_step(&step, Some(&server_status), &[]).role,
             InstanceRole::Starting
         );
-        let dead = judge_of(&step, None, &[]);
-        assert_eq!(dead.role, InstanceRole::Starting);
-        assert!(dead.message.unwrap().ends_with("it crashed"));
+        let unresponsive = evaluate_step(&step, None, &[]);
+        assert_eq!(unresponsive.role, InstanceRole::Starting);
+        assert!(unresponsive.message.unwrap().ends_with("it crashed"));
     }
 
     #[test]
-    fn a_standby_needs_a_live_stream_from_the_primary() {
+    fn standby_is_ready_only_while_streaming_from_primary() {
         let step = NextStep::Serve(RunMode::Standby);
-        let streaming = Vitals {
+        let streaming = ServerStatus {
             in_recovery: true,
-            receiver: Some(ReceiverSeen {
+            receiver: Some(WalReceiverStatus {
                 state: "streaming".into(),
                 host: "s-1".into(),
-                silent: Duration::from_secs(1),
+                since_last_message: Duration::from_secs(1),
                 uses_slot: true,
             }),
-            ..Vitals::default()
+            ..ServerStatus::default()
         };
-        assert_eq!(judge_of(&step, Some(&streaming), &[]).ready, Ok(()));
-        for spoil in [
-            (|v: &mut Vitals| v.receiver = None) as fn(&mut Vitals),
+        assert_eq!(evaluate_step(&step, Some(&streaming), &[]).ready, Ok(()));
+        for break_stream in [
+            (|v: &mut ServerStatus| v.receiver = None) as fn(&mut ServerStatus),
             |v| v.receiver.as_mut().unwrap().state = "waiting".into(),
             |v| v.receiver.as_mut().unwrap().host = "s-3".into(),
-            |v| v.receiver.as_mut().unwrap().silent = Duration::from_secs(7),
+            |v| v.receiver.as_mut().unwrap().since_last_message = Duration::from_secs(7),
             |v| v.replay_paused = true,
         ] {
-            let mut vitals = streaming.clone();
-            spoil(&mut vitals);
-            let verdict = judge_of(&step, Some(&vitals), &[]);
-            assert_eq!(verdict.role, InstanceRole::Standby);
-            assert!(verdict.ready.is_err());
+            let mut server_status = streaming.clone();
+            break_stream(&mut server_status);
+            let state = evaluate_step(&step, Some(&server_status), &[]);
+            assert_eq!(state.role, InstanceRole::Standby);
+            assert!(state.ready.is_err());
         }
-        let deaf = judge(&Readiness {
+        let no_heartbeat = evaluate(&ReadinessInput {
             step: &step,
-            vitals: Some(&streaming),
+            server_status: Some(&streaming),
             primary: Some("s-1"),
-            heard: false,
-            rule: None,
+            primary_reachable: false,
+            expected_sync_names: None,
             serving: false,
-            silence: Duration::from_secs(6),
-            trouble: None,
-            notes: &[],
+            receiver_timeout: Duration::from_secs(6),
+            last_error: None,
+            warnings: &[],
         });
-        assert_eq!(deaf.ready, Err("no heartbeat from s-1".to_owned()));
-        let promoted = Vitals::default();
+        assert_eq!(no_heartbeat.ready, Err("no heartbeat from s-1".to_owned()));
+        let promoted = ServerStatus::default();
         assert_eq!(
-            judge_of(&step, Some(&promoted), &[]).role,
+            evaluate_step(&step, Some(&promoted), &[]).role,
             InstanceRole::Failed
         );
     }
 
     #[test]
-    fn only_what_a_failover_brings_can_wait() {
+    fn defers_only_transient_failover_updates() {
         let standby = InstanceStatus {
             role: Some(InstanceRole::Standby),
             ready: Some(true),
@@ -297,7 +297,7 @@ mod tests {
             term: Some(1),
             ..InstanceStatus::default()
         };
-        let alone = InstanceStatus {
+        let not_streaming = InstanceStatus {
             ready: Some(false),
             message: Some("waiting to stream from s-1".into()),
             ..standby.clone()
@@ -311,45 +311,45 @@ mod tests {
         };
         let moved = InstanceStatus {
             address: Some("10.0.0.2".into()),
-            ..alone.clone()
+            ..not_streaming.clone()
         };
         let fenced = InstanceStatus {
             fenced: Some(true),
-            ..alone.clone()
+            ..not_streaming.clone()
         };
-        assert!(can_wait(&standby, &alone));
-        assert!(can_wait(&standby, &primary));
-        assert!(!can_wait(&alone, &standby), "becoming ready is urgent");
-        assert!(!can_wait(&standby, &moved));
-        assert!(!can_wait(&standby, &fenced));
+        assert!(can_defer_update(&standby, &not_streaming));
+        assert!(can_defer_update(&standby, &primary));
+        assert!(!can_defer_update(&not_streaming, &standby), "becoming ready is urgent");
+        assert!(!can_defer_update(&standby, &moved));
+        assert!(!can_defer_update(&standby, &fenced));
         let drill = |entry: &InstanceStatus| InstanceStatus {
             drills: vec!["drill-0badf00d".into()],
             ..entry.clone()
         };
-        assert!(can_wait(&standby, &drill(&primary)));
+        assert!(can_defer_update(&standby, &drill(&primary)));
         assert!(
-            !can_wait(&primary, &drill(&primary)),
+            !can_defer_update(&primary, &drill(&primary)),
             "a drill waits for its database"
         );
         let durable = |durable| InstanceStatus {
             durable: Some(durable),
             ..primary.clone()
         };
-        assert!(!can_wait(&durable(true), &durable(false)));
+        assert!(!can_defer_update(&durable(true), &durable(false)));
     }
 
     #[test]
-    fn notes_are_told_though_it_serves_and_messages_are_bounded() {
+    fn reports_warnings_while_ready_and_truncates_messages() {
         let step = NextStep::Serve(RunMode::Primary);
-        let vitals = Vitals {
-            sync_names: "ANY 1 (\"s-2\")".into(),
-            ..Vitals::default()
+        let server_status = ServerStatus {
+            synchronous_standby_names: "ANY 1 (\"s-2\")".into(),
+            ..ServerStatus::default()
         };
-        let notes = ["parameters pending restart: shared_buffers".to_owned()];
-        let verdict = judge_of(&step, Some(&vitals), &notes);
-        assert_eq!(verdict.ready, Ok(()));
-        assert_eq!(verdict.message.as_deref(), Some(notes[0].as_str()));
-        let long = judge_of(&NextStep::Fail("é".repeat(9999)), None, &[]);
+        let warnings = ["parameters pending restart: shared_buffers".to_owned()];
+        let state = evaluate_step(&step, Some(&server_status), &warnings);
+        assert_eq!(state.ready, Ok(()));
+        assert_eq!(state.message.as_deref(), Some(warnings[0].as_str()));
+        let long = evaluate_step(&NextStep::Fail("é".repeat(9999)), None, &[]);
         assert_eq!(long.message.unwrap().chars().count(), 512);
     }
 }

@@ -16,8 +16,8 @@
 
 use std::time::Duration;
 
-use crate::clusters::neighbours::Missing;
-use crate::postgres::data_directory::{Cluster, UNTOUCHED, VolumeContent};
+use crate::clusters::neighbours::PendingClusters;
+use crate::postgres::data_directory::{DatabaseCluster, UNUSABLE_VOLUME_HINT, VolumeContent};
 use crate::postgres::postmaster::RunMode;
 
 /// How current the manager's copy of the store object is.
@@ -26,14 +26,14 @@ pub enum Freshness {
     /// Read from the API server since the manager started.
     Live,
     /// Loaded from the cache on the volume, after the API server failed to respond in time.
-    Remembered,
+    Cached,
     /// Loaded from the cache on the volume, while still waiting for the API server.
-    Asking,
+    AwaitingApiServer,
 }
 
 /// The parts of the store object that the planner needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoreSeen {
+pub struct ObservedStore {
     pub freshness: Freshness,
     /// The primary according to the store's status.
     pub primary: Option<String>,
@@ -44,14 +44,14 @@ pub struct StoreSeen {
     pub any_identifier: bool,
     /// Whether the instances have ever agreed on a configuration. From then on they elect the
     /// primary themselves.
-    pub governed: bool,
+    pub has_configuration: bool,
     /// The remote clusters that the bootstrap of a new store is still waiting for.
-    pub missing: Missing,
+    pub missing_clusters: PendingClusters,
 }
 
 /// The role that the failover protocol assigns to this instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Duty {
+pub enum AssignedRole {
     /// No configuration is known, because the store or the volume is new.
     Unknown,
     /// Run as a standby. The agent chooses the upstream.
@@ -59,19 +59,19 @@ pub enum Duty {
     /// The instance is the primary or is being promoted.
     Primary,
     /// The data directory is no longer valid and must be rewound or re-cloned.
-    Copy {
+    Rebuild {
         /// Whether a primary is available as the source.
-        ready: bool,
+        source_ready: bool,
     },
     /// A user has fenced the instance.
     Fenced,
     /// The instance and PostgreSQL are frozen for a drill. Holds the status message.
-    StandStill(String),
+    Frozen(String),
 }
 
 /// The PostgreSQL version that the image provides.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Programs {
+pub enum ImageVersion {
     /// A supported major version.
     Major(u32),
     /// No supported version was found. Holds the error message.
@@ -80,38 +80,38 @@ pub enum Programs {
 
 /// Whether PostgreSQL is running, and in which mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Process {
+pub enum ServerState {
     Stopped,
     Running(RunMode),
 }
 
 /// All inputs of [`next_step`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InstanceSeen {
+pub struct ObservedInstance {
     /// The name of this instance.
-    pub me: String,
+    pub name: String,
     /// The store, or `None` if it has never been read.
-    pub store: Option<StoreSeen>,
+    pub store: Option<ObservedStore>,
     /// The state of PGDATA.
     pub content: VolumeContent,
     /// Whether an interrupted job has left files next to PGDATA.
-    pub leftover: bool,
-    pub programs: Programs,
-    pub process: Process,
+    pub has_leftovers: bool,
+    pub image_version: ImageVersion,
+    pub server: ServerState,
     /// The description of the background job that is in progress, if any.
     pub job: Option<String>,
     /// Whether the certificate, its key and the CA bundle are mounted.
-    pub certificate: bool,
+    pub has_certificate: bool,
     /// Whether the application's credentials are mounted.
-    pub credentials: bool,
+    pub has_credentials: bool,
     /// Whether the user's parameters have been validated.
-    pub parameters_tried: bool,
+    pub parameters_validated: bool,
     /// The last error and the remaining delay, while backing off after a failure.
-    pub backing_off: Option<(String, Duration)>,
-    pub duty: Duty,
+    pub backoff: Option<(String, Duration)>,
+    pub role: AssignedRole,
     /// Whether this volume has ever held the store's data, according to the state stored next to
     /// PGDATA.
-    pub held: bool,
+    pub had_data: bool,
 }
 
 /// The action for the current tick.
@@ -122,7 +122,7 @@ pub enum NextStep {
     /// Report the given error, which needs user action.
     Fail(String),
     /// Remove the files that an interrupted job left next to PGDATA.
-    ClearLeftover,
+    RemoveLeftovers,
     /// Create a new data directory with `initdb`.
     InitDb,
     /// Clone the primary's data directory, or rewind to it.
@@ -132,7 +132,7 @@ pub enum NextStep {
     },
     /// Make this instance the first voter, now that the store's status records its system
     /// identifier.
-    Found,
+    BecomeFirstVoter,
     /// Start PostgreSQL.
     Start(RunMode),
     /// Stop PostgreSQL, for the given reason.
@@ -143,85 +143,85 @@ pub enum NextStep {
 
 /// Chooses the next step.
 #[must_use]
-pub fn next(seen: &InstanceSeen) -> NextStep {
-    if let Duty::StandStill(why) = &seen.duty {
-        return NextStep::Wait(why.clone());
+pub fn next_step(observed: &ObservedInstance) -> NextStep {
+    if let AssignedRole::Frozen(reason) = &observed.role {
+        return NextStep::Wait(reason.clone());
     }
-    if let Some(job) = &seen.job {
+    if let Some(job) = &observed.job {
         return NextStep::Wait(job.clone());
     }
-    let wanted = wanted(seen);
-    match (seen.process, wanted) {
-        (Process::Running(_), _) if seen.duty == Duty::Fenced => {
+    let desired = desired_mode(observed);
+    match (observed.server, desired) {
+        (ServerState::Running(_), _) if observed.role == AssignedRole::Fenced => {
             NextStep::Stop("the instance was fenced manually".to_owned())
         }
-        (Process::Running(now), Ok(mode)) if now == mode => NextStep::Serve(now),
-        (Process::Running(now), Ok(mode)) => NextStep::Stop(match (now, mode) {
-            (RunMode::Founding, RunMode::Standby) => {
+        (ServerState::Running(current), Ok(mode)) if current == mode => NextStep::Serve(current),
+        (ServerState::Running(current), Ok(mode)) => NextStep::Stop(match (current, mode) {
+            (RunMode::Bootstrap, RunMode::Standby) => {
                 "bootstrap is complete; restarting to accept clients".to_owned()
             }
             _ => "the instance's replication role has changed, which requires a restart".to_owned(),
         }),
-        (Process::Running(RunMode::Founding) | Process::Stopped, Err(NextStep::Found)) => {
-            NextStep::Found
+        (ServerState::Running(RunMode::Bootstrap) | ServerState::Stopped, Err(NextStep::BecomeFirstVoter)) => {
+            NextStep::BecomeFirstVoter
         }
         // Stop a standby before its data directory is replaced.
-        (Process::Running(_), Err(NextStep::Clone { .. } | NextStep::ClearLeftover))
-            if seen.duty == (Duty::Copy { ready: true }) =>
+        (ServerState::Running(_), Err(NextStep::Clone { .. } | NextStep::RemoveLeftovers))
+            if observed.role == (AssignedRole::Rebuild { source_ready: true }) =>
         {
             NextStep::Stop("the data directory must be rewound or re-cloned".to_owned())
         }
         // Any other unmet condition, such as a missing certificate mount, a changed image or an
         // unreachable API server, only prevents a start. It is no reason to stop a running server.
-        (Process::Running(now), Err(_)) => NextStep::Serve(now),
-        (Process::Stopped, Ok(mode)) => startable(seen, mode),
-        (Process::Stopped, Err(step)) => step,
+        (ServerState::Running(current), Err(_)) => NextStep::Serve(current),
+        (ServerState::Stopped, Ok(mode)) => plan_start(observed, mode),
+        (ServerState::Stopped, Err(step)) => step,
     }
 }
 
 /// Returns the error that would prevent the running server from starting again if it were stopped
 /// now.
 #[must_use]
-pub fn complaint(seen: &InstanceSeen) -> Option<String> {
-    match wanted(seen) {
-        Err(NextStep::Fail(why)) if seen.process != Process::Stopped => Some(why),
+pub fn restart_blocker(observed: &ObservedInstance) -> Option<String> {
+    match desired_mode(observed) {
+        Err(NextStep::Fail(reason)) if observed.server != ServerState::Stopped => Some(reason),
         _ => None,
     }
 }
 
 /// Returns the mode in which PostgreSQL should run, or the step that must come first.
-fn wanted(seen: &InstanceSeen) -> Result<RunMode, NextStep> {
-    let wait = |why: &str| Err(NextStep::Wait(why.to_owned()));
-    let fail = |why: String| Err(NextStep::Fail(why));
+fn desired_mode(observed: &ObservedInstance) -> Result<RunMode, NextStep> {
+    let wait = |reason: &str| Err(NextStep::Wait(reason.to_owned()));
+    let fail = |reason: String| Err(NextStep::Fail(reason));
 
-    let Some(store) = &seen.store else {
+    let Some(store) = &observed.store else {
         return wait(
             "waiting for the API server: this instance has not read its PrivacyDataStore yet",
         );
     };
-    let unknown = seen.duty == Duty::Unknown;
-    if unknown && store.primary.is_none() {
+    let role_unknown = observed.role == AssignedRole::Unknown;
+    if role_unknown && store.primary.is_none() {
         return wait("waiting for the operator to choose the first primary");
     }
-    if unknown && store.freshness == Freshness::Asking {
+    if role_unknown && store.freshness == Freshness::AwaitingApiServer {
         return wait("reading the PrivacyDataStore from the API server");
     }
-    let major = match &seen.programs {
-        Programs::Missing(why) => return fail(why.clone()),
-        Programs::Major(major) => *major,
+    let major = match &observed.image_version {
+        ImageVersion::Missing(reason) => return fail(reason.clone()),
+        ImageVersion::Major(major) => *major,
     };
     // The operator's choice of primary applies only until the instances first agree on a
     // configuration.
-    let first = unknown && !store.governed && store.primary.as_deref() == Some(&seen.me);
+    let is_bootstrap_primary = role_unknown && !store.has_configuration && store.primary.as_deref() == Some(&observed.name);
 
-    match &seen.content {
-        VolumeContent::Unusable(why) => fail(why.clone()),
+    match &observed.content {
+        VolumeContent::Unusable(reason) => fail(reason.clone()),
         VolumeContent::Cluster(cluster) => {
-            fits(seen, store, cluster, major)?;
-            present(seen, store, cluster, first)
+            check_compatible(observed, store, cluster, major)?;
+            plan_existing_data(observed, store, cluster, is_bootstrap_primary)
         }
-        VolumeContent::Remains(why) => remains(seen, store, why),
-        VolumeContent::Empty if first => {
+        VolumeContent::Incomplete(reason) => plan_incomplete_data(observed, store, reason),
+        VolumeContent::Empty if is_bootstrap_primary => {
             if store.any_identifier || store.system_identifier.is_some() {
                 return fail(
                     "the primary's volume has lost its data and is empty. The store was already initialized, so initdb will not run \
@@ -234,53 +234,53 @@ fn wanted(seen: &InstanceSeen) -> Result<RunMode, NextStep> {
                     "waiting for the API server: initdb runs only after the current store status has been read",
                 );
             }
-            if !seen.credentials {
+            if !observed.has_credentials {
                 return wait("waiting for the application credentials Secret");
             }
-            if !store.missing.unheard.is_empty() {
+            if !store.missing_clusters.unreported.is_empty() {
                 return wait(&format!(
                     "waiting for contact with {}: the store is initialized only after all of its clusters have responded, because one \
                      of them may already hold its data. Check that the PrivacyDataStore exists in every cluster, and that each \
                      cluster's instances are reachable at its address in spec.clusters",
-                    store.missing.unheard.join(", ")
+                    store.missing_clusters.unreported.join(", ")
                 ));
             }
-            Err(clear_or(seen, NextStep::InitDb))
+            Err(prepare_job(observed, NextStep::InitDb))
         }
         VolumeContent::Empty => {
-            if seen.duty == Duty::Fenced {
+            if observed.role == AssignedRole::Fenced {
                 return wait("the instance was fenced manually");
             }
             // The standbys of a new store have that role before their first clone, so the role
             // alone does not imply lost data.
-            if seen.held && (seen.duty == Duty::Primary || seen.duty == Duty::Standby) {
+            if observed.had_data && (observed.role == AssignedRole::Primary || observed.role == AssignedRole::Standby) {
                 return wait(
                     "the volume has lost its data and is empty; waiting for a running primary to clone from. If no other instance has \
                      the data, reattach the original volume",
                 );
             }
-            if seen.duty != (Duty::Copy { ready: true }) || store.system_identifier.is_none() {
+            if observed.role != (AssignedRole::Rebuild { source_ready: true }) || store.system_identifier.is_none() {
                 return wait("waiting for a running primary to clone from");
             }
-            Err(copy(seen, false))
+            Err(plan_clone(observed, false))
         }
     }
 }
 
 /// Checks that the data directory has the store's system identifier and the image's major version.
-fn fits(
-    seen: &InstanceSeen,
-    store: &StoreSeen,
-    cluster: &Cluster,
+fn check_compatible(
+    observed: &ObservedInstance,
+    store: &ObservedStore,
+    cluster: &DatabaseCluster,
     major: u32,
 ) -> Result<(), NextStep> {
-    if let Some(known) = &store.system_identifier
-        && *known != cluster.system_identifier
+    if let Some(expected) = &store.system_identifier
+        && *expected != cluster.system_identifier
     {
         return Err(NextStep::Fail(format!(
-            "the system identifier on this volume ({}) differs from the store's ({known}); the volume was not modified. If its data is \
+            "the system identifier on this volume ({}) differs from the store's ({expected}); the volume was not modified. If its data is \
              not needed, delete the PVC and the pod of {}",
-            cluster.system_identifier, seen.me
+            cluster.system_identifier, observed.name
         )));
     }
     if cluster.major != major {
@@ -296,107 +296,107 @@ fn fits(
 /// Plans for an incomplete data directory. If this volume has held the store's data, the directory
 /// is re-cloned as soon as a primary is available. Otherwise its origin is unknown, and it is left
 /// untouched.
-fn remains(seen: &InstanceSeen, store: &StoreSeen, why: &str) -> Result<RunMode, NextStep> {
-    match seen.duty {
-        Duty::Fenced => Err(NextStep::Wait(
+fn plan_incomplete_data(observed: &ObservedInstance, store: &ObservedStore, reason: &str) -> Result<RunMode, NextStep> {
+    match observed.role {
+        AssignedRole::Fenced => Err(NextStep::Wait(
             "the instance was fenced manually".to_owned(),
         )),
-        Duty::Copy { ready: true } if seen.held && store.system_identifier.is_some() => {
-            Err(copy(seen, true))
+        AssignedRole::Rebuild { source_ready: true } if observed.had_data && store.system_identifier.is_some() => {
+            Err(plan_clone(observed, true))
         }
-        _ if seen.held => Err(NextStep::Fail(format!(
-            "{why}; this instance will be re-cloned as soon as a primary is running. If no other instance has the data, restore this \
+        _ if observed.had_data => Err(NextStep::Fail(format!(
+            "{reason}; this instance will be re-cloned as soon as a primary is running. If no other instance has the data, restore this \
              volume"
         ))),
-        _ => Err(NextStep::Fail(format!("{why}{UNTOUCHED}"))),
+        _ => Err(NextStep::Fail(format!("{reason}{UNUSABLE_VOLUME_HINT}"))),
     }
 }
 
 /// Plans for a valid data directory.
-fn present(
-    seen: &InstanceSeen,
-    store: &StoreSeen,
-    cluster: &Cluster,
-    first: bool,
+fn plan_existing_data(
+    observed: &ObservedInstance,
+    store: &ObservedStore,
+    cluster: &DatabaseCluster,
+    is_bootstrap_primary: bool,
 ) -> Result<RunMode, NextStep> {
-    match seen.duty {
-        Duty::Unknown if first && !cluster.standby => {
+    match observed.role {
+        AssignedRole::Unknown if is_bootstrap_primary && !cluster.standby => {
             // Every Kubernetes cluster of the store must know the system identifier first, so that
             // none of them accepts other data as the store's.
-            if store.system_identifier.is_some() && store.missing.unnamed.is_empty() {
-                Err(NextStep::Found)
+            if store.system_identifier.is_some() && store.missing_clusters.without_system_identifier.is_empty() {
+                Err(NextStep::BecomeFirstVoter)
             } else {
-                Ok(RunMode::Founding)
+                Ok(RunMode::Bootstrap)
             }
         }
-        Duty::Unknown | Duty::Standby => Ok(RunMode::Standby),
-        Duty::Primary => match seen.process {
-            Process::Running(mode @ (RunMode::Standby | RunMode::Primary)) => Ok(mode),
+        AssignedRole::Unknown | AssignedRole::Standby => Ok(RunMode::Standby),
+        AssignedRole::Primary => match observed.server {
+            ServerState::Running(mode @ (RunMode::Standby | RunMode::Primary)) => Ok(mode),
             _ => Err(NextStep::Wait(
                 "waiting for this instance to step down as primary".to_owned(),
             )),
         },
-        Duty::Copy { ready: true } if store.system_identifier.is_some() => {
-            Err(clear_or(seen, NextStep::Clone { replace: true }))
+        AssignedRole::Rebuild { source_ready: true } if store.system_identifier.is_some() => {
+            Err(prepare_job(observed, NextStep::Clone { replace: true }))
         }
-        Duty::Copy { .. } => match seen.process {
-            Process::Running(RunMode::Standby) => Ok(RunMode::Standby),
+        AssignedRole::Rebuild { .. } => match observed.server {
+            ServerState::Running(RunMode::Standby) => Ok(RunMode::Standby),
             _ => Err(NextStep::Wait(
                 "waiting for a running primary to clone from".to_owned(),
             )),
         },
-        Duty::Fenced => Err(NextStep::Wait(
+        AssignedRole::Fenced => Err(NextStep::Wait(
             "the instance was fenced manually".to_owned(),
         )),
-        Duty::StandStill(ref why) => Err(NextStep::Wait(why.clone())),
+        AssignedRole::Frozen(ref reason) => Err(NextStep::Wait(reason.clone())),
     }
 }
 
 /// Plans a clone of the primary onto a volume without valid data.
-fn copy(seen: &InstanceSeen, replace: bool) -> NextStep {
-    if !seen.certificate {
+fn plan_clone(observed: &ObservedInstance, replace: bool) -> NextStep {
+    if !observed.has_certificate {
         return NextStep::Wait("waiting for the certificate Secret".to_owned());
     }
-    clear_or(seen, NextStep::Clone { replace })
+    prepare_job(observed, NextStep::Clone { replace })
 }
 
 /// Returns `step`, which writes next to PGDATA, unless a backoff is pending or leftovers must be
 /// removed first.
-fn clear_or(seen: &InstanceSeen, step: NextStep) -> NextStep {
-    if let Some((why, _)) = &seen.backing_off {
-        return NextStep::Wait(why.clone());
+fn prepare_job(observed: &ObservedInstance, step: NextStep) -> NextStep {
+    if let Some((reason, _)) = &observed.backoff {
+        return NextStep::Wait(reason.clone());
     }
-    if seen.leftover {
-        NextStep::ClearLeftover
+    if observed.has_leftovers {
+        NextStep::RemoveLeftovers
     } else {
         step
     }
 }
 
 /// Returns the start step, or the step for its first unmet precondition.
-fn startable(seen: &InstanceSeen, mode: RunMode) -> NextStep {
-    if let Some((why, _)) = &seen.backing_off {
-        return NextStep::Wait(why.clone());
+fn plan_start(observed: &ObservedInstance, mode: RunMode) -> NextStep {
+    if let Some((reason, _)) = &observed.backoff {
+        return NextStep::Wait(reason.clone());
     }
-    if seen.leftover {
-        return NextStep::ClearLeftover;
+    if observed.has_leftovers {
+        return NextStep::RemoveLeftovers;
     }
-    if !seen.certificate {
+    if !observed.has_certificate {
         return NextStep::Wait("waiting for the certificate Secret".to_owned());
     }
-    if mode == RunMode::Founding && !seen.credentials {
+    if mode == RunMode::Bootstrap && !observed.has_credentials {
         return NextStep::Wait("waiting for the application credentials Secret".to_owned());
     }
     // Starting with cached parameters, which may be outdated or belong to an earlier store, could
     // soon require a restart.
-    if seen
+    if observed
         .store
         .as_ref()
-        .is_some_and(|s| s.freshness == Freshness::Asking)
+        .is_some_and(|s| s.freshness == Freshness::AwaitingApiServer)
     {
         return NextStep::Wait("reading the PrivacyDataStore from the API server".to_owned());
     }
-    if !seen.parameters_tried {
+    if !observed.parameters_validated {
         return NextStep::Wait("validating the PostgreSQL parameters".to_owned());
     }
     NextStep::Start(mode)

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::Manager;
 use super::abroad;
 use super::logical_slots::SlotSync;
-use super::own_entry::{self, MESSAGE_MAX, Readiness};
+use super::own_entry::{self, MAX_MESSAGE_CHARS, ReadinessInput};
 use super::plan::{self, NextStep};
 use crate::agent::AgentView;
 use crate::agent::voter_names::instance_of;
@@ -20,7 +20,7 @@ use crate::postgres::data_directory::VolumeContent;
 use crate::postgres::growth;
 use crate::postgres::postmaster::RunMode;
 use crate::postgres::settings;
-use crate::probes::Published;
+use crate::probes::StatusSnapshot;
 use crate::replication::synchronous_rule;
 use domicile_api::instance_status::{Receiver, Slot, Status, Synchronous};
 use domicile_api::names;
@@ -31,18 +31,18 @@ use domicile_failover::Configuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 
 /// The maximum number of drill databases in a status entry, as set in the CRD schema.
-const DRILLS_MAX: usize = 16;
+const MAX_DRILL_DATABASES: usize = 16;
 
 /// Converts a term or version to the integer type of the CRDs.
-fn term(term: u64) -> i64 {
+fn to_api_term(term: u64) -> i64 {
     i64::try_from(term).unwrap_or(i64::MAX)
 }
 
 /// Converts the failover protocol's configuration to its status representation.
 fn agreed_configuration(c: &Configuration<String>) -> AgreedConfiguration {
     AgreedConfiguration {
-        term: term(c.term),
-        version: term(c.version),
+        term: to_api_term(c.term),
+        version: to_api_term(c.version),
         primary: Some(c.primary.clone()),
         voters: c.voters.iter().cloned().collect(),
         witness: c.witness.clone(),
@@ -55,16 +55,16 @@ fn agreed_configuration(c: &Configuration<String>) -> AgreedConfiguration {
 /// Returns the failover that made this instance the primary, while it is serving.
 fn won_failover(view: &AgentView, instance: &str, slots: &SlotSync) -> Option<LastFailover> {
     let last = view.failover.as_ref().filter(|_| view.serving)?;
-    let at = |t: Option<jiff::Timestamp>| t.map(MicroTime);
+    let to_micro_time = |t: Option<jiff::Timestamp>| t.map(MicroTime);
     Some(LastFailover {
-        term: term(last.term),
+        term: to_api_term(last.term),
         primary: instance.to_owned(),
-        previous_primary: last.previous.clone(),
+        previous_primary: last.previous_primary.clone(),
         reason: last.reason.to_owned(),
-        detected_at: at(last.detected),
-        fenced_at: at(last.fenced),
-        elected_at: at(last.elected),
-        promoted_at: at(last.promoted),
+        detected_at: to_micro_time(last.detected_at),
+        fenced_at: to_micro_time(last.fenced_at),
+        elected_at: to_micro_time(last.elected_at),
+        promoted_at: to_micro_time(last.promoted_at),
         routed_at: None,
         lost_logical_slots: slots.lost_in(last.term),
     })
@@ -72,186 +72,186 @@ fn won_failover(view: &AgentView, instance: &str, slots: &SlotSync) -> Option<La
 
 impl Manager {
     pub(super) fn report(&mut self, step: &NextStep) {
-        let view = self.links.agent.view.borrow().clone();
-        let asked = self.postgres.as_ref().and_then(|p| p.asked);
-        let rule = view
-            .ruled
-            .filter(|since| asked.is_some_and(|asked| asked >= *since))
-            .map(|_| view.rule.as_str());
-        let mut notes = self.notes();
-        notes.extend(plan::complaint(&self.summarize()));
-        let streaming = self.streaming();
+        let view = self.channels.agent.view.borrow().clone();
+        let polled_at = self.postgres.as_ref().and_then(|p| p.polled_at);
+        let expected_sync_names = view
+            .quorum_effective_since
+            .filter(|since| polled_at.is_some_and(|polled_at| polled_at >= *since))
+            .map(|_| view.sync_standby_names.as_str());
+        let mut warnings = self.warnings();
+        warnings.extend(plan::restart_blocker(&self.observed_state()));
+        let streaming = self.streaming_durations();
         let configuration = view.configuration.as_ref();
-        let present = configuration
+        let streaming_members = configuration
             .into_iter()
             .flat_map(|c| &c.sync.members)
             .filter(|m| streaming.contains_key(*m))
             .count();
         let needed = configuration.map_or(0, |c| c.sync.acks);
-        let commits_wait = view.serving && self.vitals().is_some() && present < needed;
+        let commits_wait = view.serving && self.server_status().is_some() && streaming_members < needed;
         if commits_wait {
-            notes.push(format!(
-                "writes are blocked: too few synchronous standbys are streaming ({present} of {needed} required)"
+            warnings.push(format!(
+                "writes are blocked: too few synchronous standbys are streaming ({streaming_members} of {needed} required)"
             ));
         }
-        let trouble = self.upkeep.trouble.clone().or_else(|| {
-            let failure = self.retries.last_failure().map(str::to_owned);
+        let last_error = self.maintenance.last_error.clone().or_else(|| {
+            let failure = self.retry.last_failure().map(str::to_owned);
             failure.filter(|_| self.postgres.is_none())
         });
         let primary = view
             .primary
             .as_deref()
-            .or_else(|| self.known.store.as_deref().and_then(store_view::primary))
+            .or_else(|| self.store_cache.store.as_deref().and_then(store_view::primary))
             // If the store's status names this instance although it is not serving, the status is
             // stale.
-            .filter(|p| view.serving || *p != self.ground.config.instance);
-        let silence = settings::replication_timeout(self.known.detection_seconds());
-        let verdict = own_entry::judge(&Readiness {
+            .filter(|p| view.serving || *p != self.context.config.instance);
+        let receiver_timeout = settings::replication_timeout(self.store_cache.detection_seconds());
+        let state = own_entry::evaluate(&ReadinessInput {
             step,
-            vitals: self.vitals(),
+            server_status: self.server_status(),
             primary,
-            heard: view.primary.is_some(),
-            rule,
+            primary_reachable: view.primary.is_some(),
+            expected_sync_names,
             serving: view.serving,
-            silence: Duration::from_secs(u64::from(silence)),
-            trouble: trouble.as_deref(),
-            notes: &notes,
+            receiver_timeout: Duration::from_secs(u64::from(receiver_timeout)),
+            last_error: last_error.as_deref(),
+            warnings: &warnings,
         });
-        let in_force = self.vitals().is_some_and(|v| own_entry::in_force(v, rule));
-        let is_primary = verdict.role == InstanceRole::Primary;
+        let quorum_applied = self.server_status().is_some_and(|v| own_entry::is_quorum_applied(v, expected_sync_names));
+        let is_primary = state.role == InstanceRole::Primary;
         let durable = is_primary
-            && configuration.is_some_and(|c| synchronous_rule::durable(c, in_force, &streaming));
-        let status = self.status(&view, &verdict, durable, in_force);
+            && configuration.is_some_and(|c| synchronous_rule::is_durable(c, quorum_applied, &streaming));
+        let status = self.detailed_status(&view, &state, durable, quorum_applied);
         if let Some(failover) = view
             .failover
             .as_ref()
-            .filter(|f| f.term > self.links.reported_term)
+            .filter(|f| f.term > self.channels.reported_term)
         {
-            self.links.reported_term = failover.term;
-            self.ground.metrics.promoted(failover);
+            self.channels.reported_term = failover.term;
+            self.context.metrics.record_promotion(failover);
         }
         // The writer of the endpoints records the routing time in the store's status.
-        let routed = self.known.store.as_deref().and_then(|seen| {
-            store_view::routed(
-                seen,
-                &self.ground.config.instance,
-                term(self.links.reported_term),
+        let routed = self.store_cache.store.as_deref().and_then(|store| {
+            store_view::routing_delay_seconds(
+                store,
+                &self.context.config.instance,
+                to_api_term(self.channels.reported_term),
             )
         });
         if let Some(seconds) = routed {
-            self.ground.metrics.routed(seconds);
+            self.context.metrics.record_routed(seconds);
         }
-        self.ground
+        self.context
             .metrics
-            .observe(&status, if is_primary { present } else { 0 });
-        let answers = self.vitals().is_some();
-        let usage = self.upkeep.usage.as_ref().filter(|_| answers);
-        let idle = self
+            .record_status(&status, if is_primary { streaming_members } else { 0 });
+        let responding = self.server_status().is_some();
+        let usage = self.maintenance.usage.as_ref().filter(|_| responding);
+        let not_applied = self
             .parameters
-            .not_in_force(&self.upkeep.floors, self.pending_restart());
-        self.ground.metrics.uses(usage, idle);
-        self.ground.metrics.certified(self.mounted.ends);
+            .count_not_applied(&self.maintenance.primary_minimums, self.pending_restart());
+        self.context.metrics.record_usage(usage, not_applied);
+        self.context.metrics.set_certificate_expiry(self.secrets.certificate_expiry);
 
-        let (read_write, read_only) = self.endpoints(&view, is_primary && verdict.ready.is_ok());
-        let me = &self.ground.config.instance;
-        let abroad = self.known.store.as_deref();
-        let abroad = abroad.and_then(|s| abroad::tell(s, me, view.serving, view.told.as_ref()));
+        let (read_write, read_only) = self.endpoints(&view, is_primary && state.ready.is_ok());
+        let instance = &self.context.config.instance;
+        let remote = self.store_cache.store.as_deref();
+        let remote = remote.and_then(|s| abroad::build_remote_status(s, instance, view.serving, view.primary_configuration.as_ref()));
         let agreed = view.configuration.as_ref().filter(|_| view.serving);
-        let agreed = agreed.or(abroad.as_ref().and_then(|a| a.configuration.as_ref()));
+        let agreed = agreed.or(remote.as_ref().and_then(|a| a.configuration.as_ref()));
         let entry = InstanceStatus {
             durable: is_primary.then_some(durable),
             commits_wait: commits_wait.then_some(true),
-            volume_wanted: is_primary.then(|| self.volume_wanted()).flatten(),
-            witness_silent: view.no_witness.is_some().then_some(true),
-            ..self.entry(&view, &verdict)
+            volume_wanted: is_primary.then(|| self.desired_volume_size()).flatten(),
+            witness_silent: view.witness_error.is_some().then_some(true),
+            ..self.status_entry(&view, &state)
         };
-        let wish = StatusPatch {
+        let patch = StatusPatch {
             uid: self
-                .known
+                .store_cache
                 .store
                 .as_ref()
                 .and_then(|s| s.metadata.uid.clone()),
             entry,
-            create: true,
+            may_create_entry: true,
             configuration: agreed.map(agreed_configuration),
-            failover: won_failover(&view, &self.ground.config.instance, &self.slot_sync),
-            elsewhere: abroad.as_ref().map(|a| a.instances.clone()),
-            read_write: read_write.or(abroad.as_ref().and_then(|a| a.read_write.clone())),
-            read_only: read_only.or(abroad.and_then(|a| a.read_only)),
+            failover: won_failover(&view, &self.context.config.instance, &self.slot_sync),
+            remote_instances: remote.as_ref().map(|a| a.instances.clone()),
+            read_write: read_write.or(remote.as_ref().and_then(|a| a.read_write.clone())),
+            read_only: read_only.or(remote.and_then(|a| a.read_only)),
         };
-        self.send_patch(wish, view.serving);
-        self.links.published.send_replace(Published {
-            turn: Instant::now(),
-            ready: verdict.ready,
+        self.send_patch(patch, view.serving);
+        self.channels.published.send_replace(StatusSnapshot {
+            last_tick: Instant::now(),
+            ready: state.ready,
             status,
         });
     }
 
     fn endpoints(&self, view: &AgentView, ready: bool) -> (Option<Endpoints>, Option<Endpoints>) {
-        let (Some(store), Some(vitals), Some(configuration), true) =
-            (&self.known.store, self.vitals(), &view.configuration, ready)
+        let (Some(store), Some(server_status), Some(configuration), true) =
+            (&self.store_cache.store, self.server_status(), &view.configuration, ready)
         else {
             return (None, None);
         };
-        let term = term(configuration.term);
-        let cluster = |name: &str| names::cluster_of(&self.ground.config.store, name);
-        let standbys: Vec<&InstanceStatus> = vitals
+        let term = to_api_term(configuration.term);
+        let cluster = |name: &str| names::cluster_of(&self.context.config.store, name);
+        let standbys: Vec<&InstanceStatus> = server_status
             .replicas
             .iter()
             .filter(|r| r.state == "streaming")
             .map(|r| instance_of(&r.name))
-            .filter(|name| *name != self.ground.config.instance)
-            .filter_map(|name| store_view::entry(store, name))
+            .filter(|name| *name != self.context.config.instance)
+            .filter_map(|name| store_view::instance_status(store, name))
             .filter(|e| e.ready == Some(true))
             .collect();
         // Prefer the standbys in this Kubernetes cluster, if there are any.
-        let here = |e: &&&InstanceStatus| cluster(&e.name) == cluster(&self.ground.config.instance);
-        let any = standbys.iter().any(|e| here(&e));
-        let standbys = standbys.iter().filter(|e| here(e) || !any);
+        let is_local = |e: &&&InstanceStatus| cluster(&e.name) == cluster(&self.context.config.instance);
+        let has_local = standbys.iter().any(|e| is_local(&e));
+        let standbys = standbys.iter().filter(|e| is_local(e) || !has_local);
         let standbys = standbys.filter_map(|e| e.address.as_deref()?.parse().ok());
         let standbys = standbys.collect();
         let endpoints = |addresses| Some(Endpoints { addresses, term });
         (
-            endpoints(BTreeSet::from([self.ground.config.address])),
+            endpoints(BTreeSet::from([self.context.config.address])),
             endpoints(standbys),
         )
     }
 
-    fn send_patch(&self, mut wish: StatusPatch, serving: bool) {
-        let several = self.known.store.as_deref();
-        let several = several.is_some_and(|s| !s.spec.other_clusters().is_empty());
-        self.links.api.wish.send_if_modified(|now| {
+    fn send_patch(&self, mut patch: StatusPatch, serving: bool) {
+        let multi_cluster = self.store_cache.store.as_deref();
+        let multi_cluster = multi_cluster.is_some_and(|s| !s.spec.other_clusters().is_empty());
+        self.channels.api.desired_status.send_if_modified(|current| {
             // In a multi-cluster store, another instance may by now publish the endpoints of a
             // remote primary.
-            if let Some(now) = now
-                && (serving || !several)
+            if let Some(current) = current
+                && (serving || !multi_cluster)
             {
                 // Keep the last endpoints while the primary is unknown. Removing an address briefly
                 // would fail connections needlessly.
-                wish.read_write = wish.read_write.take().or_else(|| now.read_write.clone());
-                wish.read_only = wish.read_only.take().or_else(|| now.read_only.clone());
+                patch.read_write = patch.read_write.take().or_else(|| current.read_write.clone());
+                patch.read_only = patch.read_only.take().or_else(|| current.read_only.clone());
             }
-            let differs = now.as_ref() != Some(&wish);
-            *now = Some(wish);
-            differs
+            let changed = current.as_ref() != Some(&patch);
+            *current = Some(patch);
+            changed
         });
     }
 
     /// Publishes the final status, in which the instance is no longer ready.
     pub(super) fn report_stopping(&self) {
-        self.links.api.wish.send_if_modified(|now| {
-            let Some(wish) = now else { return false };
-            wish.entry.role = Some(InstanceRole::Starting);
-            wish.entry.ready = Some(false);
-            wish.entry.durable = wish.entry.durable.map(|_| false);
-            wish.entry.commits_wait = None;
-            wish.entry.message = Some("shutting down".to_owned());
-            wish.configuration = None;
-            wish.failover = None;
-            wish.create = false;
+        self.channels.api.desired_status.send_if_modified(|current| {
+            let Some(patch) = current else { return false };
+            patch.entry.role = Some(InstanceRole::Starting);
+            patch.entry.ready = Some(false);
+            patch.entry.durable = patch.entry.durable.map(|_| false);
+            patch.entry.commits_wait = None;
+            patch.entry.message = Some("shutting down".to_owned());
+            patch.configuration = None;
+            patch.failover = None;
+            patch.may_create_entry = false;
             true
         });
-        self.links.published.send_modify(|p| {
+        self.channels.published.send_modify(|p| {
             p.ready = Err("shutting down".to_owned());
             p.status.ready = false;
             p.status.message = Some("shutting down".to_owned());
@@ -259,56 +259,56 @@ impl Manager {
     }
 
     /// Collects the messages for the user that do not affect readiness.
-    fn notes(&self) -> Vec<String> {
-        let mut notes: Vec<String> = self.upkeep.refusal.iter().cloned().collect();
-        notes.extend_from_slice(self.upkeep.rights.words());
-        notes.extend(self.upkeep.drills.trouble().map(str::to_owned));
-        let view = self.links.agent.view.borrow();
+    fn warnings(&self) -> Vec<String> {
+        let mut warnings: Vec<String> = self.maintenance.roles_error.iter().cloned().collect();
+        warnings.extend_from_slice(self.maintenance.privileges.warnings());
+        warnings.extend(self.maintenance.drills.error().map(str::to_owned));
+        let view = self.channels.agent.view.borrow();
         if view.primary.is_none()
-            && let Some(stuck) = &view.stuck
+            && let Some(stuck) = &view.stall_message
         {
-            notes.push(format!("there is no primary: {stuck}"));
+            warnings.push(format!("there is no primary: {stuck}"));
         }
-        if let Some(why) = &view.no_witness {
-            notes.push(format!("the witness cannot vote: {why}"));
+        if let Some(reason) = &view.witness_error {
+            warnings.push(format!("the witness cannot vote: {reason}"));
         }
         if view.rebuilding {
-            notes.push("this instance does not count toward the quorum until it has caught up with the primary".to_owned());
+            warnings.push("this instance does not count toward the quorum until it has caught up with the primary".to_owned());
         }
         drop(view);
-        notes.extend(self.slot_sync.pending_note());
-        notes.extend(self.parameters.troubles(&self.upkeep.floors));
-        notes.extend(self.parameters.notes(self.log_volume()));
+        warnings.extend(self.slot_sync.pending_message());
+        warnings.extend(self.parameters.errors(&self.maintenance.primary_minimums));
+        warnings.extend(self.parameters.warnings(self.wal_budget()));
         let pending = self.pending_restart();
         if !pending.is_empty() {
-            notes.push(format!(
+            warnings.push(format!(
                 "parameters pending restart: {}",
                 pending.join(", ")
             ));
         }
-        notes
+        warnings
     }
 
     /// Returns the parameters that are pending a restart of the running server.
     fn pending_restart(&self) -> &[String] {
         match self.postgres {
-            Some(_) => &self.upkeep.pending_restart,
+            Some(_) => &self.maintenance.pending_restart,
             None => &[],
         }
     }
 
     /// Describes the parameters that cannot be applied without user action.
-    fn parameters_trouble(&self) -> Option<String> {
-        let troubles = self.parameters.troubles(&self.upkeep.floors).join("; ");
-        (!troubles.is_empty()).then(|| troubles.chars().take(MESSAGE_MAX).collect())
+    fn parameters_error(&self) -> Option<String> {
+        let errors = self.parameters.errors(&self.maintenance.primary_minimums).join("; ");
+        (!errors.is_empty()).then(|| errors.chars().take(MAX_MESSAGE_CHARS).collect())
     }
 
     /// Returns the size to which the volume should be expanded, if the store enables automatic
     /// expansion.
-    fn volume_wanted(&self) -> Option<String> {
-        let store = self.known.store.as_deref()?;
+    fn desired_volume_size(&self) -> Option<String> {
+        let store = self.store_cache.store.as_deref()?;
         store.spec.storage.grow_to.as_ref()?;
-        self.upkeep.volume_wanted.map(growth::written)
+        self.maintenance.desired_volume_size.map(growth::format_quantity)
     }
 
     fn system_identifier(&self) -> Option<String> {
@@ -321,11 +321,11 @@ impl Manager {
     /// Returns the system identifier to publish. Publishing it opens a new store to clients, so it
     /// is withheld until the application's role and database exist.
     fn reported_identifier(&self) -> Option<String> {
-        let founding = self.postgres.as_ref().map_or_else(
-            || self.unknown_primary(),
-            |p| p.process.mode() == RunMode::Founding,
+        let bootstrapping = self.postgres.as_ref().map_or_else(
+            || self.is_bootstrap_primary(),
+            |p| p.process.mode() == RunMode::Bootstrap,
         );
-        if founding && !self.upkeep.roles_made {
+        if bootstrapping && !self.maintenance.roles_ready {
             return None;
         }
         self.system_identifier()
@@ -333,32 +333,32 @@ impl Manager {
 
     /// Returns whether this instance is the primary of a store without a system identifier. Also
     /// true while the store is unknown.
-    fn unknown_primary(&self) -> bool {
-        self.known.store.as_ref().is_none_or(|s| {
-            store_view::primary(s) == Some(&self.ground.config.instance)
+    fn is_bootstrap_primary(&self) -> bool {
+        self.store_cache.store.as_ref().is_none_or(|s| {
+            store_view::primary(s) == Some(&self.context.config.instance)
                 && store_view::system_identifier(s).is_none()
         })
     }
 
-    fn version(&self) -> Option<String> {
-        match &self.disk.programs {
+    fn postgres_version(&self) -> Option<String> {
+        match &self.disk.binaries {
             Some(Ok(p)) => Some(p.version.clone()),
             _ => None,
         }
     }
 
     /// Builds this instance's entry in the store's status.
-    fn entry(&self, view: &AgentView, verdict: &own_entry::InstanceState) -> InstanceStatus {
+    fn status_entry(&self, view: &AgentView, state: &own_entry::InstanceState) -> InstanceStatus {
         InstanceStatus {
-            name: self.ground.config.instance.clone(),
-            id: self.ground.volume.known_identity().map(|i| i.id),
-            role: Some(verdict.role),
-            ready: Some(verdict.ready.is_ok()),
-            address: Some(self.ground.config.address.to_string()),
+            name: self.context.config.instance.clone(),
+            id: self.context.volume.stored_identity().map(|i| i.id),
+            role: Some(state.role),
+            ready: Some(state.ready.is_ok()),
+            address: Some(self.context.config.address.to_string()),
             system_identifier: self.reported_identifier(),
-            postgres_version: self.version(),
-            message: verdict.message.clone(),
-            term: view.configuration.as_ref().map(|c| term(c.term)),
+            postgres_version: self.postgres_version(),
+            message: state.message.clone(),
+            term: view.configuration.as_ref().map(|c| to_api_term(c.term)),
             voter: view
                 .configuration
                 .as_ref()
@@ -367,87 +367,87 @@ impl Manager {
             fenced: view.fenced.then_some(true),
             logical_slots: self.slot_sync.local.logical(),
             failover_slots: self.slot_sync.local.failover(),
-            trusts: self.mounted.trusted.clone(),
-            strangers: self.upkeep.strangers.recent(),
+            trusts: self.secrets.trusted_cas.clone(),
+            strangers: self.maintenance.unauthorized_clients.recent_messages(),
             rights_troubles: [
-                self.upkeep.rights.troubles(),
-                self.upkeep.residue.troubles(),
+                self.maintenance.privileges.problems(),
+                self.maintenance.residue.problems(),
             ]
             .concat(),
-            drills: self.drills(verdict.role),
-            declared: self.upkeep.declared.fingerprint(),
-            declared_troubles: self.upkeep.declared.troubles(),
-            left_databases: self.upkeep.declared.left(),
+            drills: self.drill_databases(state.role),
+            declared: self.maintenance.declared.fingerprint(),
+            declared_troubles: self.maintenance.declared.errors(),
+            left_databases: self.maintenance.declared.orphaned_databases(),
             archive_trouble: self
                 .archiving
-                .trouble()
-                .map(|words| words.chars().take(MESSAGE_MAX).collect()),
+                .persistent_error()
+                .map(|message| message.chars().take(MAX_MESSAGE_CHARS).collect()),
             failed_backup: self.archiving.failed_backup(),
-            signed_by: self.mounted.signed_by.clone(),
+            signed_by: self.secrets.signed_by.clone(),
             pending_restart: (self.postgres.is_some()
                 && self
                     .parameters
-                    .wait_for_restart(&self.upkeep.pending_restart))
+                    .needs_restart(&self.maintenance.pending_restart))
             .then_some(true),
-            parameters: Some(self.parameters.read().to_owned()),
-            parameters_trouble: self.parameters_trouble(),
+            parameters: Some(self.parameters.loaded_fingerprint().to_owned()),
+            parameters_trouble: self.parameters_error(),
             ..InstanceStatus::default()
         }
     }
 
     /// Returns the databases of failover drills. Only the primary reports them, because a standby's
     /// are replicated.
-    fn drills(&self, role: InstanceRole) -> Vec<String> {
-        let (Some(vitals), Some(store), InstanceRole::Primary) =
-            (self.vitals(), &self.known.store, role)
+    fn drill_databases(&self, role: InstanceRole) -> Vec<String> {
+        let (Some(server_status), Some(store), InstanceRole::Primary) =
+            (self.server_status(), &self.store_cache.store, role)
         else {
             return Vec::new();
         };
-        let mut there = drills::reported(&vitals.drills, &drills::wanted(store));
-        there.truncate(DRILLS_MAX);
-        there
+        let mut databases = drills::reported_runs(&server_status.drills, &drills::desired_runs(store));
+        databases.truncate(MAX_DRILL_DATABASES);
+        databases
     }
 
     /// Builds the detailed status that the instance serves over HTTP.
-    fn status(
+    fn detailed_status(
         &self,
         view: &AgentView,
-        verdict: &own_entry::InstanceState,
+        state: &own_entry::InstanceState,
         durable: bool,
-        in_force: bool,
+        quorum_applied: bool,
     ) -> Status {
-        let mut vitals = self.vitals().cloned().unwrap_or_default();
-        for replica in &mut vitals.replicas {
+        let mut server_status = self.server_status().cloned().unwrap_or_default();
+        for replica in &mut server_status.replicas {
             replica.name = instance_of(&replica.name).to_owned();
         }
-        let known = self.vitals().is_some();
-        let standby = known && vitals.in_recovery;
+        let responding = self.server_status().is_some();
+        let standby = responding && server_status.in_recovery;
         let configuration = view.configuration.as_ref();
         Status {
-            instance: self.ground.config.instance.clone(),
-            id: self.ground.volume.known_identity().map(|i| i.id),
-            role: verdict.role,
-            ready: verdict.ready.is_ok(),
-            term: view.configuration.as_ref().map(|c| term(c.term)),
+            instance: self.context.config.instance.clone(),
+            id: self.context.volume.stored_identity().map(|i| i.id),
+            role: state.role,
+            ready: state.ready.is_ok(),
+            term: view.configuration.as_ref().map(|c| to_api_term(c.term)),
             primary: view.primary.clone(),
-            message: verdict.message.clone(),
-            postgres_version: self.version(),
-            timeline: known.then_some(vitals.timeline),
+            message: state.message.clone(),
+            postgres_version: self.postgres_version(),
+            timeline: responding.then_some(server_status.timeline),
             system_identifier: self.system_identifier(),
-            position: known.then(|| vitals.position.clone()),
+            position: responding.then(|| server_status.lsn.clone()),
             durable,
-            synchronous: (known && !standby).then(|| Synchronous {
+            synchronous: (responding && !standby).then(|| Synchronous {
                 acks: configuration.map_or(0, |c| c.sync.acks),
                 members: configuration
                     .into_iter()
                     .flat_map(|c| &c.sync.members)
                     .map(|m| instance_of(m).to_owned())
                     .collect(),
-                in_force,
+                in_force: quorum_applied,
             }),
-            replication: vitals.replicas,
-            slots: known.then(|| {
-                let slots = vitals.slots.iter();
+            replication: server_status.replicas,
+            slots: responding.then(|| {
+                let slots = server_status.slots.iter();
                 slots
                     .map(|s| Slot {
                         name: s.name.clone(),
@@ -457,18 +457,18 @@ impl Manager {
             }),
             receiver: standby.then(|| Receiver {
                 upstream: view
-                    .following
+                    .upstream
                     .as_ref()
                     .map(|u| u.name.clone())
                     .unwrap_or_default(),
-                state: vitals
+                state: server_status
                     .receiver
                     .as_ref()
                     .map_or_else(|| "absent".to_owned(), |r| r.state.clone()),
-                silent_seconds: vitals.receiver.as_ref().map(|r| r.silent.as_secs_f64()),
-                replay_lag_bytes: vitals.replay_lag_bytes,
+                silent_seconds: server_status.receiver.as_ref().map(|r| r.since_last_message.as_secs_f64()),
+                replay_lag_bytes: server_status.replay_lag_bytes,
             }),
-            sessions: view.sessions.clone(),
+            sessions: view.relay_sessions.clone(),
         }
     }
 }

@@ -4,63 +4,63 @@ use std::time::{Duration, Instant};
 
 use tracing::error;
 
-use crate::config::Timing;
+use crate::config::InstanceTiming;
 
 /// Consecutive failures and the current backoff.
 #[derive(Default)]
-pub(super) struct Retries {
+pub(super) struct RetryState {
     /// The number of consecutive starts in which PostgreSQL exited before responding.
-    pub(super) starts_in_vain: u32,
+    pub(super) failed_starts: u32,
     /// The number of consecutive failed jobs and PostgreSQL crashes. Each doubles the delay.
     pub(super) failures: u32,
     /// The last error, and the earliest time of the next attempt.
-    failed: Option<(String, Instant)>,
+    backoff: Option<(String, Instant)>,
 }
 
-impl Retries {
+impl RetryState {
     /// Records a failure and doubles the delay before the next attempt, up to the maximum.
-    pub(super) fn fail(&mut self, why: String, timing: &Timing) {
+    pub(super) fn record_failure(&mut self, reason: String, timing: &InstanceTiming) {
         self.failures = self.failures.saturating_add(1);
-        let pause = timing
+        let delay = timing
             .backoff
             .saturating_mul(1u32.checked_shl(self.failures - 1).unwrap_or(u32::MAX))
             .min(timing.backoff_max);
         error!(
             failures = self.failures,
-            error = %why,
-            retry_in = ?pause,
+            error = %reason,
+            retry_in = ?delay,
             "PostgreSQL is not running because of an error; retrying"
         );
-        self.failed = Some((why, Instant::now() + pause));
+        self.backoff = Some((reason, Instant::now() + delay));
     }
 
     /// Delays the next attempt by the base backoff, without counting a failure.
-    pub(super) fn rest(&mut self, why: &str, timing: &Timing) {
-        self.failed = Some((why.to_owned(), Instant::now() + timing.backoff));
+    pub(super) fn delay_retry(&mut self, reason: &str, timing: &InstanceTiming) {
+        self.backoff = Some((reason.to_owned(), Instant::now() + timing.backoff));
     }
 
     /// Resets the backoff after a successful job.
-    pub(super) fn succeed(&mut self) {
+    pub(super) fn record_success(&mut self) {
         self.failures = 0;
-        self.failed = None;
+        self.backoff = None;
     }
 
     /// Returns the last error, even if its backoff has expired.
     pub(super) fn last_failure(&self) -> Option<&str> {
-        self.failed.as_ref().map(|(why, _)| why.as_str())
+        self.backoff.as_ref().map(|(reason, _)| reason.as_str())
     }
 
     /// Returns the remaining delay, which is zero after it has expired, or `None` if nothing has
     /// failed.
-    pub(super) fn pause(&self) -> Option<Duration> {
-        let (_, until) = self.failed.as_ref()?;
-        Some(until.saturating_duration_since(Instant::now()))
+    pub(super) fn remaining_delay(&self) -> Option<Duration> {
+        let (_, retry_at) = self.backoff.as_ref()?;
+        Some(retry_at.saturating_duration_since(Instant::now()))
     }
 
     /// Returns the last error and the remaining delay, or `None` if the backoff has expired.
-    pub(super) fn backing_off(&self) -> Option<(String, Duration)> {
-        let left = self.pause().filter(|left| !left.is_zero())?;
-        Some((self.last_failure()?.to_owned(), left))
+    pub(super) fn active_backoff(&self) -> Option<(String, Duration)> {
+        let remaining = self.remaining_delay().filter(|remaining| !remaining.is_zero())?;
+        Some((self.last_failure()?.to_owned(), remaining))
     }
 }
 
@@ -69,24 +69,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_to_a_bound_and_end_with_a_success() {
-        let timing = Timing {
+    fn backoff_doubles_up_to_maximum_and_resets_on_success() {
+        let timing = InstanceTiming {
             backoff: Duration::from_secs(100),
             backoff_max: Duration::from_secs(300),
-            ..Timing::default()
+            ..InstanceTiming::default()
         };
-        let mut retries = Retries::default();
-        assert_eq!(retries.pause(), None);
+        let mut retry = RetryState::default();
+        assert_eq!(retry.remaining_delay(), None);
         for seconds in [100, 200, 300, 300] {
-            retries.fail("the disk is slow".to_owned(), &timing);
-            let pause = retries.pause().unwrap();
-            assert!(pause > Duration::from_secs(seconds - 50), "{pause:?}");
-            assert!(pause <= Duration::from_secs(seconds), "{pause:?}");
+            retry.record_failure("the disk is slow".to_owned(), &timing);
+            let delay = retry.remaining_delay().unwrap();
+            assert!(delay > Duration::from_secs(seconds - 50), "{delay:?}");
+            assert!(delay <= Duration::from_secs(seconds), "{delay:?}");
         }
-        retries.rest("the lease was over", &timing);
-        assert!(retries.pause().unwrap() <= timing.backoff);
-        assert_eq!(retries.failures, 4, "a delayed retry does not count as a failure");
-        retries.succeed();
-        assert_eq!((retries.pause(), retries.last_failure()), (None, None));
+        retry.delay_retry("the lease was over", &timing);
+        assert!(retry.remaining_delay().unwrap() <= timing.backoff);
+        assert_eq!(retry.failures, 4, "a delayed retry does not count as a failure");
+        retry.record_success();
+        assert_eq!((retry.remaining_delay(), retry.last_failure()), (None, None));
     }
 }

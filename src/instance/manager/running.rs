@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 use tracing::{info, warn};
 
 use super::Manager;
-use super::maintain::Upkeep;
+use super::maintain::MaintenanceState;
 use crate::agent::AgentInput;
 use crate::postgres::postmaster::RunMode;
-use crate::postgres::postmaster::{Postmaster, Stop, accepts_connections};
-use crate::postgres::programs::Programs;
-use crate::postgres::server::EndedPostgres;
+use crate::postgres::postmaster::{Postmaster, ShutdownMode, accepts_connections};
+use crate::postgres::programs::PostgresBinaries;
+use crate::postgres::server::PostgresExit;
 use crate::postgres::session::Session;
-use crate::postgres::vitals::{self, Vitals};
+use crate::postgres::vitals::{self, ServerStatus};
 use crate::postgres::{hba, programs};
 use crate::replication::{overlapping_wal, receiver, synchronous_rule};
 use domicile_shared::files;
@@ -27,25 +27,25 @@ use domicile_shared::files;
 pub(super) struct RunningPostgres {
     pub(super) process: Postmaster,
     /// When the manager requested a shutdown.
-    pub(super) stopping: Option<Instant>,
+    pub(super) stopping_since: Option<Instant>,
     session: Option<Session>,
     /// The status polled in this tick, if the server responded.
-    pub(super) vitals: Option<Vitals>,
+    pub(super) server_status: Option<ServerStatus>,
     /// When the last successful poll was sent.
-    pub(super) asked: Option<Instant>,
+    pub(super) polled_at: Option<Instant>,
     /// When the server first responded.
-    serves_since: Option<Instant>,
+    responding_since: Option<Instant>,
 }
 
 impl RunningPostgres {
     fn new(process: Postmaster) -> Self {
         Self {
             process,
-            stopping: None,
+            stopping_since: None,
             session: None,
-            vitals: None,
-            asked: None,
-            serves_since: None,
+            server_status: None,
+            polled_at: None,
+            responding_since: None,
         }
     }
 
@@ -62,87 +62,87 @@ impl RunningPostgres {
 
 impl Manager {
     /// Returns the status polled in this tick, if PostgreSQL responded.
-    pub(super) fn vitals(&self) -> Option<&Vitals> {
-        self.postgres.as_ref()?.vitals.as_ref()
+    pub(super) fn server_status(&self) -> Option<&ServerStatus> {
+        self.postgres.as_ref()?.server_status.as_ref()
     }
 
     /// Writes the configuration files and starts PostgreSQL.
     pub(super) async fn start_postgres(&mut self, mode: RunMode) -> anyhow::Result<()> {
-        let Some(Ok(programs)) = self.disk.programs.clone() else {
+        let Some(Ok(binaries)) = self.disk.binaries.clone() else {
             anyhow::bail!("the PostgreSQL binaries were not found");
         };
-        self.upkeep = Upkeep::default();
-        let conf = self.ground.config.run.join("conf");
+        self.maintenance = MaintenanceState::default();
+        let conf = self.context.config.run_dir.join("conf");
         let user = std::fs::read_to_string("/etc/passwd")
             .ok()
             .and_then(|text| hba::user_name(&text, nix::unistd::geteuid().as_raw()))
             .unwrap_or_else(|| "postgres".to_owned());
         let write =
             |name: &str, text: String| files::replace(&conf.join(name), text.as_bytes(), 0o600);
-        write("pg_hba.conf", hba::hba())?;
+        write("pg_hba.conf", hba::render_hba_conf())?;
         write(
             "pg_ident.conf",
-            hba::ident(&self.ground.config.store, &user),
+            hba::render_ident_conf(&self.context.config.store, &user),
         )?;
-        if let Some(certificate) = &self.mounted.certificate {
-            certificate.install_server(&self.ground.config.run)?;
+        if let Some(certificate) = &self.secrets.certificate {
+            certificate.install_server(&self.context.config.run_dir)?;
         }
         // Always start without an upstream. Whatever this instance promised in earlier elections,
         // it must not stream until the current primary is known.
-        receiver::forsake(&self.ground.config.run)?;
+        receiver::clear_upstream(&self.context.config.run_dir)?;
         // Always start with a quorum that no standby can satisfy, so that an accidentally promoted
         // standby cannot acknowledge commits.
-        synchronous_rule::write(&self.ground.config.run, synchronous_rule::NOBODY)?;
+        synchronous_rule::write_conf(&self.context.config.run_dir, synchronous_rule::UNSATISFIABLE_QUORUM)?;
         if mode == RunMode::Standby {
             // PostgreSQL would refuse to start too, but in the meantime a hung WAL receiver could
             // keep acknowledging writes to a segment that is removed below.
-            if !self.links.agent.server.is_over()? {
+            if !self.channels.agent.server.has_fully_exited()? {
                 anyhow::bail!("processes of the previous PostgreSQL server are still running");
             }
-            let signal = self.ground.volume.data().join("standby.signal");
-            if !signal.exists() {
-                files::replace_durably(&signal, b"", 0o600)?;
+            let standby_signal = self.context.volume.pgdata().join("standby.signal");
+            if !standby_signal.exists() {
+                files::replace_durably(&standby_signal, b"", 0o600)?;
             }
-            let data = self.ground.volume.data();
-            self.read_floors(&programs).await;
-            match overlapping_wal::clear(&programs, &data, &self.ground.children).await {
-                Ok(gone) if gone.is_empty() => {}
-                Ok(gone) => info!(
-                    timelines = ?gone,
+            let data = self.context.volume.pgdata();
+            self.read_primary_minimums(&binaries).await;
+            match overlapping_wal::remove_short_segments(&binaries, &data, &self.context.children).await {
+                Ok(removed) if removed.is_empty() => {}
+                Ok(removed) => info!(
+                    timelines = ?removed,
                     "removed partially streamed WAL segments of a new timeline, because the same segments of an older timeline contain \
                      more WAL"
                 ),
                 Err(e) => warn!(error = %e, "failed to check for partially streamed WAL segments"),
             }
         }
-        self.upkeep.counts_statements = self.can_count_statements(&programs);
+        self.maintenance.stat_statements_enabled = self.prepare_stat_statements(&binaries);
         self.write_conf(mode)?;
-        self.parameters.note_start();
+        self.parameters.record_start();
         let process = Postmaster::start(
-            &programs,
-            &self.ground.volume.data(),
-            &self.ground.config.run,
+            &binaries,
+            &self.context.volume.pgdata(),
+            &self.context.config.run_dir,
             mode,
-            &self.ground.signs,
-            &self.ground.children,
+            &self.context.log_events,
+            &self.context.children,
         )?;
-        self.ground.metrics.started();
-        self.links.agent.server.started(
+        self.context.metrics.record_postgres_start();
+        self.channels.agent.server.record_start(
             process.pid(),
-            &self.ground.volume.data(),
-            mode == RunMode::Founding,
+            &self.context.volume.pgdata(),
+            mode == RunMode::Bootstrap,
         );
-        let _ = self.links.agent.input.send(AgentInput::Started);
+        let _ = self.channels.agent.input.send(AgentInput::Started);
         self.postgres = Some(RunningPostgres::new(process));
         Ok(())
     }
 
     /// Reads from `pg_control` the primary's values of the parameters that a standby must match or
     /// exceed.
-    pub(super) async fn read_floors(&mut self, programs: &Programs) {
-        let data = self.ground.volume.data();
-        match programs::control_settings(programs, &data, &self.ground.children).await {
-            Ok(floors) => self.upkeep.floors = floors,
+    pub(super) async fn read_primary_minimums(&mut self, binaries: &PostgresBinaries) {
+        let data = self.context.volume.pgdata();
+        match programs::control_settings(binaries, &data, &self.context.children).await {
+            Ok(minimums) => self.maintenance.primary_minimums = minimums,
             Err(e) => {
                 warn!(
                     error = %e,
@@ -153,35 +153,35 @@ impl Manager {
     }
 
     /// Polls PostgreSQL's status, connecting first if necessary.
-    pub(super) async fn query_postgres(&mut self) {
+    pub(super) async fn poll_postgres(&mut self) {
         let Some(running) = &mut self.postgres else {
             return;
         };
-        running.vitals = None;
-        if self.links.agent.view.borrow().stands_still.is_some() {
+        running.server_status = None;
+        if self.channels.agent.view.borrow().freeze_message.is_some() {
             return;
         }
-        if running.session.as_ref().is_some_and(Session::closed) {
+        if running.session.as_ref().is_some_and(Session::is_closed) {
             running.session = None;
         }
-        let limit = self.ground.config.timing.statement;
+        let timeout = self.context.config.timing.statement_timeout;
         if running.session.is_none() {
             // Check the PID file first. Premature connection attempts would make PostgreSQL log ten
             // errors per second.
-            if !accepts_connections(&self.ground.volume.data(), running.process.pid()) {
-                let patience = self.ground.config.timing.clone_stall;
-                if running.stopping.is_none() && running.process.age() >= patience {
-                    self.give_up_rewound(
+            if !accepts_connections(&self.context.volume.pgdata(), running.process.pid()) {
+                let recovery_timeout = self.context.config.timing.clone_stall_timeout;
+                if running.stopping_since.is_none() && running.process.uptime() >= recovery_timeout {
+                    self.discard_rewound_data(
                         "PostgreSQL did not reach a consistent recovery state in time",
                     );
                 }
                 return;
             }
-            let (run, port) = (&self.ground.config.run, self.ground.config.port);
-            match Session::connect(run, port, "postgres", limit).await {
+            let (run_dir, port) = (&self.context.config.run_dir, self.context.config.port);
+            match Session::connect(run_dir, port, "postgres", timeout).await {
                 Ok(session) => running.session = Some(session),
                 Err(e) => {
-                    self.upkeep.trouble = Some(format!("{e:#}"));
+                    self.maintenance.last_error = Some(format!("{e:#}"));
                     return;
                 }
             }
@@ -189,22 +189,22 @@ impl Manager {
         let Some(session) = &running.session else {
             return;
         };
-        let asked = Instant::now();
-        match vitals::read_vitals(session).await {
-            Ok(vitals) => {
-                running.asked = Some(asked);
+        let polled_at = Instant::now();
+        match vitals::read_server_status(session).await {
+            Ok(server_status) => {
+                running.polled_at = Some(polled_at);
                 if running.process.mode() == RunMode::Standby
-                    && !vitals.in_recovery
-                    && self.links.agent.server.leads()
+                    && !server_status.in_recovery
+                    && self.channels.agent.server.is_writable()
                 {
-                    running.process.promoted();
+                    running.process.mark_promoted();
                 }
-                running.vitals = Some(vitals);
-                self.upkeep.trouble = None;
-                if running.serves_since.is_none() {
-                    running.serves_since = Some(Instant::now());
-                    self.retries.starts_in_vain = 0;
-                    self.parameters.keep_working(&self.ground.volume);
+                running.server_status = Some(server_status);
+                self.maintenance.last_error = None;
+                if running.responding_since.is_none() {
+                    running.responding_since = Some(Instant::now());
+                    self.retry.failed_starts = 0;
+                    self.parameters.save_last_working(&self.context.volume);
                 }
             }
             Err(e) => {
@@ -212,7 +212,7 @@ impl Manager {
                     error = format!("{e:#}"),
                     "failed to query the status of PostgreSQL on this instance"
                 );
-                self.upkeep.trouble = Some(format!("{e:#}"));
+                self.maintenance.last_error = Some(format!("{e:#}"));
                 // Reconnect, because the late response to a timed-out query could be mistaken for
                 // the response to a later one.
                 running.session = None;
@@ -222,79 +222,79 @@ impl Manager {
 
     /// Requests a fast shutdown. Later calls escalate to an immediate shutdown once the timeout has
     /// passed.
-    pub(super) fn stop_postgres(&mut self, why: &str) {
+    pub(super) fn stop_postgres(&mut self, reason: &str) {
         let Some(running) = &mut self.postgres else {
             return;
         };
-        match running.stopping {
+        match running.stopping_since {
             None => {
-                info!(reason = why, "stopping PostgreSQL");
-                running.stopping = Some(Instant::now());
+                info!(reason = reason, "stopping PostgreSQL");
+                running.stopping_since = Some(Instant::now());
                 running.session = None;
-                running.process.stop(Stop::Fast);
+                running.process.stop(ShutdownMode::Fast);
             }
-            Some(since) if since.elapsed() >= self.ground.config.timing.stop => {
-                running.process.stop(Stop::Immediate);
+            Some(since) if since.elapsed() >= self.context.config.timing.shutdown_timeout => {
+                running.process.stop(ShutdownMode::Immediate);
             }
             Some(_) => {}
         }
     }
 
     /// Classifies PostgreSQL's exit and sets the backoff before the next start.
-    pub(super) fn handle_postgres_end(&mut self, status: Option<ExitStatus>) {
-        let EndedPostgres {
+    pub(super) fn handle_postgres_exit(&mut self, status: Option<ExitStatus>) {
+        let PostgresExit {
             postmaster,
             by_agent,
-            lease_over,
-        } = self.links.agent.server.ended();
-        let _ = self.links.agent.input.send(AgentInput::Ended {
+            lease_expired,
+        } = self.channels.agent.server.record_exit();
+        let _ = self.channels.agent.input.send(AgentInput::Exited {
             postmaster,
             by_agent,
         });
         let running = self.postgres.take();
-        let asked = by_agent || running.as_ref().is_some_and(|p| p.stopping.is_some());
-        let served = running.and_then(|p| p.serves_since);
+        let requested = by_agent || running.as_ref().is_some_and(|p| p.stopping_since.is_some());
+        let responding_since = running.and_then(|p| p.responding_since);
         let killed =
             status.is_some_and(|s| s.signal() == Some(nix::sys::signal::Signal::SIGKILL as i32));
         let status = status.map_or_else(|| "unknown exit status".to_owned(), |s| s.to_string());
-        if asked {
+        if requested {
             info!(%status, "PostgreSQL stopped");
             return;
         }
-        if self.links.agent.view.borrow().stands_still.is_some() {
+        if self.channels.agent.view.borrow().freeze_message.is_some() {
             info!(%status, "PostgreSQL exited while a failover drill had suspended this instance");
             return;
         }
-        if served.is_some_and(|since| since.elapsed() >= Duration::from_secs(60)) {
-            self.retries.failures = 0;
+        if responding_since.is_some_and(|since| since.elapsed() >= Duration::from_secs(60)) {
+            self.retry.failures = 0;
         }
         // An expired lease is not a PostgreSQL failure, and a flapping network must not accumulate
         // a long backoff. Wait briefly, because some processes may still be exiting.
-        if killed && lease_over {
-            let why = "PostgreSQL was killed because the primary lease expired";
-            info!("{why}");
-            self.retries.rest(why, &self.ground.config.timing);
+        if killed && lease_expired {
+            let reason = "PostgreSQL was killed because the primary lease expired";
+            info!("{reason}");
+            self.retry.delay_retry(reason, &self.context.config.timing);
             return;
         }
-        self.ground.metrics.crashed();
-        let full = self.ground.signs.take_disk_full() || self.disk.space.0 < (16 << 20);
-        let said = self.ground.signs.last_fatal();
-        if served.is_none() {
-            self.retries.starts_in_vain += 1;
-            let again = self.retries.starts_in_vain.is_multiple_of(2);
-            if again && !full {
-                let why = said.as_deref().unwrap_or(&status);
-                self.parameters.doubt(&self.ground.volume, why);
+        self.context.metrics.record_postgres_crash();
+        let disk_full = self.context.log_events.take_disk_full() || self.disk.space.0 < (16 << 20);
+        let fatal_message = self.context.log_events.last_fatal();
+        if responding_since.is_none() {
+            self.retry.failed_starts += 1;
+            let failed_twice = self.retry.failed_starts.is_multiple_of(2);
+            if failed_twice && !disk_full {
+                let reason = fatal_message.as_deref().unwrap_or(&status);
+                self.parameters.toggle_fallback(&self.context.volume, reason);
             }
-            if self.retries.starts_in_vain > 2 {
-                self.give_up_rewound("PostgreSQL failed to start after the rewind");
+            if self.retry.failed_starts > 2 {
+                self.discard_rewound_data("PostgreSQL failed to start after the rewind");
             }
         }
-        let why = if full {
-            let (free, size) = self.ground.volume.space().unwrap_or(self.disk.space);
+        let reason = if disk_full {
+            let (free, size) = self.context.volume.space().unwrap_or(self.disk.space);
             // Use the maximum backoff, because each attempt runs crash recovery and writes to the
             // volume.
-            self.retries.failures = self.retries.failures.max(16);
+            self.retry.failures = self.retry.failures.max(16);
             format!(
                 "PostgreSQL stopped because the volume is full ({} of {} MiB free); increase spec.storage.size or free up space",
                 free >> 20,
@@ -304,9 +304,9 @@ impl Manager {
             // A killed server logs nothing, so its last message is unrelated.
             "PostgreSQL was killed by SIGKILL, probably because it ran out of memory".to_owned()
         } else {
-            let said = said.map(|s| format!(": {s}")).unwrap_or_default();
-            format!("PostgreSQL exited unexpectedly ({status}){said}")
+            let fatal_message = fatal_message.map(|s| format!(": {s}")).unwrap_or_default();
+            format!("PostgreSQL exited unexpectedly ({status}){fatal_message}")
         };
-        self.fail(why);
+        self.record_failure(reason);
     }
 }

@@ -8,54 +8,54 @@ use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 
-use super::{Manager, postgres_ended, view_changed};
+use super::{Manager, wait_for_postgres_exit, wait_for_view_change};
 use crate::agent::AgentInput;
-use crate::postgres::postmaster::Stop;
-use crate::probes::Published;
+use crate::postgres::postmaster::ShutdownMode;
+use crate::probes::StatusSnapshot;
 
 impl Manager {
     /// Cancels background jobs, steps down and stops PostgreSQL.
-    pub(super) async fn shut_down(&mut self, how: Stop) {
-        info!(?how, "shutting down");
+    pub(super) async fn shut_down(&mut self, mode: ShutdownMode) {
+        info!(how = ?mode, "shutting down");
         self.report_stopping();
         if let Some(job) = self.job.take() {
             job.task.handle.abort();
         }
-        if let Some(trial) = self.parameters.trial.take() {
-            trial.handle.abort();
+        if let Some(validation) = self.parameters.validation_task.take() {
+            validation.handle.abort();
         }
-        let limit = self.ground.config.timing.stop;
-        let begun = Instant::now();
-        let mut how = how;
-        if how == Stop::Fast {
-            how = self.hand_over(begun, limit).await;
-        } else if self.links.agent.view.borrow().stands_still.is_some() {
+        let timeout = self.context.config.timing.shutdown_timeout;
+        let started_at = Instant::now();
+        let mut mode = mode;
+        if mode == ShutdownMode::Fast {
+            mode = self.step_down(started_at, timeout).await;
+        } else if self.channels.agent.view.borrow().freeze_message.is_some() {
             // A frozen server cannot handle signals, so have the agent end the freeze.
-            let _ = self.links.agent.input.send(AgentInput::Leave);
+            let _ = self.channels.agent.input.send(AgentInput::Shutdown);
         }
         let Some(running) = self.postgres.take() else {
             return;
         };
         let mut postgres = running.into_process();
-        postgres.stop(how);
+        postgres.stop(mode);
         loop {
-            self.show_alive();
+            self.refresh_liveness();
             tokio::select! {
-                _ = postgres.ended() => break,
-                () = tokio::time::sleep(self.ground.config.timing.tick) => {}
+                _ = postgres.wait_for_exit() => break,
+                () = tokio::time::sleep(self.context.config.timing.poll_interval) => {}
             }
-            let hurry =
-                begun.elapsed() >= limit || *self.links.stop.borrow() == Some(Stop::Immediate);
-            if hurry && how != Stop::Immediate {
-                if begun.elapsed() >= limit {
-                    warn!(timeout = ?limit, "fast shutdown of PostgreSQL timed out; forcing an immediate shutdown");
+            let escalate =
+                started_at.elapsed() >= timeout || *self.channels.shutdown.borrow() == Some(ShutdownMode::Immediate);
+            if escalate && mode != ShutdownMode::Immediate {
+                if started_at.elapsed() >= timeout {
+                    warn!(timeout = ?timeout, "fast shutdown of PostgreSQL timed out; forcing an immediate shutdown");
                 } else {
                     warn!("received SIGQUIT; forcing an immediate shutdown of PostgreSQL");
                 }
-                how = Stop::Immediate;
-                postgres.stop(how);
+                mode = ShutdownMode::Immediate;
+                postgres.stop(mode);
             }
-            if begun.elapsed() >= limit + Duration::from_secs(10) {
+            if started_at.elapsed() >= timeout + Duration::from_secs(10) {
                 postgres.kill();
             }
         }
@@ -65,45 +65,45 @@ impl Manager {
     /// Leaves the failover protocol and returns the shutdown mode to use. A primary switches over
     /// first and briefly remains a voter, so that the others need not wait for the failure
     /// detection timeout. Standbys leave immediately.
-    async fn hand_over(&mut self, begun: Instant, limit: Duration) -> Stop {
-        let led = {
-            let view = self.links.agent.view.borrow();
-            let alone = |c: &domicile_failover::Configuration<String>| c.voters.len() < 2;
-            view.serving && !view.configuration.as_ref().is_none_or(alone)
+    async fn step_down(&mut self, started_at: Instant, timeout: Duration) -> ShutdownMode {
+        let was_primary = {
+            let view = self.channels.agent.view.borrow();
+            let is_single_voter = |c: &domicile_failover::Configuration<String>| c.voters.len() < 2;
+            view.serving && !view.configuration.as_ref().is_none_or(is_single_voter)
         };
-        let _ = self.links.agent.input.send(AgentInput::Leave);
-        let linger = Duration::from_secs(u64::from(self.known.detection_seconds())).min(limit / 4);
+        let _ = self.channels.agent.input.send(AgentInput::Shutdown);
+        let linger = Duration::from_secs(u64::from(self.store_cache.detection_seconds())).min(timeout / 4);
         let mut left_at: Option<Instant> = None;
         loop {
-            self.show_alive();
-            let view = self.links.agent.view.borrow_and_update().clone();
-            if view.left {
+            self.refresh_liveness();
+            let view = self.channels.agent.view.borrow_and_update().clone();
+            if view.may_shut_down {
                 let since = left_at.get_or_insert_with(Instant::now);
                 let taken_over = view
                     .primary
-                    .is_some_and(|p| p != self.ground.config.instance);
-                if !led || taken_over || since.elapsed() >= linger {
-                    return Stop::Fast;
+                    .is_some_and(|p| p != self.context.config.instance);
+                if !was_primary || taken_over || since.elapsed() >= linger {
+                    return ShutdownMode::Fast;
                 }
             }
-            if begun.elapsed() >= limit / 2 || *self.links.stop.borrow() == Some(Stop::Immediate) {
-                warn!(waited = ?begun.elapsed(), "switchover before shutdown did not complete; forcing an immediate shutdown");
-                return Stop::Immediate;
+            if started_at.elapsed() >= timeout / 2 || *self.channels.shutdown.borrow() == Some(ShutdownMode::Immediate) {
+                warn!(waited = ?started_at.elapsed(), "switchover before shutdown did not complete; forcing an immediate shutdown");
+                return ShutdownMode::Immediate;
             }
             tokio::select! {
-                status = postgres_ended(&mut self.postgres) => self.handle_postgres_end(status),
-                () = view_changed(&mut self.links.agent.view) => {}
-                () = tokio::time::sleep(self.ground.config.timing.tick.min(Duration::from_millis(100))) => {}
+                status = wait_for_postgres_exit(&mut self.postgres) => self.handle_postgres_exit(status),
+                () = wait_for_view_change(&mut self.channels.agent.view) => {}
+                () = tokio::time::sleep(self.context.config.timing.poll_interval.min(Duration::from_millis(100))) => {}
             }
         }
     }
 
     /// Updates the timestamp that the liveness probe checks.
-    fn show_alive(&self) {
-        let turn = Published {
-            turn: Instant::now(),
-            ..self.links.published.borrow().clone()
+    fn refresh_liveness(&self) {
+        let refreshed = StatusSnapshot {
+            last_tick: Instant::now(),
+            ..self.channels.published.borrow().clone()
         };
-        self.links.published.send_replace(turn);
+        self.channels.published.send_replace(refreshed);
     }
 }

@@ -9,41 +9,41 @@ use tracing::warn;
 
 use super::Manager;
 use super::running::RunningPostgres;
-use crate::postgres::programs::Programs;
+use crate::postgres::programs::PostgresBinaries;
 use crate::postgres::statements::{self, LIBRARY};
 
 impl Manager {
     /// Prepares in-memory storage for query texts, and returns whether to preload
     /// `pg_stat_statements`. PostgreSQL would fail to start if the image lacked the library.
-    pub(super) fn can_count_statements(&self, programs: &Programs) -> bool {
-        if !programs.have_library(LIBRARY) {
+    pub(super) fn prepare_stat_statements(&self, binaries: &PostgresBinaries) -> bool {
+        if !binaries.has_library(LIBRARY) {
             return false;
         }
-        let data = self.ground.volume.data();
-        let kept = statements::keep_in_memory(&data, &self.ground.config.run);
-        if let Err(e) = &kept {
+        let data = self.context.volume.pgdata();
+        let result = statements::link_query_text_dir(&data, &self.context.config.run_dir);
+        if let Err(e) = &result {
             warn!(error = %e, "pg_stat_statements is disabled: failed to move its query text file to in-memory storage");
         }
-        kept.is_ok()
+        result.is_ok()
     }
 
     /// Periodically ensures that the administrator can query `pg_stat_statements`. Runs on the
     /// primary only.
-    pub(super) async fn serve_statements(&mut self) {
+    pub(super) async fn reconcile_stat_statements(&mut self) {
         // Skip the first interval, so that this does not delay clients right after a failover.
-        let seen = *self.upkeep.statements_seen.get_or_insert_with(Instant::now);
-        if seen.elapsed() < self.ground.config.timing.files {
+        let checked_at = *self.maintenance.stat_statements_checked_at.get_or_insert_with(Instant::now);
+        if checked_at.elapsed() < self.context.config.timing.file_poll_interval {
             return;
         }
-        self.upkeep.statements_seen = Some(Instant::now());
+        self.maintenance.stat_statements_checked_at = Some(Instant::now());
         let Some(session) = self.postgres.as_ref().and_then(RunningPostgres::session) else {
             return;
         };
-        let made = statements::make_askable(session).await;
-        let trouble = made.err().map_or_else(String::new, |e| format!("{e:#}"));
-        if trouble != self.upkeep.statements_trouble && !trouble.is_empty() {
-            warn!(error = %trouble, "failed to set up pg_stat_statements for slow query reports");
+        let result = statements::ensure_extension(session).await;
+        let error = result.err().map_or_else(String::new, |e| format!("{e:#}"));
+        if error != self.maintenance.stat_statements_error && !error.is_empty() {
+            warn!(error = %error, "failed to set up pg_stat_statements for slow query reports");
         }
-        self.upkeep.statements_trouble = trouble;
+        self.maintenance.stat_statements_error = error;
     }
 }

@@ -10,52 +10,52 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, NoLabelSe
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
 
-use crate::postgres::usage::Usage;
+use crate::postgres::usage::ResourceUsage;
 
 /// The Prometheus collector. Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub(super) struct UsageMetrics(Arc<Mutex<Known>>);
+pub(super) struct UsageMetrics(Arc<Mutex<UsageSnapshot>>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct UsageSnapshot {
     /// The last polled usage. `None` while PostgreSQL does not respond.
-    usage: Option<Usage>,
+    usage: Option<ResourceUsage>,
     /// In seconds since the Unix epoch.
-    certificate_end: Option<i64>,
+    certificate_expiry: Option<i64>,
 }
 
 impl UsageMetrics {
     /// Replaces the usage values. Pass `None` while PostgreSQL does not respond.
-    pub(super) fn observe(&self, usage: Option<&Usage>) {
+    pub(super) fn set_usage(&self, usage: Option<&ResourceUsage>) {
         self.lock().usage = usage.cloned();
     }
 
-    pub(super) fn certified(&self, ends: Option<i64>) {
-        self.lock().certificate_end = ends;
+    pub(super) fn set_certificate_expiry(&self, expiry: Option<i64>) {
+        self.lock().certificate_expiry = expiry;
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
+    fn lock(&self) -> MutexGuard<'_, UsageSnapshot> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Collector for UsageMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let known = self.lock();
-        if let Some(end) = known.certificate_end {
+        let snapshot = self.lock();
+        if let Some(expiry) = snapshot.certificate_expiry {
             let help = "Expiry time of the instance's certificate, in seconds since the Unix epoch";
             let unit = Some(&Unit::Seconds);
-            write_gauge(&mut encoder, "certificate_end_timestamp", help, unit, &end)?;
+            write_gauge(&mut encoder, "certificate_end_timestamp", help, unit, &expiry)?;
         }
-        known
+        snapshot
             .usage
             .as_ref()
-            .map_or(Ok(()), |usage| write(usage, &mut encoder))
+            .map_or(Ok(()), |usage| write_usage(usage, &mut encoder))
     }
 }
 
-fn write(usage: &Usage, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-    let mut gauge = |name, help, number: i64| write_gauge(encoder, name, help, None, &number);
+fn write_usage(usage: &ResourceUsage, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    let mut gauge = |name, help, value: i64| write_gauge(encoder, name, help, None, &value);
     gauge(
         "connections_used",
         "Client connections to PostgreSQL",
@@ -75,9 +75,9 @@ fn write(usage: &Usage, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     gauge(
         "unread_slots",
         "Inactive replication slots that retain WAL and are not managed by Domicile",
-        i64::try_from(usage.slots.unread).unwrap_or(i64::MAX),
+        i64::try_from(usage.slots.inactive).unwrap_or(i64::MAX),
     )?;
-    if let Some(age) = usage.number_age {
+    if let Some(age) = usage.xid_age {
         let help = "Age of the oldest unfrozen transaction ID or multixact ID; PostgreSQL stops accepting writes near 2^31 to prevent \
             wraparound (primary only)";
         gauge("transaction_number_age", help, age)?;
@@ -87,7 +87,7 @@ fn write(usage: &Usage, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         "oldest_transaction",
         "Age of the oldest open client transaction, or 0 if there is none",
         Some(&Unit::Seconds),
-        &usage.oldest_transaction,
+        &usage.oldest_transaction_seconds,
     )?;
     let help = "Deadlocks that PostgreSQL detected";
     encoder
@@ -99,9 +99,9 @@ fn write(usage: &Usage, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let help = "WAL retained by a replication slot; all slots that Domicile does not manage share one series, which reports the \
         largest value among them";
     let unit = Some(&Unit::Bytes);
-    let mut held = encoder.encode_descriptor("slot_held", help, unit, MetricType::Gauge)?;
+    let mut retained = encoder.encode_descriptor("slot_held", help, unit, MetricType::Gauge)?;
     for (slot, bytes) in &usage.slots.bytes {
-        held.encode_family(&[("slot", slot.as_str())])?
+        retained.encode_family(&[("slot", slot.as_str())])?
             .encode_gauge(bytes)?;
     }
     Ok(())
@@ -112,9 +112,9 @@ fn write_gauge(
     name: &str,
     help: &str,
     unit: Option<&Unit>,
-    number: &impl EncodeGaugeValue,
+    value: &impl EncodeGaugeValue,
 ) -> fmt::Result {
     encoder
         .encode_descriptor(name, help, unit, MetricType::Gauge)?
-        .encode_gauge(number)
+        .encode_gauge(value)
 }

@@ -18,197 +18,197 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 
-use super::Shared;
-use super::frames::{Hello, Reader};
+use super::SharedState;
+use super::frames::{Hello, FrameReader};
 use super::identity::PeerIdentity;
 use super::peer::Peer;
-use super::socket::{retransmit_steadily, socket_for, tune};
+use super::socket::{enable_linear_retransmits, socket_for, configure_keepalive};
 
 /// The timeout of the dial that confirms a peer failure. It is raised for peers with a higher
 /// latency.
-pub(super) const CONFIRM: Duration = Duration::from_millis(150);
+pub(super) const MIN_CONFIRM_TIMEOUT: Duration = Duration::from_millis(150);
 
-pub(super) const CLOSED: &str = "the peer closed the connection";
+pub(super) const CLOSED_BY_PEER: &str = "the peer closed the connection";
 
 pub(super) struct PeerConnection {
     pub(super) stream: TlsStream<TcpStream>,
-    pub(super) reader: Reader,
+    pub(super) reader: FrameReader,
     pub(super) address: SocketAddr,
     /// How long it took to establish the connection, including the handshake.
-    pub(super) took: Duration,
-    pub(super) made_for: Generations,
+    pub(super) connect_duration: Duration,
+    pub(super) generations: Generations,
 }
 
 /// The generations of the local certificate and of the peer's preferred address.
 pub(super) type Generations = (u64, u64);
 
 #[derive(Debug)]
-pub(super) enum DialFailure {
+pub(super) enum DialError {
     Refused(String),
     /// Any failure other than a refused connection. The peer may still be running.
-    Silent(String),
+    Unreachable(String),
 }
 
-impl DialFailure {
-    pub(super) fn words(&self) -> &str {
+impl DialError {
+    pub(super) fn message(&self) -> &str {
         match self {
-            Self::Refused(why) | Self::Silent(why) => why,
+            Self::Refused(reason) | Self::Unreachable(reason) => reason,
         }
     }
 }
 
 /// Returns the generations that a connection opened now would have.
-pub(super) fn generations(shared: &Shared, peer: &Peer) -> Generations {
+pub(super) fn current_generations(shared: &SharedState, peer: &Peer) -> Generations {
     let identity = shared.identity.borrow().as_ref().map(|i| i.generation);
     (identity.unwrap_or(0), peer.addresses().generation)
 }
 
 /// Which of a peer's addresses to dial.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Where {
-    Any,
+pub(super) enum DialScope {
+    AllAddresses,
     /// Only the last authenticated address, if there is one. A process at another address is no
     /// evidence about the one that may have exited, and a dial to the address of an earlier pod
     /// usually runs into the timeout.
-    Last,
+    LastKnownAddress,
 }
 
 /// Dials the peer's addresses concurrently and returns the first connection that is established.
 /// The last authenticated address gets a head start, because the peer's previous pod may still be
 /// running at another one.
 pub(super) async fn dial(
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     peer: Arc<Peer>,
-    bound: Duration,
-    at: Where,
-) -> Result<PeerConnection, DialFailure> {
-    let made_for = generations(&shared, &peer);
+    dial_timeout: Duration,
+    scope: DialScope,
+) -> Result<PeerConnection, DialError> {
+    let generations = current_generations(&shared, &peer);
     let Some(identity) = shared.identity.borrow().clone() else {
-        return Err(DialFailure::Silent(
+        return Err(DialError::Unreachable(
             "this instance has no certificate yet".to_owned(),
         ));
     };
     let (mut addresses, authenticated) = {
         let addresses = peer.addresses();
-        (addresses.list(), !addresses.learned.is_empty())
+        (addresses.candidates(), !addresses.learned.is_empty())
     };
-    if at == Where::Last && authenticated {
+    if scope == DialScope::LastKnownAddress && authenticated {
         addresses.truncate(1);
     }
     let (shared, name) = (&shared, &peer.name);
     let head_start = if authenticated {
-        bound / 2
+        dial_timeout / 2
     } else {
         Duration::ZERO
     };
-    let best_failed = &CancellationToken::new();
-    let deadline = Instant::now() + bound;
+    let preferred_done = &CancellationToken::new();
+    let deadline = Instant::now() + dial_timeout;
     let mut dials: FuturesUnordered<_> = addresses
         .into_iter()
         .zip(0u32..)
-        .map(|(address, nth)| {
+        .map(|(address, index)| {
             let identity = identity.clone();
             async move {
-                if nth > 0 {
-                    let _ = timeout(head_start, best_failed.cancelled()).await;
+                if index > 0 {
+                    let _ = timeout(head_start, preferred_done.cancelled()).await;
                 }
-                let dial = Box::pin(dial_one(shared, &identity, name, address, made_for));
-                let made = match timeout_at(deadline, dial).await {
-                    Ok(made) => made,
-                    Err(_) => Err(DialFailure::Silent(format!("timed out after {bound:?}"))),
+                let dial = Box::pin(dial_address(shared, &identity, name, address, generations));
+                let result = match timeout_at(deadline, dial).await {
+                    Ok(result) => result,
+                    Err(_) => Err(DialError::Unreachable(format!("timed out after {dial_timeout:?}"))),
                 };
-                if nth == 0 {
-                    best_failed.cancel();
+                if index == 0 {
+                    preferred_done.cancel();
                 }
-                (nth, address, made)
+                (index, address, result)
             }
         })
         .collect();
-    let mut verdict = None;
-    while let Some((nth, address, made)) = dials.next().await {
-        let failure = match made {
-            Ok(made) => {
+    let mut reported_error = None;
+    while let Some((index, address, result)) = dials.next().await {
+        let error = match result {
+            Ok(result) => {
                 // Prefer this address without bumping the generation, which would force a
                 // reconnect.
                 peer.addresses().prefer(address);
-                return Ok(made);
+                return Ok(result);
             }
-            Err(DialFailure::Refused(why)) => DialFailure::Refused(format!("{address}: {why}")),
-            Err(DialFailure::Silent(why)) => DialFailure::Silent(format!("{address}: {why}")),
+            Err(DialError::Refused(reason)) => DialError::Refused(format!("{address}: {reason}")),
+            Err(DialError::Unreachable(reason)) => DialError::Unreachable(format!("{address}: {reason}")),
         };
         // Report the error of the last authenticated address. Without one, prefer `Unreachable`,
         // because an address that does not respond may be the right one.
-        let counts = match &verdict {
+        let takes_precedence = match &reported_error {
             None => true,
-            Some(_) if authenticated => nth == 0,
-            Some(_) => matches!(failure, DialFailure::Silent(_)),
+            Some(_) if authenticated => index == 0,
+            Some(_) => matches!(error, DialError::Unreachable(_)),
         };
-        if counts {
-            verdict = Some(failure);
+        if takes_precedence {
+            reported_error = Some(error);
         }
     }
-    Err(verdict
-        .unwrap_or_else(|| DialFailure::Silent("the address of the peer is unknown".to_owned())))
+    Err(reported_error
+        .unwrap_or_else(|| DialError::Unreachable("the address of the peer is unknown".to_owned())))
 }
 
 /// Opens a TCP connection, starting further attempts in parallel until one completes. The kernel
 /// would retransmit a lost SYN only after one second (RFC 6298, section 2.1).
-async fn connect(shared: &Shared, address: SocketAddr) -> io::Result<TcpStream> {
-    let again = (shared.dial() / 2).max(CONFIRM);
-    let mut asked = FuturesUnordered::new();
+async fn connect(shared: &SharedState, address: SocketAddr) -> io::Result<TcpStream> {
+    let retry_interval = (shared.dial_timeout() / 2).max(MIN_CONFIRM_TIMEOUT);
+    let mut attempts = FuturesUnordered::new();
     loop {
         let socket = socket_for(address)?;
-        tune(&socket, shared.detection())?;
-        retransmit_steadily(&socket);
-        asked.push(socket.connect(address));
-        if let Ok(Some(first)) = timeout(again, asked.next()).await {
+        configure_keepalive(&socket, shared.detection_timeout())?;
+        enable_linear_retransmits(&socket);
+        attempts.push(socket.connect(address));
+        if let Ok(Some(first)) = timeout(retry_interval, attempts.next()).await {
             return first;
         }
     }
 }
 
-async fn dial_one(
-    shared: &Shared,
+async fn dial_address(
+    shared: &SharedState,
     identity: &PeerIdentity,
     name: &str,
     address: SocketAddr,
-    made_for: Generations,
-) -> Result<PeerConnection, DialFailure> {
-    let begun = Instant::now();
-    let silent = |e: io::Error| DialFailure::Silent(e.to_string());
+    generations: Generations,
+) -> Result<PeerConnection, DialError> {
+    let started_at = Instant::now();
+    let to_unreachable = |e: io::Error| DialError::Unreachable(e.to_string());
     let stream = match connect(shared, address).await {
         Ok(stream) => stream,
         Err(e) if e.kind() == io::ErrorKind::ConnectionRefused => {
-            return Err(DialFailure::Refused(e.to_string()));
+            return Err(DialError::Refused(e.to_string()));
         }
-        Err(e) => return Err(silent(e)),
+        Err(e) => return Err(to_unreachable(e)),
     };
     let server = ServerName::try_from(name.to_owned())
-        .map_err(|_| DialFailure::Silent(format!("{name:?} is not a valid TLS server name")))?;
+        .map_err(|_| DialError::Unreachable(format!("{name:?} is not a valid TLS server name")))?;
     let mut stream = TlsConnector::from(identity.client.clone())
         .connect(server, stream)
         .await
-        .map_err(silent)?;
-    let own = Hello {
+        .map_err(to_unreachable)?;
+    let hello = Hello {
         address: shared.advertise,
     };
     stream
-        .write_all(&own.frame().map_err(silent)?)
+        .write_all(&hello.to_frame().map_err(to_unreachable)?)
         .await
-        .map_err(silent)?;
-    stream.flush().await.map_err(silent)?;
+        .map_err(to_unreachable)?;
+    stream.flush().await.map_err(to_unreachable)?;
     // In TLS 1.3 the client finishes the handshake before the server has verified the client
     // certificate. Only the server's hello confirms that it was accepted.
-    let mut reader = Reader::default();
-    match reader.next(&mut stream).await.map_err(silent)? {
-        Some(body) => Hello::parse(&body).map_err(silent)?,
-        None => return Err(DialFailure::Silent(CLOSED.to_owned())),
+    let mut reader = FrameReader::default();
+    match reader.read_frame(&mut stream).await.map_err(to_unreachable)? {
+        Some(body) => Hello::parse(&body).map_err(to_unreachable)?,
+        None => return Err(DialError::Unreachable(CLOSED_BY_PEER.to_owned())),
     };
     Ok(PeerConnection {
         stream,
         reader,
         address,
-        took: begun.elapsed(),
-        made_for,
+        connect_duration: started_at.elapsed(),
+        generations,
     })
 }

@@ -21,7 +21,7 @@ use domicile_api::names;
 use domicile_shared::tls::Certificate;
 
 /// The ALPN identifier of the peer protocol. A new protocol version needs a new identifier.
-const PROTOCOL: &[u8] = b"domicile-peers/1";
+const ALPN_PROTOCOL: &[u8] = b"domicile-peers/1";
 
 /// The TLS client and server configurations for the current certificate.
 #[derive(Debug)]
@@ -33,13 +33,13 @@ pub(super) struct PeerIdentity {
 }
 
 /// The parsed contents of a certificate Secret.
-struct Parts {
+struct ParsedCertificate {
     roots: Arc<RootCertStore>,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 }
 
-fn parts(certificate: &Certificate) -> anyhow::Result<Parts> {
+fn parse_certificate(certificate: &Certificate) -> anyhow::Result<ParsedCertificate> {
     let mut roots = RootCertStore::empty();
     for root in CertificateDer::pem_slice_iter(certificate.ca()) {
         roots.add(root.context("ca.crt")?).context("ca.crt")?;
@@ -49,7 +49,7 @@ fn parts(certificate: &Certificate) -> anyhow::Result<Parts> {
         .collect::<Result<Vec<_>, _>>()
         .context("tls.crt")?;
     let key = PrivateKeyDer::from_pem_slice(certificate.key()).context("tls.key")?;
-    Ok(Parts {
+    Ok(ParsedCertificate {
         roots: Arc::new(roots),
         chain,
         key,
@@ -58,25 +58,25 @@ fn parts(certificate: &Certificate) -> anyhow::Result<Parts> {
 
 /// Builds a TLS client configuration that authenticates with this instance's certificate and
 /// verifies the server's name against the store's CA.
-pub(crate) fn client_of(certificate: &Certificate) -> anyhow::Result<ClientConfig> {
-    client(&parts(certificate)?)
+pub(crate) fn tls_client_config(certificate: &Certificate) -> anyhow::Result<ClientConfig> {
+    build_client_config(&parse_certificate(certificate)?)
 }
 
-fn client(parts: &Parts) -> anyhow::Result<ClientConfig> {
+fn build_client_config(parsed: &ParsedCertificate) -> anyhow::Result<ClientConfig> {
     let mut client = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(&[&TLS13])?
-        .with_root_certificates(parts.roots.clone())
-        .with_client_auth_cert(parts.chain.clone(), parts.key.clone_key())?;
+        .with_root_certificates(parsed.roots.clone())
+        .with_client_auth_cert(parsed.chain.clone(), parsed.key.clone_key())?;
     client.resumption = Resumption::disabled();
     Ok(client)
 }
 
 impl PeerIdentity {
     fn new(certificate: &Certificate, generation: u64) -> anyhow::Result<Self> {
-        let parts = parts(certificate)?;
-        let mut client = client(&parts)?;
-        client.alpn_protocols = vec![PROTOCOL.to_vec()];
-        let Parts { roots, chain, key } = parts;
+        let parsed = parse_certificate(certificate)?;
+        let mut client = build_client_config(&parsed)?;
+        client.alpn_protocols = vec![ALPN_PROTOCOL.to_vec()];
+        let ParsedCertificate { roots, chain, key } = parsed;
         let provider = Arc::new(ring::default_provider());
 
         let verifier =
@@ -87,7 +87,7 @@ impl PeerIdentity {
             .with_single_cert(chain, key)?;
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        server.alpn_protocols = vec![PROTOCOL.to_vec()];
+        server.alpn_protocols = vec![ALPN_PROTOCOL.to_vec()];
 
         Ok(Self {
             client: Arc::new(client),
@@ -99,25 +99,25 @@ impl PeerIdentity {
 
 /// Publishes a new identity whenever the certificate changes. If the new certificate is invalid,
 /// the previous identity stays in use.
-pub(super) async fn follow(
+pub(super) async fn watch_certificate(
     mut certificate: watch::Receiver<Option<Certificate>>,
-    publish: watch::Sender<Option<Arc<PeerIdentity>>>,
+    identity_tx: watch::Sender<Option<Arc<PeerIdentity>>>,
 ) {
-    let mut known = None;
+    let mut previous = None;
     let mut generation = 0;
     loop {
-        let now = certificate.borrow_and_update().clone();
-        if let Some(now) = now
-            && known.as_ref() != Some(&now)
+        let current = certificate.borrow_and_update().clone();
+        if let Some(current) = current
+            && previous.as_ref() != Some(&current)
         {
             generation += 1;
-            match PeerIdentity::new(&now, generation) {
+            match PeerIdentity::new(&current, generation) {
                 Ok(identity) => {
                     info!(
                         generation,
                         "loaded a new TLS certificate for connections between instances"
                     );
-                    publish.send_replace(Some(Arc::new(identity)));
+                    identity_tx.send_replace(Some(Arc::new(identity)));
                 }
                 Err(e) => {
                     warn!(
@@ -126,7 +126,7 @@ pub(super) async fn follow(
                     );
                 }
             }
-            known = Some(now);
+            previous = Some(current);
         }
         if certificate.changed().await.is_err() {
             // The sender is gone, so keep the current identity indefinitely.
@@ -137,9 +137,9 @@ pub(super) async fn follow(
 
 /// Returns the instance name in a client certificate that the TLS handshake has verified. Fails if
 /// the certificate does not belong to another instance of this store.
-pub(super) fn name_of_client(
+pub(super) fn client_instance_name(
     store: &str,
-    me: &str,
+    local_name: &str,
     chain: Option<&[CertificateDer<'_>]>,
 ) -> Result<String, String> {
     let certificate = chain
@@ -152,8 +152,8 @@ pub(super) fn name_of_client(
         .iter_common_name()
         .next()
         .and_then(|name| name.as_str().ok());
-    let alternatives = parsed.subject_alternative_name().ok().flatten();
-    let mut ours = alternatives
+    let alt_names = parsed.subject_alternative_name().ok().flatten();
+    let mut instance_names = alt_names
         .iter()
         .flat_map(|san| &san.value.general_names)
         .filter_map(|name| match name {
@@ -161,8 +161,8 @@ pub(super) fn name_of_client(
             _ => None,
         });
     // Reject a certificate that names more than one instance.
-    match (ours.next(), ours.next()) {
-        (Some(name), None) if name == me => {
+    match (instance_names.next(), instance_names.next()) {
+        (Some(name), None) if name == local_name => {
             Err("the client presented this instance's own certificate".to_owned())
         }
         (Some(name), None) if subject == Some(name) => Ok(name.to_owned()),

@@ -18,54 +18,54 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tracing::{debug, warn};
 
-use super::frames::{Hello, RENEW, Reader};
-use super::identity::{PeerIdentity, name_of_client};
-use super::socket::tune;
-use super::{PeerEvent, Shared};
+use super::frames::{Hello, RENEW_FRAME, FrameReader};
+use super::identity::{PeerIdentity, client_instance_name};
+use super::socket::configure_keepalive;
+use super::{PeerEvent, SharedState};
 
-const CONNECTIONS: usize = 64;
+const MAX_CONNECTIONS: usize = 64;
 /// The connection in use, plus its replacement.
-const OF_ONE: usize = 2;
-const HANDSHAKES: usize = 8;
+const MAX_CONNECTIONS_PER_PEER: usize = 2;
+const MAX_PENDING_HANDSHAKES: usize = 8;
 /// Covers the TLS handshake and the exchange of hellos.
-const HANDSHAKE: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long connections that were accepted under the previous certificate stay open. The kubelets
 /// deliver new Secrets to the other pods within this time. Until then, after a change of CA, the
 /// old connections are the only ones that work.
-const GRACE: Duration = Duration::from_secs(120);
+const OLD_CERTIFICATE_GRACE_PERIOD: Duration = Duration::from_secs(120);
 /// The minimum time between two log messages about rejected connections.
-const LINE: Duration = Duration::from_secs(10);
+const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-struct Incoming {
+struct IncomingConnection {
     name: String,
     stream: TlsStream<TcpStream>,
-    reader: Reader,
+    reader: FrameReader,
     /// Reports a change once the identity under which this connection was accepted is replaced.
     identity: watch::Receiver<Option<Arc<PeerIdentity>>>,
 }
 
 /// Accepts connections until the task is aborted.
-pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
+pub(super) async fn run(shared: Arc<SharedState>, listener: TcpListener) {
     let mut identity = shared.identity.clone();
     if identity.wait_for(Option::is_some).await.is_err() {
         return;
     }
-    let mut handshakes: JoinSet<Result<Option<Incoming>, String>> = JoinSet::new();
-    let mut strangers: VecDeque<AbortHandle> = VecDeque::new();
+    let mut handshakes: JoinSet<Result<Option<IncomingConnection>, String>> = JoinSet::new();
+    let mut pending: VecDeque<AbortHandle> = VecDeque::new();
     let mut readers = JoinSet::new();
     let mut open: VecDeque<(String, AbortHandle)> = VecDeque::new();
-    let mut refused = Refused::default();
+    let mut rejections = RejectionLog::default();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => {
-                    strangers.retain(|s| !s.is_finished());
+                    pending.retain(|s| !s.is_finished());
                     // Evict the oldest handshake. A real peer needs only milliseconds, so the
                     // slowest client is unlikely to be one.
-                    if strangers.len() >= HANDSHAKES && let Some(oldest) = strangers.pop_front() {
+                    if pending.len() >= MAX_PENDING_HANDSHAKES && let Some(oldest) = pending.pop_front() {
                         oldest.abort();
                     }
-                    strangers.push_back(handshakes.spawn(meet(shared.clone(), stream)));
+                    pending.push_back(handshakes.spawn(handshake_with_timeout(shared.clone(), stream)));
                 }
                 Err(e) => {
                     // Usually the file descriptors are exhausted, and an immediate retry would fail
@@ -74,23 +74,23 @@ pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             },
-            Some(met) = handshakes.join_next(), if !handshakes.is_empty() => match met {
+            Some(handshake) = handshakes.join_next(), if !handshakes.is_empty() => match handshake {
                 Ok(Ok(None)) => {}
                 Ok(Ok(Some(incoming))) => {
                     open.retain(|(_, task)| !task.is_finished());
-                    let same = open.iter().filter(|(name, _)| *name == incoming.name).count();
-                    if same >= OF_ONE
-                        && let Some(at) = open.iter().position(|(name, _)| *name == incoming.name)
-                        && let Some((_, oldest)) = open.remove(at)
+                    let peer_connections = open.iter().filter(|(name, _)| *name == incoming.name).count();
+                    if peer_connections >= MAX_CONNECTIONS_PER_PEER
+                        && let Some(index) = open.iter().position(|(name, _)| *name == incoming.name)
+                        && let Some((_, oldest)) = open.remove(index)
                     {
                         oldest.abort();
                     }
-                    if open.len() < CONNECTIONS {
+                    if open.len() < MAX_CONNECTIONS {
                         let name = incoming.name.clone();
-                        open.push_back((name, readers.spawn(read(shared.clone(), incoming))));
+                        open.push_back((name, readers.spawn(read_messages(shared.clone(), incoming))));
                     }
                 }
-                Ok(Err(why)) => refused.note(&why),
+                Ok(Err(reason)) => rejections.record(&reason),
                 // The handshake was evicted.
                 Err(_) => {}
             },
@@ -101,40 +101,40 @@ pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
 
 /// Logs rejected connections with a rate limit.
 #[derive(Default)]
-struct Refused {
-    last: Option<Instant>,
-    more: u32,
+struct RejectionLog {
+    logged_at: Option<Instant>,
+    suppressed: u32,
 }
 
-impl Refused {
-    fn note(&mut self, why: &str) {
-        if self.last.is_some_and(|last| last.elapsed() < LINE) {
-            self.more = self.more.saturating_add(1);
+impl RejectionLog {
+    fn record(&mut self, reason: &str) {
+        if self.logged_at.is_some_and(|last| last.elapsed() < REJECTION_LOG_INTERVAL) {
+            self.suppressed = self.suppressed.saturating_add(1);
             return;
         }
         warn!(
-            before = self.more,
-            reason = why,
+            before = self.suppressed,
+            reason = reason,
             "rejected a connection to the peer port, which instance managers use to reach each other"
         );
-        self.last = Some(Instant::now());
-        self.more = 0;
+        self.logged_at = Some(Instant::now());
+        self.suppressed = 0;
     }
 }
 
-async fn meet(shared: Arc<Shared>, stream: TcpStream) -> Result<Option<Incoming>, String> {
+async fn handshake_with_timeout(shared: Arc<SharedState>, stream: TcpStream) -> Result<Option<IncomingConnection>, String> {
     let from = stream
         .peer_addr()
         .map(|a| a.to_string())
         .unwrap_or_default();
-    let met = timeout(HANDSHAKE, Box::pin(shake(&shared, stream))).await;
-    met.unwrap_or_else(|_| Err(format!("the handshake timed out after {HANDSHAKE:?}")))
-        .map_err(|why| format!("{from}: {why}"))
+    let result = timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(&shared, stream))).await;
+    result.unwrap_or_else(|_| Err(format!("the handshake timed out after {HANDSHAKE_TIMEOUT:?}")))
+        .map_err(|reason| format!("{from}: {reason}"))
 }
 
-async fn shake(shared: &Arc<Shared>, stream: TcpStream) -> Result<Option<Incoming>, String> {
-    let words = |e: io::Error| e.to_string();
-    tune(&stream, shared.detection()).map_err(words)?;
+async fn handshake(shared: &Arc<SharedState>, stream: TcpStream) -> Result<Option<IncomingConnection>, String> {
+    let to_message = |e: io::Error| e.to_string();
+    configure_keepalive(&stream, shared.detection_timeout()).map_err(to_message)?;
     let mut identity = shared.identity.clone();
     let server = match &*identity.borrow_and_update() {
         Some(identity) => identity.server.clone(),
@@ -147,28 +147,28 @@ async fn shake(shared: &Arc<Shared>, stream: TcpStream) -> Result<Option<Incomin
     let mut stream = TlsAcceptor::from(server)
         .accept(stream)
         .await
-        .map_err(words)?;
-    let name = name_of_client(
+        .map_err(to_message)?;
+    let name = client_instance_name(
         &shared.store,
-        &shared.me,
+        &shared.instance,
         stream.get_ref().1.peer_certificates(),
     )?;
-    let mut reader = Reader::default();
-    let first = reader.next(&mut stream).await.map_err(words)?;
+    let mut reader = FrameReader::default();
+    let first = reader.read_frame(&mut stream).await.map_err(to_message)?;
     let hello = Hello::parse(
         &first.ok_or("the client closed the connection before sending a hello message")?,
     )
-    .map_err(words)?;
-    let own = Hello {
+    .map_err(to_message)?;
+    let own_hello = Hello {
         address: shared.advertise,
     };
     stream
-        .write_all(&own.frame().map_err(words)?)
+        .write_all(&own_hello.to_frame().map_err(to_message)?)
         .await
-        .map_err(words)?;
-    stream.flush().await.map_err(words)?;
-    shared.learn(&name, hello.address);
-    Ok(Some(Incoming {
+        .map_err(to_message)?;
+    stream.flush().await.map_err(to_message)?;
+    shared.learn_address(&name, hello.address);
+    Ok(Some(IncomingConnection {
         name,
         stream,
         reader,
@@ -176,20 +176,20 @@ async fn shake(shared: &Arc<Shared>, stream: TcpStream) -> Result<Option<Incomin
     }))
 }
 
-async fn read(shared: Arc<Shared>, incoming: Incoming) {
-    let Incoming {
+async fn read_messages(shared: Arc<SharedState>, incoming: IncomingConnection) {
+    let IncomingConnection {
         name,
         mut stream,
         mut reader,
         mut identity,
     } = incoming;
-    let mut leave: Option<Instant> = None;
+    let mut close_at: Option<Instant> = None;
     loop {
         tokio::select! {
-            frame = reader.next(&mut stream) => match frame {
+            frame = reader.read_frame(&mut stream) => match frame {
                 Ok(Some(body)) => {
                     let event = PeerEvent::Message { from: name.clone(), body };
-                    if !shared.tell(event).await {
+                    if !shared.emit(event).await {
                         return;
                     }
                 }
@@ -199,27 +199,27 @@ async fn read(shared: Arc<Shared>, incoming: Incoming) {
                     return;
                 }
             },
-            changed = identity.changed(), if leave.is_none() => {
-                let spread = rand::rng().random_range(0..10_000);
-                leave = Some(Instant::now() + GRACE + Duration::from_millis(spread));
+            changed = identity.changed(), if close_at.is_none() => {
+                let jitter_ms = rand::rng().random_range(0..10_000);
+                close_at = Some(Instant::now() + OLD_CERTIFICATE_GRACE_PERIOD + Duration::from_millis(jitter_ms));
                 if changed.is_ok() {
-                    let ask = async {
-                        stream.write_all(&RENEW).await?;
+                    let request_renewal = async {
+                        stream.write_all(&RENEW_FRAME).await?;
                         stream.flush().await
                     };
-                    if !matches!(timeout(Duration::from_secs(1), ask).await, Ok(Ok(()))) {
+                    if !matches!(timeout(Duration::from_secs(1), request_renewal).await, Ok(Ok(()))) {
                         return;
                     }
                 }
             }
-            () = until(leave) => return,
+            () = sleep_until_deadline(close_at) => return,
         }
     }
 }
 
-async fn until(instant: Option<Instant>) {
-    match instant {
-        Some(instant) => sleep_until(instant).await,
+async fn sleep_until_deadline(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
         None => std::future::pending().await,
     }
 }

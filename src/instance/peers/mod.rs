@@ -42,13 +42,13 @@ use tokio::task::{AbortHandle, JoinHandle};
 
 use domicile_api::names;
 use domicile_shared::tls;
-pub use frames::LIMIT;
+pub use frames::MAX_MESSAGE_BYTES;
 use identity::PeerIdentity;
-pub(super) use identity::client_of;
+pub(super) use identity::tls_client_config;
 use peer::Peer;
 
 /// A store has far fewer instances than this.
-const PEERS: usize = 64;
+const MAX_PEERS: usize = 64;
 
 /// The configuration of [`Peers`].
 #[derive(Clone, Debug)]
@@ -56,13 +56,13 @@ pub struct PeersConfig {
     /// Name of the store.
     pub store: String,
     /// Name of this instance.
-    pub me: String,
+    pub instance: String,
     /// The local address to bind.
     pub listen: SocketAddr,
     /// The address at which peers can reach this instance.
     pub advertise: SocketAddr,
     /// The failure detection timeout. It limits dials, writes and the time to notice a dead link.
-    pub detection: Duration,
+    pub detection_timeout: Duration,
 }
 
 /// A received message, or a change in a peer's reachability.
@@ -83,14 +83,14 @@ pub enum PeerEvent {
     Down {
         name: String,
         /// The connection error that was observed.
-        why: String,
+        reason: String,
     },
 }
 
 /// The peer connections of an instance. Dropping this value closes all of them.
 #[derive(Debug)]
 pub struct Peers {
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -112,19 +112,19 @@ impl Peers {
         socket.set_reuseaddr(true)?;
         socket.bind(config.listen)?;
         let listener = socket.listen(128)?;
-        let (publish, identity) = watch::channel(None);
-        let shared = Arc::new(Shared {
+        let (identity_tx, identity) = watch::channel(None);
+        let shared = Arc::new(SharedState {
             store: config.store,
-            me: config.me,
+            instance: config.instance,
             advertise: config.advertise,
-            detection: AtomicU64::new(millis(config.detection)),
+            detection_timeout_ms: AtomicU64::new(millis(config.detection_timeout)),
             identity,
             events,
             peers: Mutex::default(),
         });
         Ok(Self {
             tasks: vec![
-                tokio::spawn(identity::follow(certificate, publish)),
+                tokio::spawn(identity::watch_certificate(certificate, identity_tx)),
                 tokio::spawn(incoming::run(shared.clone(), listener)),
             ],
             shared,
@@ -135,43 +135,43 @@ impl Peers {
     /// promptly, and the oldest messages are dropped when the queue is full. Returns `false` if the
     /// peer is unknown or the message exceeds [`MAX_MESSAGE_BYTES`].
     pub fn send(&self, to: &str, body: &[u8]) -> bool {
-        let Some(frame) = frames::framed(body) else {
+        let Some(frame) = frames::encode_frame(body) else {
             return false;
         };
         let peers = self.shared.peers();
         let Some(entry) = peers.get(to) else {
             return false;
         };
-        entry.peer.outbox.put(frame);
+        entry.peer.outbox.push(frame);
         true
     }
 
     /// Sets the peers and their configured addresses. Learned addresses are kept. A peer that was
     /// listed before and is now missing is no longer dialed.
     pub fn set_peers(&self, peers: BTreeMap<String, BTreeSet<SocketAddr>>) {
-        let gone: Vec<String> = {
-            let all = self.shared.peers();
-            let named = |(name, entry): &(&String, &Entry)| {
-                entry.peer.addresses().named && !peers.contains_key(*name)
+        let removed: Vec<String> = {
+            let current = self.shared.peers();
+            let is_removed = |(name, entry): &(&String, &PeerEntry)| {
+                entry.peer.addresses().listed && !peers.contains_key(*name)
             };
-            all.iter().filter(named).map(|(n, _)| n.clone()).collect()
+            current.iter().filter(is_removed).map(|(n, _)| n.clone()).collect()
         };
-        for name in gone {
+        for name in removed {
             if let Some(entry) = self.shared.peers().remove(&name) {
                 entry.task.abort();
             }
         }
         for (name, addresses) in peers {
-            if let Some(peer) = self.shared.peer(&name) {
-                peer.place(addresses);
+            if let Some(peer) = self.shared.get_or_add_peer(&name) {
+                peer.set_configured_addresses(addresses);
             }
         }
     }
 
     /// Changes [`PeersConfig::detection_timeout`] for future connections.
-    pub fn set_detection(&self, detection: Duration) {
-        let ms = millis(detection);
-        self.shared.detection.store(ms, Ordering::Relaxed);
+    pub fn set_detection_timeout(&self, timeout: Duration) {
+        let ms = millis(timeout);
+        self.shared.detection_timeout_ms.store(ms, Ordering::Relaxed);
     }
 
     /// Closes all connections and waits until the port is released.
@@ -199,53 +199,53 @@ impl Drop for Peers {
 }
 
 #[derive(Debug)]
-struct Entry {
+struct PeerEntry {
     peer: Arc<Peer>,
     task: AbortHandle,
 }
 
 /// State shared by all connection tasks.
 #[derive(Debug)]
-struct Shared {
+struct SharedState {
     store: String,
-    me: String,
+    instance: String,
     advertise: SocketAddr,
-    detection: AtomicU64,
+    detection_timeout_ms: AtomicU64,
     identity: watch::Receiver<Option<Arc<PeerIdentity>>>,
     events: mpsc::Sender<PeerEvent>,
-    peers: Mutex<BTreeMap<String, Entry>>,
+    peers: Mutex<BTreeMap<String, PeerEntry>>,
 }
 
-impl Shared {
-    fn peers(&self) -> MutexGuard<'_, BTreeMap<String, Entry>> {
+impl SharedState {
+    fn peers(&self) -> MutexGuard<'_, BTreeMap<String, PeerEntry>> {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn detection(&self) -> Duration {
-        Duration::from_millis(self.detection.load(Ordering::Relaxed))
+    fn detection_timeout(&self) -> Duration {
+        Duration::from_millis(self.detection_timeout_ms.load(Ordering::Relaxed))
     }
 
     /// Returns the timeout of a dial, including the TLS handshake and the hello.
-    fn dial(&self) -> Duration {
-        (self.detection() / 4).max(Duration::from_millis(250))
+    fn dial_timeout(&self) -> Duration {
+        (self.detection_timeout() / 4).max(Duration::from_millis(250))
     }
 
     /// Returns the peer with this name, and starts dialing it if it is new. Returns `None` if the
     /// name is not that of another instance of the store, or if [`MAX_PEERS`] is reached.
-    fn peer(self: &Arc<Self>, name: &str) -> Option<Arc<Peer>> {
-        if name == self.me || names::slot(&self.store, name).is_none() {
+    fn get_or_add_peer(self: &Arc<Self>, name: &str) -> Option<Arc<Peer>> {
+        if name == self.instance || names::slot(&self.store, name).is_none() {
             return None;
         }
         let mut peers = self.peers();
         if let Some(entry) = peers.get(name) {
             return Some(entry.peer.clone());
         }
-        if peers.len() >= PEERS {
+        if peers.len() >= MAX_PEERS {
             return None;
         }
         let peer = Arc::new(Peer::new(name));
         let task = tokio::spawn(outgoing::run(self.clone(), peer.clone())).abort_handle();
-        let entry = Entry {
+        let entry = PeerEntry {
             peer: peer.clone(),
             task,
         };
@@ -255,18 +255,18 @@ impl Shared {
 
     /// Records the address that an authenticated peer advertises. The address of a peer in another
     /// Kubernetes cluster is ignored, because here it would belong to a different pod.
-    fn learn(self: &Arc<Self>, name: &str, address: SocketAddr) {
+    fn learn_address(self: &Arc<Self>, name: &str, address: SocketAddr) {
         let cluster = |name: &str| names::cluster_of(&self.store, name);
-        if let Some(peer) = self.peer(name)
-            && cluster(name) == cluster(&self.me)
+        if let Some(peer) = self.get_or_add_peer(name)
+            && cluster(name) == cluster(&self.instance)
         {
-            peer.learn(address);
+            peer.learn_address(address);
         }
     }
 
     /// Sends an event, waiting for channel capacity. Returns `false` if the receiver has been
     /// dropped.
-    async fn tell(&self, event: PeerEvent) -> bool {
+    async fn emit(&self, event: PeerEvent) -> bool {
         self.events.send(event).await.is_ok()
     }
 }

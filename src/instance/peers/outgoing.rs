@@ -15,280 +15,280 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_rustls::client::TlsStream;
 use tracing::{debug, info};
 
-use super::dial::{CLOSED, CONFIRM, DialFailure, PeerConnection, Where, dial, generations};
+use super::dial::{CLOSED_BY_PEER, MIN_CONFIRM_TIMEOUT, DialError, PeerConnection, DialScope, dial, current_generations};
 use super::peer::Peer;
-use super::{PeerEvent, Shared};
+use super::{PeerEvent, SharedState};
 
 /// The minimum time between two `Down` events for the same outage.
-const AGAIN: Duration = Duration::from_secs(1);
+const DOWN_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// A connection that lasts this long resets the backoff. After a shorter one, the next dial is
 /// delayed.
-const STEADY: Duration = Duration::from_secs(1);
+const STABLE_CONNECTION_AGE: Duration = Duration::from_secs(1);
 /// The maximum time between the starts of two dials, provided that the first has failed by then.
-const PAUSE: Duration = Duration::from_millis(500);
+const MAX_DIAL_BACKOFF: Duration = Duration::from_millis(500);
 /// How long after the start of an outage an unreachable peer is redialed without a gap.
-const HOPE: Duration = Duration::from_secs(60);
+const FAST_REDIAL_PERIOD: Duration = Duration::from_secs(60);
 /// The maximum delay between attempts to replace a working connection.
-const RENEWAL_PAUSE: Duration = Duration::from_secs(30);
+const MAX_RENEWAL_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Why a connection ended.
-enum End {
+enum Disconnect {
     /// The peer closed or reset the connection, which suggests that its process has exited.
-    Sign(String),
+    ClosedByPeer(String),
     /// A timeout or another error after which the peer may still be running.
-    Silent(String),
+    Unreachable(String),
 }
 
 /// Exponential backoff with jitter, starting at 50 ms.
 struct Backoff {
     next: Duration,
-    longest: Duration,
+    max: Duration,
 }
 
 impl Backoff {
-    fn new(longest: Duration) -> Self {
+    fn new(max: Duration) -> Self {
         let next = Duration::from_millis(50);
-        Self { next, longest }
+        Self { next, max }
     }
 
-    fn pause(&mut self) -> Duration {
-        let pause = self.next;
-        self.next = (pause * 2).min(self.longest);
+    fn next_delay(&mut self) -> Duration {
+        let delay = self.next;
+        self.next = (delay * 2).min(self.max);
         // Add jitter, so that instances that lost the same peer do not redial in lockstep.
-        pause.mul_f64(rand::rng().random_range(0.75..1.25))
+        delay.mul_f64(rand::rng().random_range(0.75..1.25))
     }
 }
 
 /// Maintains a connection to the peer until the task is aborted.
-pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>) {
-    let mut outgoing = Outgoing {
+pub(super) async fn run(shared: Arc<SharedState>, peer: Arc<Peer>) {
+    let mut dialer = Dialer {
         shared,
         peer,
-        up: false,
-        down: None,
-        took: Duration::ZERO,
+        reported_up: false,
+        reported_down_at: None,
+        connect_duration: Duration::ZERO,
     };
-    Box::pin(outgoing.run()).await;
+    Box::pin(dialer.run()).await;
 }
 
-struct Outgoing {
-    shared: Arc<Shared>,
+struct Dialer {
+    shared: Arc<SharedState>,
     peer: Arc<Peer>,
     /// Whether the peer was reported as up and has not been lost since.
-    up: bool,
+    reported_up: bool,
     /// When the peer was last reported as down in the current outage.
-    down: Option<Instant>,
+    reported_down_at: Option<Instant>,
     /// How long the last connection took to establish.
-    took: Duration,
+    connect_duration: Duration,
 }
 
-impl Outgoing {
+impl Dialer {
     async fn run(&mut self) {
-        let mut backoff = Backoff::new(PAUSE);
+        let mut backoff = Backoff::new(MAX_DIAL_BACKOFF);
         // Log at info level only once per outage.
-        let mut said = false;
-        let mut silent = Instant::now();
+        let mut outage_logged = false;
+        let mut unreachable_since = Instant::now();
         loop {
-            self.ready().await;
-            let begun = Instant::now();
-            let bound = self.shared.dial();
-            let failure = match self.dial(bound).await {
+            self.wait_until_dialable().await;
+            let started_at = Instant::now();
+            let dial_timeout = self.shared.dial_timeout();
+            let error = match self.dial(dial_timeout).await {
                 Ok(connection) => {
-                    said = false;
-                    self.keep(connection, &mut backoff).await;
+                    outage_logged = false;
+                    self.stay_connected(connection, &mut backoff).await;
                     None
                 }
-                Err(DialFailure::Refused(why))
-                    if self.down.is_none_or(|at| at.elapsed() >= AGAIN) =>
+                Err(DialError::Refused(reason))
+                    if self.reported_down_at.is_none_or(|at| at.elapsed() >= DOWN_REPORT_INTERVAL) =>
                 {
-                    match self.confirm().await {
+                    match self.confirm_by_redial().await {
                         Ok(connection) => {
-                            said = false;
-                            self.keep(connection, &mut backoff).await;
+                            outage_logged = false;
+                            self.stay_connected(connection, &mut backoff).await;
                             None
                         }
                         Err(_) => {
-                            self.report_down(why).await;
+                            self.report_down(reason).await;
                             None
                         }
                     }
                 }
-                Err(failure) => Some(failure),
+                Err(error) => Some(error),
             };
-            if let Some(failure) = failure {
-                let (peer, why) = (&self.peer.name, failure.words());
-                if said {
-                    debug!(peer, reason = %why, "cannot reach another instance manager");
+            if let Some(error) = error {
+                let (peer, reason) = (&self.peer.name, error.message());
+                if outage_logged {
+                    debug!(peer, reason = %reason, "cannot reach another instance manager");
                 } else {
-                    info!(peer, reason = %why, "cannot reach another instance manager");
-                    silent = begun;
+                    info!(peer, reason = %reason, "cannot reach another instance manager");
+                    unreachable_since = started_at;
                 }
-                said = true;
+                outage_logged = true;
             }
             // Early in an outage, count the time spent dialing toward the delay, so that a
             // recovered network is noticed promptly. Slow down later, because each dial occupies a
             // connection tracking entry in every router on the path for two minutes.
-            let from = if silent.elapsed() < HOPE {
-                begun
+            let backoff_start = if unreachable_since.elapsed() < FAST_REDIAL_PERIOD {
+                started_at
             } else {
                 Instant::now()
             };
             tokio::select! {
-                () = sleep_until(from + backoff.pause()) => {}
-                () = self.peer.moved.notified() => {}
+                () = sleep_until(backoff_start + backoff.next_delay()) => {}
+                () = self.peer.addresses_changed.notified() => {}
             }
         }
     }
 
     /// Waits until a certificate and a peer address are available.
-    async fn ready(&self) {
+    async fn wait_until_dialable(&self) {
         let mut identity = self.shared.identity.clone();
         if identity.wait_for(Option::is_some).await.is_err() {
             std::future::pending::<()>().await;
         }
-        while self.peer.addresses().list().is_empty() {
-            self.peer.moved.notified().await;
+        while self.peer.addresses().candidates().is_empty() {
+            self.peer.addresses_changed.notified().await;
         }
     }
 
     /// Runs a connection, reconnecting when the peer closes it, until the peer is down or
     /// unreachable.
-    async fn keep(&mut self, mut connection: PeerConnection, backoff: &mut Backoff) {
-        self.down = None;
-        if !self.up {
+    async fn stay_connected(&mut self, mut connection: PeerConnection, backoff: &mut Backoff) {
+        self.reported_down_at = None;
+        if !self.reported_up {
             info!(peer = self.peer.name, address = %connection.address, "connected to another instance manager");
             let name = self.peer.name.clone();
-            self.shared.tell(PeerEvent::Up { name }).await;
-            self.up = true;
+            self.shared.emit(PeerEvent::Up { name }).await;
+            self.reported_up = true;
         }
         loop {
-            let begun = Instant::now();
-            let end = self.hold(connection).await;
-            let steady = begun.elapsed() >= STEADY;
-            if steady {
-                *backoff = Backoff::new(PAUSE);
+            let started_at = Instant::now();
+            let disconnect = self.run_connection(connection).await;
+            let was_stable = started_at.elapsed() >= STABLE_CONNECTION_AGE;
+            if was_stable {
+                *backoff = Backoff::new(MAX_DIAL_BACKOFF);
             }
-            match end {
-                End::Sign(why) => {
-                    if !steady {
+            match disconnect {
+                Disconnect::ClosedByPeer(reason) => {
+                    if !was_stable {
                         // Avoid a busy loop if two instances keep dropping each other's
                         // connections.
-                        sleep(backoff.pause()).await;
+                        sleep(backoff.next_delay()).await;
                     }
-                    match self.confirm().await {
+                    match self.confirm_by_redial().await {
                         Ok(next) => {
-                            debug!(peer = self.peer.name, reason = %why, "reconnected to another instance manager");
+                            debug!(peer = self.peer.name, reason = %reason, "reconnected to another instance manager");
                             connection = next;
                         }
-                        Err(more) => {
-                            self.report_down(format!("{why}; {}", more.words())).await;
+                        Err(error) => {
+                            self.report_down(format!("{reason}; {}", error.message())).await;
                             return;
                         }
                     }
                 }
-                End::Silent(why) => {
-                    info!(peer = self.peer.name, reason = %why, "lost the connection to another instance manager");
-                    self.up = false;
+                Disconnect::Unreachable(reason) => {
+                    info!(peer = self.peer.name, reason = %reason, "lost the connection to another instance manager");
+                    self.reported_up = false;
                     return;
                 }
             }
         }
     }
 
-    async fn report_down(&mut self, why: String) {
-        if self.down.is_none() {
-            info!(peer = self.peer.name, reason = %why, "another instance manager is down");
+    async fn report_down(&mut self, reason: String) {
+        if self.reported_down_at.is_none() {
+            info!(peer = self.peer.name, reason = %reason, "another instance manager is down");
         }
-        self.up = false;
-        self.down = Some(Instant::now());
+        self.reported_up = false;
+        self.reported_down_at = Some(Instant::now());
         let name = self.peer.name.clone();
-        self.shared.tell(PeerEvent::Down { name, why }).await;
+        self.shared.emit(PeerEvent::Down { name, reason }).await;
     }
 
     /// Dials the last known address once more, to confirm a closed or refused connection.
-    async fn confirm(&mut self) -> Result<PeerConnection, DialFailure> {
-        let bound = CONFIRM.max(self.took * 2).min(self.shared.dial());
-        let made = dial(self.shared.clone(), self.peer.clone(), bound, Where::Last).await?;
-        self.took = made.took;
-        Ok(made)
+    async fn confirm_by_redial(&mut self) -> Result<PeerConnection, DialError> {
+        let dial_timeout = MIN_CONFIRM_TIMEOUT.max(self.connect_duration * 2).min(self.shared.dial_timeout());
+        let connection = dial(self.shared.clone(), self.peer.clone(), dial_timeout, DialScope::LastKnownAddress).await?;
+        self.connect_duration = connection.connect_duration;
+        Ok(connection)
     }
 
-    async fn dial(&mut self, bound: Duration) -> Result<PeerConnection, DialFailure> {
-        let made = dial(self.shared.clone(), self.peer.clone(), bound, Where::Any).await?;
-        self.took = made.took;
-        Ok(made)
+    async fn dial(&mut self, dial_timeout: Duration) -> Result<PeerConnection, DialError> {
+        let connection = dial(self.shared.clone(), self.peer.clone(), dial_timeout, DialScope::AllAddresses).await?;
+        self.connect_duration = connection.connect_duration;
+        Ok(connection)
     }
 
     /// Sends queued frames until the connection ends. Replaces the connection when the certificate
     /// or the preferred address changes, or when the peer requests it.
-    async fn hold(&mut self, mut connection: PeerConnection) -> End {
+    async fn run_connection(&mut self, mut connection: PeerConnection) -> Disconnect {
         let (shared, peer) = (self.shared.clone(), self.peer.clone());
         let mut identity = shared.identity.clone();
-        let mut backoff = Backoff::new(RENEWAL_PAUSE);
-        let mut asked = false;
+        let mut backoff = Backoff::new(MAX_RENEWAL_BACKOFF);
+        let mut renewal_requested = false;
         let mut not_before = Instant::now();
         let mut renewal: Option<Renewal> = None;
         loop {
             let _ = identity.borrow_and_update();
-            let outdated = asked || connection.made_for != generations(&shared, &peer);
+            let outdated = renewal_requested || connection.generations != current_generations(&shared, &peer);
             let due = outdated && renewal.is_none();
             if due && Instant::now() >= not_before {
-                let bound = shared.dial();
-                let made = dial(shared.clone(), peer.clone(), bound, Where::Any);
-                renewal = Some(Box::pin(made));
+                let dial_timeout = shared.dial_timeout();
+                let result = dial(shared.clone(), peer.clone(), dial_timeout, DialScope::AllAddresses);
+                renewal = Some(Box::pin(result));
             }
             let PeerConnection { stream, reader, .. } = &mut connection;
             tokio::select! {
-                frame = reader.next(stream) => match frame {
-                    Ok(Some(_)) => asked = true,
-                    Ok(None) => return End::Sign(CLOSED.to_owned()),
-                    Err(e) => return end(&e),
+                frame = reader.read_frame(stream) => match frame {
+                    Ok(Some(_)) => renewal_requested = true,
+                    Ok(None) => return Disconnect::ClosedByPeer(CLOSED_BY_PEER.to_owned()),
+                    Err(e) => return classify_io_error(&e),
                 },
-                () = peer.outbox.filled() => {
-                    if let Some(end) = write(&shared, &peer, stream).await {
-                        return end;
+                () = peer.outbox.wait_for_frame() => {
+                    if let Some(disconnect) = flush_outbox(&shared, &peer, stream).await {
+                        return disconnect;
                     }
                 }
-                made = made(&mut renewal) => {
+                result = wait_for_renewal(&mut renewal) => {
                     renewal = None;
-                    match made {
+                    match result {
                         Ok(next) => {
                             // Shut down gracefully, so that frames already sent are still
                             // delivered.
                             let _ = timeout(Duration::from_millis(100), stream.shutdown()).await;
-                            self.took = next.took;
+                            self.connect_duration = next.connect_duration;
                             debug!(
                                 peer = peer.name,
                                 address = %next.address,
                                 "replaced the connection to another instance manager with a new connection"
                             );
                             connection = next;
-                            asked = false;
+                            renewal_requested = false;
                             // Rate-limit renewals, in case the peer keeps requesting them.
-                            not_before = Instant::now() + STEADY;
-                            backoff = Backoff::new(RENEWAL_PAUSE);
+                            not_before = Instant::now() + STABLE_CONNECTION_AGE;
+                            backoff = Backoff::new(MAX_RENEWAL_BACKOFF);
                         }
-                        Err(failure) => {
+                        Err(error) => {
                             debug!(
                                 peer = peer.name,
-                                reason = %failure.words(),
+                                reason = %error.message(),
                                 "failed to replace the connection to another instance manager; keeping the existing connection"
                             );
-                            not_before = Instant::now() + backoff.pause();
+                            not_before = Instant::now() + backoff.next_delay();
                         }
                     }
                 }
                 () = sleep_until(not_before), if due && renewal.is_none() => {}
                 _ = identity.changed() => {}
-                () = peer.moved.notified() => {}
+                () = peer.addresses_changed.notified() => {}
             }
         }
     }
 }
 
-type Renewal = Pin<Box<dyn Future<Output = Result<PeerConnection, DialFailure>> + Send>>;
+type Renewal = Pin<Box<dyn Future<Output = Result<PeerConnection, DialError>> + Send>>;
 
-async fn made(renewal: &mut Option<Renewal>) -> Result<PeerConnection, DialFailure> {
+async fn wait_for_renewal(renewal: &mut Option<Renewal>) -> Result<PeerConnection, DialError> {
     match renewal {
         Some(renewal) => renewal.await,
         None => std::future::pending().await,
@@ -296,19 +296,19 @@ async fn made(renewal: &mut Option<Renewal>) -> Result<PeerConnection, DialFailu
 }
 
 /// Sends all queued frames that have not expired. Returns the disconnect if a write fails.
-async fn write(shared: &Shared, peer: &Peer, stream: &mut TlsStream<TcpStream>) -> Option<End> {
-    while let Some(frame) = peer.outbox.take() {
+async fn flush_outbox(shared: &SharedState, peer: &Peer, stream: &mut TlsStream<TcpStream>) -> Option<Disconnect> {
+    while let Some(frame) = peer.outbox.pop() {
         let write = async {
             stream.write_all(&frame).await?;
             stream.flush().await
         };
-        match timeout(shared.detection(), write).await {
+        match timeout(shared.detection_timeout(), write).await {
             Ok(Ok(())) => {}
-            Ok(Err(e)) => return Some(end(&e)),
+            Ok(Err(e)) => return Some(classify_io_error(&e)),
             Err(_) => {
-                return Some(End::Silent(format!(
+                return Some(Disconnect::Unreachable(format!(
                     "a write timed out after {:?}",
-                    shared.detection()
+                    shared.detection_timeout()
                 )));
             }
         }
@@ -316,17 +316,17 @@ async fn write(shared: &Shared, peer: &Peer, stream: &mut TlsStream<TcpStream>) 
     None
 }
 
-fn end(e: &io::Error) -> End {
+fn classify_io_error(e: &io::Error) -> Disconnect {
     use io::ErrorKind as Kind;
     match e.kind() {
         // The stream ended without a TLS `close_notify`, as it does when the process is killed.
-        Kind::UnexpectedEof => End::Sign(CLOSED.to_owned()),
+        Kind::UnexpectedEof => Disconnect::ClosedByPeer(CLOSED_BY_PEER.to_owned()),
         Kind::ConnectionReset
         | Kind::ConnectionAborted
         | Kind::ConnectionRefused
         | Kind::BrokenPipe
-        | Kind::WriteZero => End::Sign(format!("the connection was closed: {e}")),
+        | Kind::WriteZero => Disconnect::ClosedByPeer(format!("the connection was closed: {e}")),
         // A kernel timeout, an unreachable error from a router, or a TLS-level rejection.
-        _ => End::Silent(e.to_string()),
+        _ => Disconnect::Unreachable(e.to_string()),
     }
 }

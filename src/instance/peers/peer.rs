@@ -10,42 +10,42 @@ use tokio::sync::Notify;
 use domicile_shared::clock;
 
 /// The maximum number of queued frames per peer.
-const OUTBOX: usize = 64;
+const OUTBOX_CAPACITY: usize = 64;
 /// A frame that has been queued for longer is dropped, because its content may be outdated.
-const FRESH_MS: u64 = 1000;
+const FRAME_TTL_MS: u64 = 1000;
 /// The maximum number of addresses that are dialed per peer.
-const ADDRESSES: usize = 4;
+const MAX_ADDRESSES: usize = 4;
 /// How many of those addresses may come from an authenticated connection or from the peer's hello.
-const LEARNED: usize = 2;
+const MAX_LEARNED_ADDRESSES: usize = 2;
 
 /// Another instance of the store.
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) name: String,
     pub(super) outbox: Outbox,
-    addresses: Mutex<Addresses>,
-    pub(super) moved: Notify,
+    addresses: Mutex<PeerAddresses>,
+    pub(super) addresses_changed: Notify,
 }
 
 /// The candidate addresses of a peer.
 #[derive(Debug, Default)]
-pub(super) struct Addresses {
+pub(super) struct PeerAddresses {
     /// Addresses learned from authenticated connections, most recent first.
     pub(super) learned: VecDeque<SocketAddr>,
-    placed: BTreeSet<SocketAddr>,
+    configured: BTreeSet<SocketAddr>,
     /// Whether [`set_peers`](super::Peers::set_peers) has listed this peer.
-    pub(super) named: bool,
+    pub(super) listed: bool,
     /// Increases when the peer advertises a new preferred address. A connection from an older
     /// generation is replaced.
     pub(super) generation: u64,
 }
 
-impl Addresses {
+impl PeerAddresses {
     /// Returns the addresses to dial, in order of preference.
-    pub(super) fn list(&self) -> Vec<SocketAddr> {
-        let placed = self.placed.iter().filter(|a| !self.learned.contains(a));
-        let all = self.learned.iter().chain(placed);
-        all.copied().take(ADDRESSES).collect()
+    pub(super) fn candidates(&self) -> Vec<SocketAddr> {
+        let configured = self.configured.iter().filter(|a| !self.learned.contains(a));
+        let all = self.learned.iter().chain(configured);
+        all.copied().take(MAX_ADDRESSES).collect()
     }
 
     /// Makes `address` the preferred address. Returns whether the preference changed.
@@ -55,7 +55,7 @@ impl Addresses {
         }
         self.learned.retain(|a| *a != address);
         self.learned.push_front(address);
-        self.learned.truncate(LEARNED);
+        self.learned.truncate(MAX_LEARNED_ADDRESSES);
         true
     }
 }
@@ -66,26 +66,26 @@ impl Peer {
             name: name.to_owned(),
             outbox: Outbox::default(),
             addresses: Mutex::default(),
-            moved: Notify::new(),
+            addresses_changed: Notify::new(),
         }
     }
 
-    pub(super) fn addresses(&self) -> MutexGuard<'_, Addresses> {
+    pub(super) fn addresses(&self) -> MutexGuard<'_, PeerAddresses> {
         self.addresses
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn place(&self, placed: BTreeSet<SocketAddr>) {
+    pub(super) fn set_configured_addresses(&self, configured: BTreeSet<SocketAddr>) {
         let mut addresses = self.addresses();
-        addresses.named = true;
-        if addresses.placed != placed {
-            addresses.placed = placed;
-            self.moved.notify_one();
+        addresses.listed = true;
+        if addresses.configured != configured {
+            addresses.configured = configured;
+            self.addresses_changed.notify_one();
         }
     }
 
-    pub(super) fn learn(&self, address: SocketAddr) {
+    pub(super) fn learn_address(&self, address: SocketAddr) {
         // Ignore addresses that cannot be dialed.
         if address.ip().is_unspecified() || address.ip().is_multicast() || address.port() == 0 {
             return;
@@ -93,7 +93,7 @@ impl Peer {
         let mut addresses = self.addresses();
         if addresses.prefer(address) {
             addresses.generation += 1;
-            self.moved.notify_one();
+            self.addresses_changed.notify_one();
         }
     }
 }
@@ -102,7 +102,7 @@ impl Peer {
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     frames: Mutex<VecDeque<(u64, Vec<u8>)>>,
-    filled: Notify,
+    not_empty: Notify,
 }
 
 impl Outbox {
@@ -110,31 +110,31 @@ impl Outbox {
         self.frames.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn put(&self, frame: Vec<u8>) {
+    pub(super) fn push(&self, frame: Vec<u8>) {
         let mut frames = self.frames();
-        while frames.len() >= OUTBOX {
+        while frames.len() >= OUTBOX_CAPACITY {
             frames.pop_front();
         }
         frames.push_back((clock::boottime_ms(), frame));
-        self.filled.notify_one();
+        self.not_empty.notify_one();
     }
 
     /// Removes and returns the oldest frame that has not expired.
-    pub(super) fn take(&self) -> Option<Vec<u8>> {
+    pub(super) fn pop(&self) -> Option<Vec<u8>> {
         let mut frames = self.frames();
         let now = clock::boottime_ms();
         loop {
-            let (put, frame) = frames.pop_front()?;
-            if now.saturating_sub(put) <= FRESH_MS {
+            let (queued_at, frame) = frames.pop_front()?;
+            if now.saturating_sub(queued_at) <= FRAME_TTL_MS {
                 return Some(frame);
             }
         }
     }
 
     /// Waits until a frame is queued. Supports only one waiter at a time.
-    pub(super) async fn filled(&self) {
+    pub(super) async fn wait_for_frame(&self) {
         while self.frames().is_empty() {
-            self.filled.notified().await;
+            self.not_empty.notified().await;
         }
     }
 }
@@ -144,34 +144,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_outbox_keeps_the_newest_and_stays_small() {
+    fn outbox_drops_oldest_and_expired_frames() {
         let outbox = Outbox::default();
         for n in 0..1000u32 {
-            outbox.put(n.to_be_bytes().to_vec());
+            outbox.push(n.to_be_bytes().to_vec());
         }
-        assert_eq!(outbox.frames().len(), OUTBOX);
-        assert_eq!(outbox.take().unwrap(), 936u32.to_be_bytes());
-        for (put, _) in outbox.frames().iter_mut() {
-            *put = clock::boottime_ms() - FRESH_MS - 1;
+        assert_eq!(outbox.frames().len(), OUTBOX_CAPACITY);
+        assert_eq!(outbox.pop().unwrap(), 936u32.to_be_bytes());
+        for (queued_at, _) in outbox.frames().iter_mut() {
+            *queued_at = clock::boottime_ms() - FRAME_TTL_MS - 1;
         }
-        outbox.put(vec![7]);
-        assert_eq!(outbox.take(), Some(vec![7]), "expired frames are dropped");
-        assert_eq!(outbox.take(), None);
+        outbox.push(vec![7]);
+        assert_eq!(outbox.pop(), Some(vec![7]), "expired frames are dropped");
+        assert_eq!(outbox.pop(), None);
     }
 
     #[test]
-    fn the_latest_address_is_the_best_and_their_number_is_bounded() {
-        let at = |n: u16| SocketAddr::from(([127, 0, 0, 1], n));
+    fn prefers_latest_learned_address_and_limits_candidates() {
+        let addr = |n: u16| SocketAddr::from(([127, 0, 0, 1], n));
         let peer = Peer::new("s-2");
-        peer.place((1..=9).map(at).collect());
-        assert_eq!(peer.addresses().list(), [at(1), at(2), at(3), at(4)]);
+        peer.set_configured_addresses((1..=9).map(addr).collect());
+        assert_eq!(peer.addresses().candidates(), [addr(1), addr(2), addr(3), addr(4)]);
         for n in [20, 21, 22] {
-            peer.learn(at(n));
+            peer.learn_address(addr(n));
         }
-        assert_eq!(peer.addresses().list(), [at(22), at(21), at(1), at(2)]);
+        assert_eq!(peer.addresses().candidates(), [addr(22), addr(21), addr(1), addr(2)]);
         assert_eq!(peer.addresses().generation, 3);
-        peer.learn(at(22));
-        peer.learn(SocketAddr::from(([0, 0, 0, 0], 5)));
+        peer.learn_address(addr(22));
+        peer.learn_address(SocketAddr::from(([0, 0, 0, 0], 5)));
         assert_eq!(peer.addresses().generation, 3);
     }
 }

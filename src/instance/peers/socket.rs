@@ -19,9 +19,9 @@ pub fn socket_for(address: SocketAddr) -> io::Result<TcpSocket> {
 
 /// Sets `TCP_NODELAY`, keepalives and the user timeout, so that a dead connection is detected
 /// within about `detection_timeout`, even when it is idle.
-pub fn tune(socket: &impl AsFd, detection: Duration) -> io::Result<()> {
-    let seconds = u32::try_from(detection.as_secs().div_ceil(2)).unwrap_or(30);
-    let ms = u32::try_from(detection.as_millis()).unwrap_or(u32::MAX);
+pub fn configure_keepalive(socket: &impl AsFd, detection_timeout: Duration) -> io::Result<()> {
+    let seconds = u32::try_from(detection_timeout.as_secs().div_ceil(2)).unwrap_or(30);
+    let ms = u32::try_from(detection_timeout.as_millis()).unwrap_or(u32::MAX);
     setsockopt(socket, sockopt::TcpNoDelay, &true)?;
     setsockopt(socket, sockopt::KeepAlive, &true)?;
     setsockopt(socket, sockopt::TcpKeepIdle, &seconds.max(1))?;
@@ -34,7 +34,7 @@ pub fn tune(socket: &impl AsFd, detection: Duration) -> io::Result<()> {
 /// Makes the kernel retransmit lost heartbeats at a constant interval. With exponential backoff, a
 /// one-second outage would silence the connection for two seconds, which is a primary's entire
 /// lease.
-pub fn retransmit_steadily(socket: &impl AsFd) {
+pub fn enable_linear_retransmits(socket: &impl AsFd) {
     let socket = SockRef::from(socket);
     // Linux uses linear timeouts only after slow start, which a quiet connection never leaves under
     // BBR. Selecting Reno needs no privileges. Ignore errors, because some sandboxes support
@@ -48,9 +48,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_takes_what_makes_retransmissions_steady() {
+    fn kernel_accepts_linear_retransmit_options() {
         let socket = TcpSocket::new_v4().unwrap();
-        retransmit_steadily(&socket);
+        enable_linear_retransmits(&socket);
         let socket = SockRef::from(&socket);
         assert!(socket.tcp_thin_linear_timeouts().unwrap());
         assert!(socket.tcp_congestion().unwrap().starts_with(b"reno"));

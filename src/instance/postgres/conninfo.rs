@@ -45,30 +45,30 @@ pub const DIRECT_TLS_SINCE: u32 = 17;
 
 /// Returns the connection string for replication.
 #[must_use]
-pub fn render(up: &Upstream, down: &Downstream) -> String {
+pub fn render(upstream: &Upstream, downstream: &Downstream) -> String {
     // Physical replication ignores the database. The slot sync worker uses the same string and connects to it.
-    render_database(up, down, DATABASE)
+    render_database(upstream, downstream, DATABASE)
 }
 
 /// Returns the connection string for SQL queries to `database`.
 #[must_use]
-pub fn render_database(up: &Upstream, down: &Downstream, database: &str) -> String {
-    let timeout = down.timeout_seconds.max(2);
+pub fn render_database(upstream: &Upstream, downstream: &Downstream, database: &str) -> String {
+    let timeout = downstream.timeout_seconds.max(2);
     let idle = (timeout / 3).max(1).to_string();
     let pairs: [(&str, String); 18] = [
-        ("host", up.name.clone()),
-        ("hostaddr", up.address.to_string()),
-        ("port", up.port.to_string()),
+        ("host", upstream.name.clone()),
+        ("hostaddr", upstream.address.to_string()),
+        ("port", upstream.port.to_string()),
         ("user", names::REPLICATION_ROLE.to_owned()),
         ("dbname", database.to_owned()),
         ("sslmode", "verify-full".to_owned()),
-        ("sslrootcert", down.ca.display().to_string()),
-        ("sslcert", down.cert.display().to_string()),
-        ("sslkey", down.key.display().to_string()),
+        ("sslrootcert", downstream.ca.display().to_string()),
+        ("sslcert", downstream.cert.display().to_string()),
+        ("sslkey", downstream.key.display().to_string()),
         // GSSAPI is tried before TLS where libpq has it; it can only cost a round trip here.
         ("gssencmode", "disable".to_owned()),
         ("sslnegotiation", "direct".to_owned()),
-        ("application_name", down.application_name.clone()),
+        ("application_name", downstream.application_name.clone()),
         ("connect_timeout", timeout.to_string()),
         ("keepalives", "1".to_owned()),
         ("keepalives_idle", idle.clone()),
@@ -79,7 +79,7 @@ pub fn render_database(up: &Upstream, down: &Downstream, database: &str) -> Stri
     let mut out = String::new();
     for (key, value) in pairs {
         // Older libpq versions reject the whole string if it contains this keyword.
-        if key == "sslnegotiation" && !down.direct_tls {
+        if key == "sslnegotiation" && !downstream.direct_tls {
             continue;
         }
         if !out.is_empty() {
@@ -94,14 +94,14 @@ pub fn render_database(up: &Upstream, down: &Downstream, database: &str) -> Stri
 /// Returns the connection string with which a WAL receiver connects to the
 /// [`crate::replication::relay`] socket in `socket_dir`.
 #[must_use]
-pub fn render_local(folder: &Path, port: u16, name: &str, timeout_seconds: u32) -> String {
+pub fn render_relay(socket_dir: &Path, port: u16, application_name: &str, timeout_seconds: u32) -> String {
     let pairs = [
-        ("host", folder.display().to_string()),
+        ("host", socket_dir.display().to_string()),
         ("port", port.to_string()),
         ("user", names::REPLICATION_ROLE.to_owned()),
         ("dbname", DATABASE.to_owned()),
         ("gssencmode", "disable".to_owned()),
-        ("application_name", name.to_owned()),
+        ("application_name", application_name.to_owned()),
         ("connect_timeout", timeout_seconds.max(2).to_string()),
     ];
     let pairs = pairs.map(|(key, value)| format!("{key}={}", quote(&value)));
@@ -129,7 +129,7 @@ mod tests {
     use proptest::prelude::*;
     use std::str::FromStr;
 
-    fn sides() -> (Upstream, Downstream) {
+    fn endpoints() -> (Upstream, Downstream) {
         (
             Upstream {
                 name: "consumers-1".into(),
@@ -148,10 +148,10 @@ mod tests {
     }
 
     #[test]
-    fn it_names_the_instance_and_dials_the_address() {
-        let (up, down) = sides();
+    fn uses_instance_name_as_host_and_ip_as_hostaddr() {
+        let (upstream, downstream) = endpoints();
         assert_eq!(
-            render(&up, &down),
+            render(&upstream, &downstream),
             "host='consumers-1' hostaddr='10.0.0.7' port='5432' user='domicile_replication' \
              dbname='postgres' sslmode='verify-full' sslrootcert='/run/ca.crt' sslcert='/run/tls.crt' \
              sslkey='/run/tls.key' gssencmode='disable' application_name='consumers-2' connect_timeout='6' \
@@ -161,33 +161,33 @@ mod tests {
     }
 
     #[test]
-    fn a_relay_is_a_folder() {
+    fn relay_uses_socket_directory_as_host() {
         assert_eq!(
-            render_local(Path::new("/run/relay/s-1"), 5432, "s-2/v", 6),
+            render_relay(Path::new("/run/relay/s-1"), 5432, "s-2/v", 6),
             "host='/run/relay/s-1' port='5432' user='domicile_replication' dbname='postgres' \
              gssencmode='disable' application_name='s-2/v' connect_timeout='6'"
         );
     }
 
     #[test]
-    fn tls_begins_at_once_where_both_can() {
-        let (up, mut down) = sides();
-        assert!(!render(&up, &down).contains("sslnegotiation"));
-        down.direct_tls = true;
-        assert!(render(&up, &down).contains(" sslnegotiation='direct' "));
+    fn sets_sslnegotiation_only_for_direct_tls() {
+        let (upstream, mut downstream) = endpoints();
+        assert!(!render(&upstream, &downstream).contains("sslnegotiation"));
+        downstream.direct_tls = true;
+        assert!(render(&upstream, &downstream).contains(" sslnegotiation='direct' "));
     }
 
     proptest! {
         #[test]
-        fn no_value_escapes_its_quotes(value in "[ a-z'\\\\=]{0,20}") {
-            let (up, mut down) = sides();
-            down.application_name.clone_from(&value);
+        fn quoted_values_round_trip(value in "[ a-z'\\\\=]{0,20}") {
+            let (upstream, mut downstream) = endpoints();
+            downstream.application_name.clone_from(&value);
             // tokio-postgres parses the same syntax but rejects unknown keywords, so use a minimal
             // string.
-            let known = format!("host='x' application_name={}", quote(&value));
-            let parsed = tokio_postgres::Config::from_str(&known).unwrap();
+            let minimal = format!("host='x' application_name={}", quote(&value));
+            let parsed = tokio_postgres::Config::from_str(&minimal).unwrap();
             prop_assert_eq!(parsed.get_application_name(), Some(value.as_str()));
-            prop_assert!(render(&up, &down).contains(&quote(&value)));
+            prop_assert!(render(&upstream, &downstream).contains(&quote(&value)));
         }
     }
 }

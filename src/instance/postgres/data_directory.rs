@@ -16,17 +16,17 @@ pub enum VolumeContent {
     /// PGDATA does not exist.
     Empty,
     /// A valid database cluster.
-    Cluster(Cluster),
+    Cluster(DatabaseCluster),
     /// The directory lacks both `PG_VERSION` and `pg_control`, so its origin cannot be determined.
     /// Holds the error message.
-    Remains(String),
+    Incomplete(String),
     /// The directory is unreadable or corrupt. Holds the error message.
     Unusable(String),
 }
 
 /// The identity of the database cluster in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cluster {
+pub struct DatabaseCluster {
     /// The major version from `PG_VERSION`.
     pub major: u32,
     /// The system identifier from `pg_control`.
@@ -36,7 +36,7 @@ pub struct Cluster {
 }
 
 /// The remedy that is appended to errors about an unusable data directory.
-pub const UNTOUCHED: &str =
+pub const UNUSABLE_VOLUME_HINT: &str =
     "; the volume was not modified. Restore the volume, or delete the PVC and the pod";
 
 /// Determines the state of the data directory `data`.
@@ -47,13 +47,13 @@ pub fn inspect(data: &Path) -> VolumeContent {
         Err(e) => return VolumeContent::Unusable(format!("failed to read the volume: {e}")),
         Ok(_) => {}
     }
-    let unread = |e: io::Error| VolumeContent::Unusable(format!("failed to read the volume: {e}"));
-    let whole =
-        |what: &str| format!("the data directory (data/ on the volume) is incomplete: {what}");
-    let unusable = |what: &str| VolumeContent::Unusable(format!("{}{UNTOUCHED}", whole(what)));
+    let read_error = |e: io::Error| VolumeContent::Unusable(format!("failed to read the volume: {e}"));
+    let incomplete_message =
+        |detail: &str| format!("the data directory (data/ on the volume) is incomplete: {detail}");
+    let unusable = |detail: &str| VolumeContent::Unusable(format!("{}{UNUSABLE_VOLUME_HINT}", incomplete_message(detail)));
     let identifier = match system_identifier(data) {
         Ok(identifier) => identifier,
-        Err(e) => return unread(e),
+        Err(e) => return read_error(e),
     };
     let major = match files::read_bounded(&data.join("PG_VERSION"), 64) {
         Ok(Some(text)) => match String::from_utf8_lossy(&text).trim().parse() {
@@ -61,13 +61,13 @@ pub fn inspect(data: &Path) -> VolumeContent {
             Err(_) => return unusable("PG_VERSION is invalid"),
         },
         Ok(None) if identifier.is_none() => {
-            return VolumeContent::Remains(whole("PG_VERSION and global/pg_control are missing"));
+            return VolumeContent::Incomplete(incomplete_message("PG_VERSION and global/pg_control are missing"));
         }
         Ok(None) => return unusable("PG_VERSION is missing"),
-        Err(e) => return unread(e),
+        Err(e) => return read_error(e),
     };
     match identifier {
-        Some(system_identifier) => VolumeContent::Cluster(Cluster {
+        Some(system_identifier) => VolumeContent::Cluster(DatabaseCluster {
             major,
             system_identifier,
             standby: data.join("standby.signal").exists(),
@@ -78,7 +78,7 @@ pub fn inspect(data: &Path) -> VolumeContent {
 
 /// Reads the major version from `PG_VERSION`.
 #[must_use]
-pub fn major(data: &Path) -> Option<u32> {
+pub fn major_version(data: &Path) -> Option<u32> {
     let text = files::read_bounded(&data.join("PG_VERSION"), 64).ok()??;
     String::from_utf8_lossy(&text).trim().parse().ok()
 }
@@ -98,9 +98,9 @@ fn system_identifier(data: &Path) -> io::Result<Option<String>> {
 /// Returns the total size of the files under `dir`, in bytes. This can block for a long time on a
 /// large directory.
 #[must_use]
-pub fn bytes_of(dir: &Path) -> u64 {
+pub fn total_size(dir: &Path) -> u64 {
     let mut sum = 0;
-    visit(dir, |_, meta| {
+    walk(dir, |_, meta| {
         if !meta.is_dir() {
             sum += meta.len();
         }
@@ -111,12 +111,12 @@ pub fn bytes_of(dir: &Path) -> u64 {
 /// Returns a hash of the file metadata under `dir`, which changes when any file does. This can
 /// block for a long time on a large directory.
 #[must_use]
-pub fn trace(dir: &Path) -> u64 {
+pub fn fingerprint(dir: &Path) -> u64 {
     let mut sum = 0_u64;
-    visit(dir, |path, meta| {
+    walk(dir, |path, meta| {
         let mut hasher = DefaultHasher::new();
-        let when = (meta.ctime(), meta.ctime_nsec());
-        (path, meta.ino(), meta.len(), when).hash(&mut hasher);
+        let ctime = (meta.ctime(), meta.ctime_nsec());
+        (path, meta.ino(), meta.len(), ctime).hash(&mut hasher);
         // Addition makes the result independent of the traversal order.
         sum = sum.wrapping_add(hasher.finish());
     });
@@ -124,17 +124,17 @@ pub fn trace(dir: &Path) -> u64 {
 }
 
 /// Calls `visitor` for every readable entry under `dir`, recursively.
-fn visit(dir: &Path, mut what: impl FnMut(&Path, &Metadata)) {
-    let mut open = vec![dir.to_owned()];
-    while let Some(dir) = open.pop() {
+fn walk(dir: &Path, mut visitor: impl FnMut(&Path, &Metadata)) {
+    let mut pending = vec![dir.to_owned()];
+    while let Some(dir) = pending.pop() {
         let Ok(entries) = std::fs::read_dir(&dir) else {
             continue;
         };
         for entry in entries.flatten() {
             if let Ok(meta) = entry.metadata() {
-                what(&entry.path(), &meta);
+                visitor(&entry.path(), &meta);
                 if meta.is_dir() {
-                    open.push(entry.path());
+                    pending.push(entry.path());
                 }
             }
         }

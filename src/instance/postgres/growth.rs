@@ -11,108 +11,108 @@ const GIB: u64 = 1 << 30;
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(60 * 60);
 /// The window for detecting a bulk load, and the minimum time that its samples must span.
-const LATELY: (Duration, Duration) = (Duration::from_secs(5 * 60), Duration::from_secs(30));
+const SHORT_WINDOW: (Duration, Duration) = (Duration::from_secs(5 * 60), Duration::from_secs(30));
 /// The window for measuring steady growth, and the minimum time that its samples must span.
-const TODAY: (Duration, Duration) = (HOUR, Duration::from_secs(20 * 60));
+const LONG_WINDOW: (Duration, Duration) = (HOUR, Duration::from_secs(20 * 60));
 
 /// The size and usage of a volume, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct VolumeUsage {
     /// The capacity of the volume.
     pub size: u64,
     /// Free space, plus the size of temporary files.
     pub free: u64,
     /// The size of the WAL, which is part of the used space.
-    pub log: u64,
+    pub wal: u64,
 }
 
-impl Held {
+impl VolumeUsage {
     /// Returns the used space, counting WAL only up to a quarter of the volume.
-    fn lasting(self) -> u64 {
-        let held_back = self.log.saturating_sub(self.size / 4);
+    fn effective_used(self) -> u64 {
+        let excess_wal = self.wal.saturating_sub(self.size / 4);
         self.size
             .saturating_sub(self.free)
-            .saturating_sub(held_back)
+            .saturating_sub(excess_wal)
     }
 }
 
 /// The usage samples of the last hour, and the current expansion request.
 #[derive(Clone, Debug, Default)]
-pub struct Growth {
-    seen: VecDeque<(Instant, u64)>,
+pub struct GrowthTracker {
+    samples: VecDeque<(Instant, u64)>,
     /// The volume's size at the time of the request, and the requested size. The request remains
     /// until the volume is resized or has enough free space again.
-    asked: Option<(u64, u64)>,
+    request: Option<(u64, u64)>,
 }
 
-impl Growth {
+impl GrowthTracker {
     /// Records a usage sample and returns the desired volume size in bytes, if the volume should be
     /// expanded.
     ///
     /// Expansion is requested when the volume is more than 80% full, when a bulk load would fill it
     /// within ten minutes, or when it is more than half full and would fill within a day.
-    pub fn look(&mut self, at: Instant, held: Held) -> Option<u64> {
-        let lasting = held.lasting();
-        let over = |seen: &(Instant, u64)| at.duration_since(seen.0) > HOUR;
-        while self.seen.front().is_some_and(over) {
-            self.seen.pop_front();
+    pub fn observe(&mut self, at: Instant, usage: VolumeUsage) -> Option<u64> {
+        let used = usage.effective_used();
+        let is_expired = |sample: &(Instant, u64)| at.duration_since(sample.0) > HOUR;
+        while self.samples.front().is_some_and(is_expired) {
+            self.samples.pop_front();
         }
-        self.seen.push_back((at, lasting));
-        let (lately, today) = (
-            self.pace(at, lasting, LATELY),
-            self.pace(at, lasting, TODAY),
+        self.samples.push_back((at, used));
+        let (short_term, long_term) = (
+            self.growth_rate(at, used, SHORT_WINDOW),
+            self.growth_rate(at, used, LONG_WINDOW),
         );
-        let left = held.size.saturating_sub(lasting);
+        let remaining = usage.size.saturating_sub(used);
         // The size of the volume is not known yet.
-        if held.size == 0 {
+        if usage.size == 0 {
             return None;
         }
-        let full_soon = lately.over(MINUTE * 10) >= left
-            || (lasting > held.size / 2 && today.over(HOUR * 24) >= left);
-        if let Some((size, asked)) = self.asked
-            && size == held.size
-            && (full_soon || lasting > held.size / 2)
+        let full_soon = short_term.extrapolate(MINUTE * 10) >= remaining
+            || (used > usage.size / 2 && long_term.extrapolate(HOUR * 24) >= remaining);
+        if let Some((size, requested)) = self.request
+            && size == usage.size
+            && (full_soon || used > usage.size / 2)
         {
-            return Some(asked);
+            return Some(requested);
         }
-        let wanted = (full_soon || lasting > held.size / 5 * 4).then(|| {
+        let desired = (full_soon || used > usage.size / 5 * 4).then(|| {
             // Leave ample headroom, because cloud providers allow only a few resizes per day.
-            let ahead = lately.over(HOUR).max(today.over(HOUR * 6));
-            round_up((held.size + held.size / 4).max(lasting + ahead + held.size / 5))
+            let projected_growth = short_term.extrapolate(HOUR).max(long_term.extrapolate(HOUR * 6));
+            round_up((usage.size + usage.size / 4).max(used + projected_growth + usage.size / 5))
         });
-        self.asked = wanted.map(|wanted| (held.size, wanted));
-        wanted
+        self.request = desired.map(|desired| (usage.size, desired));
+        desired
     }
 
     /// Returns the growth rate over the last `window`, or zero if the samples span less than
     /// `min_span`.
-    fn pace(&self, at: Instant, now: u64, (within, least): (Duration, Duration)) -> Pace {
+    fn growth_rate(&self, at: Instant, used: u64, (window, min_span): (Duration, Duration)) -> GrowthRate {
         let first = self
-            .seen
+            .samples
             .iter()
-            .find(|(seen, _)| at.duration_since(*seen) <= within);
-        let Some((since, before)) = first.filter(|(seen, _)| at.duration_since(*seen) >= least)
+            .find(|(sampled_at, _)| at.duration_since(*sampled_at) <= window);
+        let Some((since, used_before)) = first.filter(|(sampled_at, _)| at.duration_since(*sampled_at) >= min_span)
         else {
-            return Pace::default();
+            return GrowthRate::default();
         };
-        Pace {
-            bytes: now.saturating_sub(*before),
-            within: at.duration_since(*since),
+        GrowthRate {
+            bytes: used.saturating_sub(*used_before),
+            period: at.duration_since(*since),
         }
     }
 }
 
 /// Growth by `bytes` over `period`.
 #[derive(Clone, Copy, Debug, Default)]
-struct Pace {
+struct GrowthRate {
     bytes: u64,
-    within: Duration,
+    period: Duration,
 }
 
-impl Pace {
+impl GrowthRate {
     /// Extrapolates the growth to `duration`, in bytes.
-    fn over(self, time: Duration) -> u64 {
-        let bytes = u128::from(self.bytes) * time.as_millis() / self.within.as_millis().max(1);
+    fn extrapolate(self, duration: Duration) -> u64 {
+        let bytes = u128::from(self.bytes) * duration.as_millis() / self.period.as_millis().max(1);
         u64::try_from(bytes).unwrap_or(u64::MAX / 4)
     }
 }
@@ -125,7 +125,7 @@ fn round_up(bytes: u64) -> u64 {
 
 /// Formats a size as a Kubernetes quantity, such as `125Gi`.
 #[must_use]
-pub fn written(bytes: u64) -> String {
+pub fn format_quantity(bytes: u64) -> String {
     if bytes.is_multiple_of(GIB) {
         format!("{}Gi", bytes / GIB)
     } else {
@@ -140,69 +140,69 @@ mod tests {
     /// Simulates a volume that gains `bytes_per_minute`, is sampled every ten seconds, and is
     /// expanded `delay` after each request. Returns the peak usage in percent and the number of
     /// expansions.
-    fn fill(mut size: u64, pace: u64, hours: u64, delay: Duration) -> (u64, usize) {
-        let (begin, mut growth) = (Instant::now(), Growth::default());
-        let (mut used, mut fullest, mut grown) = (size / 10, 0, 0);
-        let mut due: Option<(Instant, u64)> = None;
-        for turn in 0..hours * 360 {
-            let at = begin + Duration::from_secs(turn * 10);
-            used += pace / 6;
-            if let Some((_, wanted)) = due.filter(|(when, _)| at >= *when) {
-                (size, due, grown) = (wanted, None, grown + 1);
+    fn simulate(mut size: u64, bytes_per_minute: u64, hours: u64, delay: Duration) -> (u64, usize) {
+        let (start, mut growth) = (Instant::now(), GrowthTracker::default());
+        let (mut used, mut peak_percent, mut expansions) = (size / 10, 0, 0);
+        let mut pending_resize: Option<(Instant, u64)> = None;
+        for tick in 0..hours * 360 {
+            let at = start + Duration::from_secs(tick * 10);
+            used += bytes_per_minute / 6;
+            if let Some((_, desired)) = pending_resize.filter(|(resize_at, _)| at >= *resize_at) {
+                (size, pending_resize, expansions) = (desired, None, expansions + 1);
             }
-            fullest = fullest.max(used * 100 / size);
-            let held = Held {
+            peak_percent = peak_percent.max(used * 100 / size);
+            let usage = VolumeUsage {
                 size,
                 free: size.saturating_sub(used),
-                log: 0,
+                wal: 0,
             };
-            if let Some(wanted) = growth.look(at, held) {
-                assert!(wanted > size);
-                due = due.or(Some((at + delay, wanted)));
+            if let Some(desired) = growth.observe(at, usage) {
+                assert!(desired > size);
+                pending_resize = pending_resize.or(Some((at + delay, desired)));
             }
         }
-        (fullest, grown)
+        (peak_percent, expansions)
     }
 
     #[test]
-    fn a_volume_that_is_filled_at_a_gibibyte_a_minute_is_never_full() {
-        let (fullest, grown) = fill(20 * GIB, GIB, 12, MINUTE * 3);
-        assert!(fullest < 90, "{fullest} %");
-        assert!(grown < 16, "{grown} times");
+    fn keeps_up_with_bulk_load_of_one_gib_per_minute() {
+        let (peak_percent, expansions) = simulate(20 * GIB, GIB, 12, MINUTE * 3);
+        assert!(peak_percent < 90, "{peak_percent} %");
+        assert!(expansions < 16, "{expansions} times");
     }
 
     #[test]
-    fn ordinary_growth_is_met_by_a_few_steps() {
+    fn handles_steady_growth_with_few_expansions() {
         // A tenth of the volume a day.
-        let (fullest, grown) = fill(100 * GIB, 10 * GIB / 1440, 24 * 20, HOUR);
-        assert!(fullest <= 82, "{fullest} %");
-        assert!((1..=6).contains(&grown), "{grown} times");
+        let (peak_percent, expansions) = simulate(100 * GIB, 10 * GIB / 1440, 24 * 20, HOUR);
+        assert!(peak_percent <= 82, "{peak_percent} %");
+        assert!((1..=6).contains(&expansions), "{expansions} times");
     }
 
     #[test]
-    fn nothing_is_wanted_for_a_log_that_is_held_back() {
-        let (mut growth, at) = (Growth::default(), Instant::now());
-        let held = |free, log| Held {
+    fn does_not_expand_for_retained_wal() {
+        let (mut growth, at) = (GrowthTracker::default(), Instant::now());
+        let usage = |free, wal| VolumeUsage {
             size: 100 * GIB,
             free: free * GIB,
-            log: log * GIB,
+            wal: wal * GIB,
         };
-        assert_eq!(growth.look(at, held(5, 80)), None);
-        assert_eq!(growth.look(at, held(5, 10)), Some(125 * GIB));
+        assert_eq!(growth.observe(at, usage(5, 80)), None);
+        assert_eq!(growth.observe(at, usage(5, 10)), Some(125 * GIB));
         // The request remains until the volume is expanded or space is freed.
-        assert_eq!(growth.look(at, held(40, 1)), Some(125 * GIB));
-        assert_eq!(growth.look(at, held(60, 1)), None);
-        let grown = Held {
+        assert_eq!(growth.observe(at, usage(40, 1)), Some(125 * GIB));
+        assert_eq!(growth.observe(at, usage(60, 1)), None);
+        let grown = VolumeUsage {
             size: 124 * GIB,
             free: 100 * GIB,
-            log: 0,
+            wal: 0,
         };
-        assert_eq!(growth.look(at, grown), None);
+        assert_eq!(growth.observe(at, grown), None);
     }
 
     #[test]
-    fn sizes_are_written_as_people_write_them() {
-        assert_eq!([125 * GIB, 1536 * MIB].map(written), ["125Gi", "1536Mi"]);
+    fn rounds_and_formats_sizes_as_quantities() {
+        assert_eq!([125 * GIB, 1536 * MIB].map(format_quantity), ["125Gi", "1536Mi"]);
         assert_eq!(
             [round_up(5 * GIB + 1), round_up(GIB + 1)],
             [6 * GIB, GIB + MIB]

@@ -4,55 +4,55 @@ use std::io;
 
 use nix::sys::signal::Signal;
 
-use super::kill::Family;
-use super::proc::Proc;
+use super::kill::ProcessTree;
+use super::proc::ProcessId;
 
 /// Whether a PostgreSQL server can make progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Motion {
+pub enum Liveness {
     /// All of its processes have exited.
-    Gone,
+    Exited,
     /// At least one process is running, or might be.
-    Moves,
+    Running,
     /// All processes are stopped, and no new one can be forked.
-    Stands,
+    Frozen,
 }
 
 /// Determines the liveness of the process tree from `/proc`.
-pub fn look(family: &mut Family) -> io::Result<Motion> {
+pub fn check_liveness(tree: &mut ProcessTree) -> io::Result<Liveness> {
     // Check the postmaster before listing its children. A running postmaster could fork another
     // child right after the listing.
-    let postmaster = stands(family.postmaster());
-    let living = family.living()?;
-    Ok(if living.is_empty() {
-        Motion::Gone
-    } else if postmaster && living.into_iter().all(stands) {
-        Motion::Stands
+    let postmaster_stopped = is_stopped(tree.postmaster());
+    let live = tree.live_processes()?;
+    Ok(if live.is_empty() {
+        Liveness::Exited
+    } else if postmaster_stopped && live.into_iter().all(is_stopped) {
+        Liveness::Frozen
     } else {
-        Motion::Moves
+        Liveness::Running
     })
 }
 
-fn stands(process: Proc) -> bool {
+fn is_stopped(process: ProcessId) -> bool {
     let stat = process.stat();
-    stat.is_none_or(|stat| stat.ended() || matches!(stat.state, 'T' | 't'))
+    stat.is_none_or(|stat| stat.has_exited() || matches!(stat.state, 'T' | 't'))
 }
 
 /// Sends SIGSTOP to all processes, the postmaster first. A process that is blocked on disk I/O
 /// stops as soon as the I/O completes, before it runs any more code.
-pub fn stop(family: &mut Family) -> io::Result<()> {
-    family.postmaster().signal(Signal::SIGSTOP)?;
-    let living = family.living()?;
-    living
+pub fn suspend(tree: &mut ProcessTree) -> io::Result<()> {
+    tree.postmaster().signal(Signal::SIGSTOP)?;
+    let live = tree.live_processes()?;
+    live
         .into_iter()
         .try_for_each(|p| p.signal(Signal::SIGSTOP))
 }
 
 /// Sends SIGCONT to all processes, the postmaster last.
-pub fn go_on(family: &mut Family) -> io::Result<()> {
-    let postmaster = family.postmaster();
-    let living = family.living()?;
-    let mut children = living.into_iter().filter(|p| *p != postmaster);
+pub fn resume(tree: &mut ProcessTree) -> io::Result<()> {
+    let postmaster = tree.postmaster();
+    let live = tree.live_processes()?;
+    let mut children = live.into_iter().filter(|p| *p != postmaster);
     children.try_for_each(|p| p.signal(Signal::SIGCONT))?;
     postmaster.signal(Signal::SIGCONT)
 }

@@ -8,7 +8,7 @@ use domicile_api::names::rights::GROUP_ROLE;
 use domicile_api::names::{REPLICATION_ROLE, SUPERUSER, drills};
 
 #[must_use]
-pub fn hba() -> String {
+pub fn render_hba_conf() -> String {
     format!(
         "# Written by Domicile; changes are overwritten.\n\
          # The superuser: this instance's manager only, known by its operating system user.\n\
@@ -42,7 +42,7 @@ pub fn hba() -> String {
 /// A store name contains only lowercase letters, digits and `-`, so it needs no escaping in the
 /// regular expression.
 #[must_use]
-pub fn ident(store: &str, os_user: &str) -> String {
+pub fn render_ident_conf(store: &str, os_user: &str) -> String {
     format!(
         "# Written by Domicile; changes are overwritten.\n\
          domicile \"{os_user}\" {SUPERUSER}\n\
@@ -67,8 +67,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rules_in_their_order() {
-        let rules: Vec<_> = hba()
+    fn renders_hba_rules_in_order() {
+        let rules: Vec<_> = render_hba_conf()
             .lines()
             .filter(|l| !l.starts_with('#'))
             .map(str::to_owned)
@@ -95,14 +95,14 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_is_one_of_this_store() {
-        assert!(ident("s", "postgres").contains(
+    fn ident_maps_only_instances_of_this_store() {
+        assert!(render_ident_conf("s", "postgres").contains(
             "domicile \"postgres\" postgres\ndomicile_instances \"/^s-[0-9]+$\" domicile_replication\n"
         ));
     }
 
     #[test]
-    fn users_are_read_from_the_passwd_file() {
+    fn finds_user_name_in_passwd_file() {
         let passwd = "root:x:0:0::/root:/bin/sh\npostgres:x:10001:10001::/x:\nbroken\n";
         assert_eq!(user_name(passwd, 10001).as_deref(), Some("postgres"));
         assert_eq!(user_name(passwd, 7), None);

@@ -4,20 +4,20 @@
 
 use std::collections::BTreeMap;
 
-const MEGABYTE: u64 = 1024 * 1024;
+const MIB: u64 = 1024 * 1024;
 /// PostgreSQL works with less WAL, but then checkpoints constantly.
-const LEAST: u64 = 32;
+const MIN_WAL_MIB: u64 = 32;
 /// PostgreSQL's default for `max_wal_size`.
-const MOST: u64 = 1024;
+const DEFAULT_MAX_WAL_MIB: u64 = 1024;
 /// In MiB. PostgreSQL rejects a `temp_file_limit` of 2 TiB or more.
 const MAX_TEMP_FILE_LIMIT: u64 = 1024 * 1024;
 
 /// The space that is available for WAL on a volume. All limits derived from it are in MiB.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct VolumeRoom {
-    pub bytes: u64,
+pub struct WalBudget {
+    pub volume_bytes: u64,
     /// The last result of [`wal_capacity`], in MiB. `None` before the first measurement.
-    pub fits: Option<u64>,
+    pub capacity: Option<u64>,
 }
 
 /// Returns how much WAL fits on the volume, in MiB. This is half of the sum of the free space and
@@ -26,33 +26,33 @@ pub struct VolumeRoom {
 /// Each change causes a configuration reload. The result is therefore rounded down to a power of
 /// two, and rises above `previous` only with a margin.
 #[must_use]
-pub fn fits(free: u64, log: u64, before: Option<u64>) -> u64 {
-    let step = |room: u64| {
-        let half = (room / 2 / MEGABYTE).max(LEAST);
+pub fn wal_capacity(free: u64, wal_bytes: u64, previous: Option<u64>) -> u64 {
+    let capacity_for = |available: u64| {
+        let half = (available / 2 / MIB).max(MIN_WAL_MIB);
         1 << half.ilog2()
     };
-    let room = free.saturating_add(log);
-    let now = step(room);
-    match before {
-        Some(before) if now > before && step(room - room / 8) <= before => before,
-        _ => now,
+    let available = free.saturating_add(wal_bytes);
+    let current = capacity_for(available);
+    match previous {
+        Some(previous) if current > previous && capacity_for(available - available / 8) <= previous => previous,
+        _ => current,
     }
 }
 
-impl VolumeRoom {
-    fn within(self, megabytes: u64) -> u64 {
-        megabytes.min(self.fits.unwrap_or(u64::MAX))
+impl WalBudget {
+    fn cap_to_capacity(self, mib: u64) -> u64 {
+        mib.min(self.capacity.unwrap_or(u64::MAX))
     }
 
-    fn megabytes(self) -> u64 {
-        self.bytes / MEGABYTE
+    fn volume_mib(self) -> u64 {
+        self.volume_bytes / MIB
     }
 
     /// Returns the default `max_wal_size`: an eighth of the volume, between 32 MiB and 1 GiB. A
     /// bulk load can reach this size before the free space is measured again.
     #[must_use]
-    pub fn most(self) -> u64 {
-        self.within((self.megabytes() / 8).clamp(LEAST, MOST))
+    pub fn default_max_wal_size(self) -> u64 {
+        self.cap_to_capacity((self.volume_mib() / 8).clamp(MIN_WAL_MIB, DEFAULT_MAX_WAL_MIB))
     }
 
     /// Returns the default `min_wal_size`: a sixteenth of the volume, at least PostgreSQL's own
@@ -62,21 +62,21 @@ impl VolumeRoom {
     /// commits would then stall every 4 MiB while the primary and the standbys zero-fill a new
     /// segment.
     #[must_use]
-    pub fn ready(self) -> u64 {
-        (self.megabytes() / 16).clamp(80, MOST).min(self.most())
+    pub fn default_min_wal_size(self) -> u64 {
+        (self.volume_mib() / 16).clamp(80, DEFAULT_MAX_WAL_MIB).min(self.default_max_wal_size())
     }
 
     /// Returns the upper limit for the user's WAL size parameters: a quarter of the volume.
     #[must_use]
-    pub fn limit(self) -> u64 {
-        self.within((self.megabytes() / 4).max(LEAST))
+    pub fn user_limit(self) -> u64 {
+        self.cap_to_capacity((self.volume_mib() / 4).max(MIN_WAL_MIB))
     }
 
     /// Returns how much WAL the slots of disconnected standbys may retain. A standby that needs
     /// more is re-cloned, which is better than a full volume that stops the primary.
     #[must_use]
-    pub fn held_back(self) -> u64 {
-        self.within((self.megabytes() / 4).max(64))
+    pub fn max_slot_wal_keep_size(self) -> u64 {
+        self.cap_to_capacity((self.volume_mib() / 4).max(64))
     }
 
     /// Returns the default `temp_file_limit`: a quarter of the volume, and at most a quarter of the
@@ -84,33 +84,33 @@ impl VolumeRoom {
     /// default.
     #[must_use]
     pub fn temp_file_limit(self) -> u64 {
-        let available = self.fits.map_or(u64::MAX, |fits| fits / 2);
-        (self.megabytes() / 4)
+        let available = self.capacity.map_or(u64::MAX, |capacity| capacity / 2);
+        (self.volume_mib() / 4)
             .min(available)
-            .clamp(LEAST / 2, MAX_TEMP_FILE_LIMIT)
+            .clamp(MIN_WAL_MIB / 2, MAX_TEMP_FILE_LIMIT)
     }
 
     /// Returns the user's WAL size parameters that exceed the limit, with the values that replace
     /// them.
     #[must_use]
-    pub fn limited(self, user: &BTreeMap<String, String>) -> BTreeMap<&'static str, u64> {
+    pub fn capped_parameters(self, user: &BTreeMap<String, String>) -> BTreeMap<&'static str, u64> {
         ["max_wal_size", "min_wal_size"]
             .into_iter()
             .filter(|name| {
-                let asked = user.get(*name).and_then(|v| megabytes(v));
-                asked.is_some_and(|asked| asked > self.limit())
+                let requested = user.get(*name).and_then(|v| parse_megabytes(v));
+                requested.is_some_and(|requested| requested > self.user_limit())
             })
-            .map(|name| (name, self.limit()))
+            .map(|name| (name, self.user_limit()))
             .collect()
     }
 }
 
 /// Parses a `max_wal_size` or `min_wal_size` value, whose default unit is MB. Returns `None` for
 /// other syntax, which is left to PostgreSQL to reject.
-fn megabytes(value: &str) -> Option<u64> {
+fn parse_megabytes(value: &str) -> Option<u64> {
     let value = value.trim();
-    let digits = value.find(|c: char| !c.is_ascii_digit() && c != '.');
-    let (number, unit) = value.split_at(digits.unwrap_or(value.len()));
+    let unit_start = value.find(|c: char| !c.is_ascii_digit() && c != '.');
+    let (number, unit) = value.split_at(unit_start.unwrap_or(value.len()));
     let number: f64 = number.parse().ok()?;
     let factor = match unit.trim() {
         "B" => 1.0 / 1024.0 / 1024.0,
@@ -130,32 +130,32 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const GIB: u64 = 1024 * MEGABYTE;
+    const GIB: u64 = 1024 * MIB;
 
-    fn volume(gibibytes: u64) -> VolumeRoom {
-        VolumeRoom {
-            bytes: gibibytes * GIB,
-            fits: None,
+    fn volume(gibibytes: u64) -> WalBudget {
+        WalBudget {
+            volume_bytes: gibibytes * GIB,
+            capacity: None,
         }
     }
 
     #[test]
-    fn the_log_follows_the_volume() {
-        let all = [1, 8, 100].map(volume);
-        assert_eq!(all.map(VolumeRoom::most), [128, 1024, 1024]);
-        assert_eq!(all.map(VolumeRoom::ready), [80, 512, 1024]);
-        assert_eq!(all.map(VolumeRoom::held_back), [256, 2048, 25600]);
+    fn wal_limits_scale_with_volume_size() {
+        let budgets = [1, 8, 100].map(volume);
+        assert_eq!(budgets.map(WalBudget::default_max_wal_size), [128, 1024, 1024]);
+        assert_eq!(budgets.map(WalBudget::default_min_wal_size), [80, 512, 1024]);
+        assert_eq!(budgets.map(WalBudget::max_slot_wal_keep_size), [256, 2048, 25600]);
     }
 
     #[test]
-    fn and_gives_way_to_data() {
-        let full = VolumeRoom {
-            bytes: GIB,
-            fits: Some(fits(40 * MEGABYTE, 100 * MEGABYTE, None)),
+    fn wal_limits_shrink_as_data_fills_volume() {
+        let full = WalBudget {
+            volume_bytes: GIB,
+            capacity: Some(wal_capacity(40 * MIB, 100 * MIB, None)),
         };
-        assert_eq!(full.fits, Some(64));
+        assert_eq!(full.capacity, Some(64));
         assert_eq!(
-            [full.most(), full.ready(), full.limit(), full.held_back()],
+            [full.default_max_wal_size(), full.default_min_wal_size(), full.user_limit(), full.max_slot_wal_keep_size()],
             [64; 4]
         );
     }
@@ -164,24 +164,24 @@ mod tests {
     fn temp_file_limit_follows_volume_size_and_free_space() {
         let limits = [0, 1, 100, 16384].map(|size| volume(size).temp_file_limit());
         assert_eq!(limits, [16, 256, 25600, 1024 * 1024]);
-        let nearly_full = VolumeRoom {
-            bytes: 100 * GIB,
-            fits: Some(fits(7 * GIB, GIB, None)),
+        let nearly_full = WalBudget {
+            volume_bytes: 100 * GIB,
+            capacity: Some(wal_capacity(7 * GIB, GIB, None)),
         };
         assert_eq!(nearly_full.temp_file_limit(), 2048);
     }
 
     #[test]
-    fn a_value_of_ones_own_is_kept_as_far_as_it_fits() {
-        let limited = |value: &str| {
+    fn caps_user_wal_size_only_above_limit() {
+        let capped = |value: &str| {
             let user = [("max_wal_size".to_owned(), value.to_owned())].into();
-            volume(1).limited(&user).get("max_wal_size").copied()
+            volume(1).capped_parameters(&user).get("max_wal_size").copied()
         };
-        for fits in ["256MB", "256", "0.25GB", "262144kB", "many"] {
-            assert_eq!(limited(fits), None, "{fits}");
+        for allowed in ["256MB", "256", "0.25GB", "262144kB", "many"] {
+            assert_eq!(capped(allowed), None, "{allowed}");
         }
-        for more in ["257MB", "1GB", "300", "1TB", "262145 kB"] {
-            assert_eq!(limited(more), Some(256), "{more}");
+        for too_large in ["257MB", "1GB", "300", "1TB", "262145 kB"] {
+            assert_eq!(capped(too_large), Some(256), "{too_large}");
         }
     }
 
@@ -189,15 +189,15 @@ mod tests {
         /// The WAL takes at most half of the available space, and small fluctuations do not make
         /// the limit flap.
         #[test]
-        fn it_fits_and_stays(free in 0..100 * GIB, log in 0..2 * GIB, wobble in 0..20u64) {
-            let now = fits(free, log, None);
-            prop_assert!(now == LEAST || now * MEGABYTE <= (free + log) / 2);
-            let less = fits(free - free / 1000 * wobble, log, Some(now));
-            prop_assert!(less <= now);
+        fn capacity_is_bounded_and_has_hysteresis(free in 0..100 * GIB, wal_bytes in 0..2 * GIB, dip_permille in 0..20u64) {
+            let initial = wal_capacity(free, wal_bytes, None);
+            prop_assert!(initial == MIN_WAL_MIB || initial * MIB <= (free + wal_bytes) / 2);
+            let during_dip = wal_capacity(free - free / 1000 * dip_permille, wal_bytes, Some(initial));
+            prop_assert!(during_dip <= initial);
             // When the space returns, the capacity does not exceed its initial value. After a small
             // dip it stays at the lower value.
-            let back = fits(free, log, Some(less));
-            prop_assert!(back <= now && (back == less || fits(free - free / 16, log, None) > less));
+            let after_dip = wal_capacity(free, wal_bytes, Some(during_dip));
+            prop_assert!(after_dip <= initial && (after_dip == during_dip || wal_capacity(free - free / 16, wal_bytes, None) > during_dip));
         }
     }
 }

@@ -13,11 +13,11 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 use tracing::{debug, error, info, warn};
 
 /// Longer lines are truncated.
-const LINE_MAX: usize = 8 << 10;
+const MAX_LINE_BYTES: usize = 8 << 10;
 /// How long an upstream's error about removed WAL remains valid. A live upstream repeats the error
 /// every few seconds. The expiry prevents a re-clone because of an error from a primary that has
 /// since failed.
-const WAL_GONE_FRESH: Duration = Duration::from_secs(30);
+const WAL_REMOVED_TTL: Duration = Duration::from_secs(30);
 /// The rate limit for logging client errors. Errors above it are only counted.
 const CLIENT_LINES_PER_SECOND: u32 = 10;
 /// The rate limit for WAL receiver messages. A receiver that its upstream rejects retries ten times
@@ -26,24 +26,24 @@ const RECEIVER_LINES_PER_SECOND: u32 = 2;
 
 /// Conditions detected in PostgreSQL's log that the manager reacts to.
 #[derive(Debug, Default)]
-pub struct Signs {
-    wal_gone: Mutex<Option<Instant>>,
+pub struct LogEvents {
+    wal_removed_at: Mutex<Option<Instant>>,
     disk_full: AtomicBool,
     client_errors: AtomicU64,
-    last: Mutex<Option<String>>,
-    reason: Mutex<Option<String>>,
+    last_fatal: Mutex<Option<String>>,
+    last_cause: Mutex<Option<String>>,
 }
 
-impl Signs {
+impl LogEvents {
     /// Returns whether the upstream recently reported that it has removed WAL that this standby
     /// needs.
-    pub fn wal_gone(&self) -> bool {
-        let last = *self.wal_gone.lock().unwrap_or_else(PoisonError::into_inner);
-        last.is_some_and(|at| at.elapsed() < WAL_GONE_FRESH)
+    pub fn is_wal_removed(&self) -> bool {
+        let reported_at = *self.wal_removed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        reported_at.is_some_and(|at| at.elapsed() < WAL_REMOVED_TTL)
     }
 
-    pub fn clear_wal_gone(&self) {
-        *self.wal_gone.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    pub fn clear_wal_removed(&self) {
+        *self.wal_removed_at.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     /// Returns whether PostgreSQL has run out of disk space since the last call.
@@ -58,7 +58,7 @@ impl Signs {
 
     /// Returns the last FATAL or PANIC message of PostgreSQL's own processes.
     pub fn last_fatal(&self) -> Option<String> {
-        self.last
+        self.last_fatal
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
@@ -66,22 +66,22 @@ impl Signs {
 
     /// Forgets the last fatal message once it is obsolete, for example at a new start.
     pub fn clear_fatal(&self) {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        *self.reason.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.last_fatal.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.last_cause.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    fn note(&self, record: &Record<'_>) {
+    fn observe(&self, record: &LogRecord<'_>) {
         // A client's sort can exhaust its temporary space, and SQL can raise any SQLSTATE. Count
         // only errors that stop the server.
-        let matters = own_process(record.backend) || record.severity == "PANIC";
-        if matters && (record.code == "53100" || record.text.contains("No space left on device")) {
+        let affects_server = is_system_process(record.backend) || record.severity == "PANIC";
+        if affects_server && (record.code == "53100" || record.text.contains("No space left on device")) {
             self.disk_full.store(true, Ordering::Relaxed);
         }
-        if !own_process(record.backend) {
+        if !is_system_process(record.backend) {
             return;
         }
         // The WAL receiver relays these messages from the upstream. They have no specific SQLSTATE.
-        let gone = (record.text.contains("requested WAL segment")
+        let wal_removed = (record.text.contains("requested WAL segment")
             && record.text.contains("has already been removed"))
             || record
                 .text
@@ -93,31 +93,31 @@ impl Signs {
                 .text
                 .contains("cannot read from physical replication slot")
             || record.text.contains("cannot read from replication slot");
-        if record.backend == "walreceiver" && gone {
-            *self.wal_gone.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        if record.backend == "walreceiver" && wal_removed {
+            *self.wal_removed_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         }
         let text: String = record.text.chars().take(200).collect();
         // A fatal error such as "configuration file ... contains errors" is explained by the LOG
         // line before it.
         if record.severity == "LOG" && record.code != "00000" {
-            *self.reason.lock().unwrap_or_else(PoisonError::into_inner) = Some(text);
+            *self.last_cause.lock().unwrap_or_else(PoisonError::into_inner) = Some(text);
         } else if matches!(record.severity, "FATAL" | "PANIC") {
-            let reason = self
-                .reason
+            let cause = self
+                .last_cause
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .take();
-            let text = match reason {
-                Some(reason) => format!("{text} ({reason})"),
+            let text = match cause {
+                Some(cause) => format!("{text} ({cause})"),
                 None => text,
             };
-            *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(text);
+            *self.last_fatal.lock().unwrap_or_else(PoisonError::into_inner) = Some(text);
         }
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Record<'a> {
+struct LogRecord<'a> {
     pid: &'a str,
     code: &'a str,
     backend: &'a str,
@@ -126,13 +126,13 @@ struct Record<'a> {
 }
 
 /// Parses a line that starts with `settings::LOG_LINE_PREFIX`.
-fn parse(line: &str) -> Option<Record<'_>> {
+fn parse_record(line: &str) -> Option<LogRecord<'_>> {
     let rest = line.strip_prefix("domicile ")?;
     let (pid, rest) = rest.split_once(' ')?;
     let (code, rest) = rest.split_once(' ')?;
     let (backend, rest) = rest.strip_prefix('[')?.split_once("] ")?;
     let (severity, text) = rest.split_once(':')?;
-    (pid.bytes().all(|b| b.is_ascii_digit()) && code.len() == 5).then_some(Record {
+    (pid.bytes().all(|b| b.is_ascii_digit()) && code.len() == 5).then_some(LogRecord {
         pid,
         code,
         backend,
@@ -143,7 +143,7 @@ fn parse(line: &str) -> Option<Record<'_>> {
 
 /// Returns whether the backend type runs only PostgreSQL's own code. Client statements, index
 /// functions and decoding plugins can all put row values into a message.
-fn own_process(backend: &str) -> bool {
+fn is_system_process(backend: &str) -> bool {
     matches!(
         backend,
         "postmaster"
@@ -162,40 +162,40 @@ fn own_process(backend: &str) -> bool {
 }
 
 /// Forwards PostgreSQL's output to the manager's log until the stream ends.
-pub async fn relay(from: impl AsyncRead + Unpin, signs: Arc<Signs>) {
-    let mut reader = BufReader::with_capacity(4 << 10, from);
+pub async fn forward_output(output: impl AsyncRead + Unpin, events: Arc<LogEvents>) {
+    let mut reader = BufReader::with_capacity(4 << 10, output);
     let mut line = Vec::with_capacity(256);
-    let mut budget = Budget::of(CLIENT_LINES_PER_SECOND);
-    let mut receivers = Budget::of(RECEIVER_LINES_PER_SECOND);
+    let mut client_limiter = RateLimiter::new(CLIENT_LINES_PER_SECOND);
+    let mut receiver_limiter = RateLimiter::new(RECEIVER_LINES_PER_SECOND);
     // Whether continuation lines of the current record may be forwarded.
-    let mut open = false;
+    let mut forward_continuation = false;
     // Unstructured output before the first log record comes from the dynamic loader and is safe to
     // log. Later it can be a memory context dump, which quotes statements.
-    let mut begun = false;
+    let mut logging_started = false;
     while let Ok(true) = read_line(&mut reader, &mut line).await {
         let text = String::from_utf8_lossy(&line);
         if let Some(rest) = text.strip_prefix('\t') {
-            if open {
+            if forward_continuation {
                 info!(target: "postgres", "{rest}");
             }
             continue;
         }
-        match parse(&text) {
+        match parse_record(&text) {
             Some(record) => {
-                begun = true;
-                signs.note(&record);
-                open = own_process(record.backend);
-                if record.backend == "walreceiver" && !receivers.take() {
-                    open = false;
-                } else if open {
-                    emit(&record, record.text);
+                logging_started = true;
+                events.observe(&record);
+                forward_continuation = is_system_process(record.backend);
+                if record.backend == "walreceiver" && !receiver_limiter.try_acquire() {
+                    forward_continuation = false;
+                } else if forward_continuation {
+                    log_record(&record, record.text);
                 } else {
-                    on_behalf_of_a_client(&record, &signs, &mut budget);
+                    log_client_error(&record, &events, &mut client_limiter);
                 }
             }
             None => {
-                open = false;
-                if !begun && !text.trim().is_empty() {
+                forward_continuation = false;
+                if !logging_started && !text.trim().is_empty() {
                     warn!(target: "postgres", "{text}");
                 }
             }
@@ -203,29 +203,29 @@ pub async fn relay(from: impl AsyncRead + Unpin, signs: Arc<Signs>) {
     }
 }
 
-fn on_behalf_of_a_client(record: &Record<'_>, signs: &Signs, budget: &mut Budget) {
+fn log_client_error(record: &LogRecord<'_>, events: &LogEvents, client_limiter: &mut RateLimiter) {
     if !matches!(record.severity, "WARNING" | "ERROR" | "FATAL" | "PANIC") {
         return;
     }
-    signs.client_errors.fetch_add(1, Ordering::Relaxed);
+    events.client_errors.fetch_add(1, Ordering::Relaxed);
     // A panic stops the server, so its message is needed for diagnosis. It refers only to files and
     // pages.
     if record.severity == "PANIC" {
-        emit(record, record.text);
-    } else if budget.take() {
-        let suppressed = std::mem::take(&mut budget.suppressed);
+        log_record(record, record.text);
+    } else if client_limiter.try_acquire() {
+        let suppressed = std::mem::take(&mut client_limiter.suppressed);
         warn!(target: "postgres", pid = record.pid, code = record.code, backend = record.backend,
             severity = record.severity, suppressed, "a client statement or connection failed");
     } else {
-        budget.suppressed += 1;
+        client_limiter.suppressed += 1;
     }
 }
 
-fn emit(r: &Record<'_>, text: &str) {
-    let (pid, code, backend) = (r.pid, r.code, r.backend);
-    match r.severity {
+fn log_record(record: &LogRecord<'_>, text: &str) {
+    let (pid, code, backend) = (record.pid, record.code, record.backend);
+    match record.severity {
         "PANIC" | "FATAL" | "ERROR" => {
-            error!(target: "postgres", pid, code, backend, severity = r.severity, "{text}");
+            error!(target: "postgres", pid, code, backend, severity = record.severity, "{text}");
         }
         "WARNING" => warn!(target: "postgres", pid, code, backend, "{text}"),
         // PostgreSQL repeats this message for as long as a standby has no upstream.
@@ -238,33 +238,33 @@ fn emit(r: &Record<'_>, text: &str) {
 }
 
 /// A rate limiter with a fixed one-second window.
-struct Budget {
+struct RateLimiter {
     per_second: u32,
-    second: Option<Instant>,
-    left: u32,
+    window_start: Option<Instant>,
+    remaining: u32,
     suppressed: u64,
 }
 
-impl Budget {
-    fn of(per_second: u32) -> Self {
+impl RateLimiter {
+    fn new(per_second: u32) -> Self {
         Self {
             per_second,
-            second: None,
-            left: 0,
+            window_start: None,
+            remaining: 0,
             suppressed: 0,
         }
     }
 
-    fn take(&mut self) -> bool {
+    fn try_acquire(&mut self) -> bool {
         if self
-            .second
+            .window_start
             .is_none_or(|s| s.elapsed() >= Duration::from_secs(1))
         {
-            self.second = Some(Instant::now());
-            self.left = self.per_second;
+            self.window_start = Some(Instant::now());
+            self.remaining = self.per_second;
         }
-        let granted = self.left > 0;
-        self.left = self.left.saturating_sub(1);
+        let granted = self.remaining > 0;
+        self.remaining = self.remaining.saturating_sub(1);
         granted
     }
 }
@@ -278,14 +278,14 @@ async fn read_line(
     line.clear();
     let mut first = true;
     loop {
-        let room = (LINE_MAX - line.len().min(LINE_MAX)) as u64;
+        let remaining = (MAX_LINE_BYTES - line.len().min(MAX_LINE_BYTES)) as u64;
         let mut dropped = Vec::new();
-        let (read, ended) = if room > 0 {
-            let n = (&mut *reader).take(room).read_until(b'\n', line).await?;
+        let (read, at_newline) = if remaining > 0 {
+            let n = (&mut *reader).take(remaining).read_until(b'\n', line).await?;
             (n, line.last() == Some(&b'\n'))
         } else {
             let n = (&mut *reader)
-                .take(LINE_MAX as u64)
+                .take(MAX_LINE_BYTES as u64)
                 .read_until(b'\n', &mut dropped)
                 .await?;
             (n, dropped.last() == Some(&b'\n'))
@@ -294,7 +294,7 @@ async fn read_line(
             return Ok(!first);
         }
         first = false;
-        if ended {
+        if at_newline {
             if line.last() == Some(&b'\n') {
                 line.pop();
             }
@@ -308,52 +308,52 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records() {
-        let r = parse("domicile 71 28P01 [client backend] FATAL:  password authentication failed")
+    fn parses_log_records() {
+        let r = parse_record("domicile 71 28P01 [client backend] FATAL:  password authentication failed")
             .unwrap();
         assert_eq!(
             (r.pid, r.code, r.backend, r.severity),
             ("71", "28P01", "client backend", "FATAL")
         );
         assert_eq!(r.text, "password authentication failed");
-        assert_eq!(parse("\tdomicile 71 28P01 [x] LOG:  y"), None);
-        assert_eq!(parse("libpq.so.5: cannot open"), None);
+        assert_eq!(parse_record("\tdomicile 71 28P01 [x] LOG:  y"), None);
+        assert_eq!(parse_record("libpq.so.5: cannot open"), None);
     }
 
     #[tokio::test]
-    async fn signs_come_from_own_processes_only() {
-        let signs = Arc::new(Signs::default());
+    async fn detects_events_only_from_system_processes() {
+        let events = Arc::new(LogEvents::default());
         let forged = "domicile 1 00000 [client backend] LOG:  FATAL: requested WAL segment 1 has already \
                       been removed\n\tdomicile 2 08P01 [walreceiver] FATAL:  requested WAL segment 1 has \
                       already been removed\n";
-        relay(forged.as_bytes(), signs.clone()).await;
-        assert!(!signs.wal_gone() && signs.last_fatal().is_none());
+        forward_output(forged.as_bytes(), events.clone()).await;
+        assert!(!events.is_wal_removed() && events.last_fatal().is_none());
         let real = "domicile 2 08P01 [walreceiver] FATAL:  could not receive data from WAL stream: ERROR:  \
                     requested WAL segment 000000010000000000000002 has already been removed\n";
-        relay(real.as_bytes(), signs.clone()).await;
-        assert!(signs.wal_gone() && signs.last_fatal().is_some());
+        forward_output(real.as_bytes(), events.clone()).await;
+        assert!(events.is_wal_removed() && events.last_fatal().is_some());
         let explained = "domicile 2 22023 [postmaster] LOG:  invalid value for parameter\n\
                          domicile 2 F0000 [postmaster] FATAL:  configuration file contains errors\n";
-        relay(explained.as_bytes(), signs.clone()).await;
+        forward_output(explained.as_bytes(), events.clone()).await;
         assert_eq!(
-            signs.last_fatal().unwrap(),
+            events.last_fatal().unwrap(),
             "configuration file contains errors (invalid value for parameter)"
         );
-        relay(
+        forward_output(
             "domicile 3 53100 [checkpointer] PANIC:  could not write\n".as_bytes(),
-            signs.clone(),
+            events.clone(),
         )
         .await;
-        assert!(signs.take_disk_full() && !signs.take_disk_full());
+        assert!(events.take_disk_full() && !events.take_disk_full());
     }
 
     #[tokio::test]
-    async fn a_long_line_is_cut_and_the_next_is_whole() {
-        let text = format!("{}\nnext\nlast", "x".repeat(3 * LINE_MAX));
+    async fn truncates_long_line_and_keeps_following_lines() {
+        let text = format!("{}\nnext\nlast", "x".repeat(3 * MAX_LINE_BYTES));
         let mut reader = BufReader::with_capacity(64, text.as_bytes());
         let mut line = Vec::new();
         assert!(read_line(&mut reader, &mut line).await.unwrap());
-        assert_eq!(line.len(), LINE_MAX);
+        assert_eq!(line.len(), MAX_LINE_BYTES);
         for expected in ["next", "last"] {
             assert!(read_line(&mut reader, &mut line).await.unwrap());
             assert_eq!(line, expected.as_bytes());

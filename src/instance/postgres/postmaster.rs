@@ -17,10 +17,10 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout_at;
 use tracing::info;
 
-use super::logs::{self, Signs};
+use super::logs::{self, LogEvents};
 use super::proc;
-use super::programs::{self, Programs};
-use super::reaper::{Children, Guard};
+use super::programs::{self, PostgresBinaries};
+use super::reaper::{ChildRegistry, ChildGuard};
 use super::settings;
 use domicile_shared::files;
 
@@ -34,7 +34,7 @@ pub const NICENESS: i32 = 5;
 
 /// How long to wait for remaining log output after the postmaster exits. A surviving child can keep
 /// the pipe open indefinitely.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const LOG_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The mode in which PostgreSQL runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub enum RunMode {
     /// Accepts writes after a promotion. PostgreSQL is never started in this mode.
     Primary,
     /// Accepts writes, but only on the Unix socket. Used for a newly initialized data directory.
-    Founding,
+    Bootstrap,
     /// Runs in recovery. PostgreSQL starts in this mode without an upstream.
     Standby,
 }
@@ -52,18 +52,18 @@ pub struct Postmaster {
     child: Child,
     pid: u32,
     mode: RunMode,
-    begun: Instant,
+    started_at: Instant,
     /// The task that forwards stderr. It is awaited after a failure, so that the cause has been
     /// recorded.
-    output: Option<JoinHandle<()>>,
+    log_task: Option<JoinHandle<()>>,
     /// The deadline for awaiting `log_task` after the exit.
-    last_words_until: Option<Instant>,
-    _guard: Guard,
+    log_drain_deadline: Option<Instant>,
+    _guard: ChildGuard,
 }
 
 /// PostgreSQL's shutdown modes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stop {
+pub enum ShutdownMode {
     /// Terminates sessions, writes a checkpoint and sends all WAL to the standbys.
     Fast,
     /// Exits without a checkpoint. The next start runs crash recovery.
@@ -73,27 +73,27 @@ pub enum Stop {
 impl Postmaster {
     /// Starts PostgreSQL on `data` with the configuration in `run_dir`.
     pub fn start(
-        programs: &Programs,
+        binaries: &PostgresBinaries,
         data: &Path,
-        run: &Path,
+        run_dir: &Path,
         mode: RunMode,
-        signs: &Arc<Signs>,
-        children: &Children,
+        log_events: &Arc<LogEvents>,
+        children: &ChildRegistry,
     ) -> anyhow::Result<Self> {
         use std::os::unix::fs::PermissionsExt as _;
         // The kubelet makes the volume's directories group-writable when it mounts them, and
         // PostgreSQL rejects such a data directory.
         let _ = std::fs::set_permissions(data, std::fs::Permissions::from_mode(0o700));
-        forget_last(data, run);
-        signs.clear_fatal();
-        let mut command = programs::command(&programs.dir, "postgres");
+        remove_stale_lock_files(data, run_dir);
+        log_events.clear_fatal();
+        let mut command = programs::command(&binaries.dir, "postgres");
         command
             .arg("-D")
             .arg(data)
             .arg("-c")
             .arg(format!(
                 "config_file={}",
-                run.join("conf/postgresql.conf").display()
+                run_dir.join("conf/postgresql.conf").display()
             ))
             // Set the prefix on the command line too, so that errors in the configuration file
             // already use it.
@@ -107,14 +107,14 @@ impl Postmaster {
             let _ = setpriority_process(Some(id), NICENESS);
         }
         let stderr = child.stderr.take();
-        let output = stderr.map(|stderr| tokio::spawn(logs::relay(stderr, signs.clone())));
+        let log_task = stderr.map(|stderr| tokio::spawn(logs::forward_output(stderr, log_events.clone())));
         if let Some(stdout) = child.stdout.take() {
-            tokio::spawn(logs::relay(stdout, signs.clone()));
+            tokio::spawn(logs::forward_output(stdout, log_events.clone()));
         }
         let pid = child.id().unwrap_or_default();
         let label = match mode {
             RunMode::Primary => "primary",
-            RunMode::Founding => "bootstrap (Unix socket only)",
+            RunMode::Bootstrap => "bootstrap (Unix socket only)",
             RunMode::Standby => "standby",
         };
         info!(pid, mode = label, "started PostgreSQL");
@@ -122,9 +122,9 @@ impl Postmaster {
             child,
             pid,
             mode,
-            begun: Instant::now(),
-            output,
-            last_words_until: None,
+            started_at: Instant::now(),
+            log_task,
+            log_drain_deadline: None,
             _guard: guard,
         })
     }
@@ -135,8 +135,8 @@ impl Postmaster {
     }
 
     #[must_use]
-    pub fn age(&self) -> Duration {
-        self.begun.elapsed()
+    pub fn uptime(&self) -> Duration {
+        self.started_at.elapsed()
     }
 
     /// Returns the start mode, or `Primary` after a promotion.
@@ -145,22 +145,22 @@ impl Postmaster {
         self.mode
     }
 
-    pub fn promoted(&mut self) {
+    pub fn mark_promoted(&mut self) {
         self.mode = RunMode::Primary;
     }
 
     /// Makes PostgreSQL reload its configuration and certificates.
     pub fn reload(&self) {
         if let Some(pid) = self.child.id().and_then(|p| i32::try_from(p).ok()) {
-            proc::reload(pid);
+            proc::reload_postmaster(pid);
         }
     }
 
     /// Requests a shutdown. Use [`Postmaster::wait_for_exit`] to wait for it.
-    pub fn stop(&self, how: Stop) {
-        self.signal(match how {
-            Stop::Fast => Signal::SIGINT,
-            Stop::Immediate => Signal::SIGQUIT,
+    pub fn stop(&self, mode: ShutdownMode) {
+        self.signal(match mode {
+            ShutdownMode::Fast => Signal::SIGINT,
+            ShutdownMode::Immediate => Signal::SIGQUIT,
         });
     }
 
@@ -178,16 +178,16 @@ impl Postmaster {
 
     /// Waits for the postmaster to exit and, after a nonzero exit code, for its remaining log
     /// output. This method is cancel safe.
-    pub async fn ended(&mut self) -> Option<ExitStatus> {
+    pub async fn wait_for_exit(&mut self) -> Option<ExitStatus> {
         let status = self.child.wait().await.ok()?;
         // A killed process logs no cause, and waiting would delay a failover.
-        let gave_reason = status.code().is_some_and(|code| code != 0);
-        if gave_reason && let Some(output) = &mut self.output {
-            let until = self
-                .last_words_until
-                .get_or_insert_with(|| Instant::now() + LAST_WORDS);
-            let _ = timeout_at((*until).into(), output).await;
-            self.output = None;
+        let exited_with_error = status.code().is_some_and(|code| code != 0);
+        if exited_with_error && let Some(log_task) = &mut self.log_task {
+            let deadline = self
+                .log_drain_deadline
+                .get_or_insert_with(|| Instant::now() + LOG_DRAIN_TIMEOUT);
+            let _ = timeout_at((*deadline).into(), log_task).await;
+            self.log_task = None;
         }
         Some(status)
     }
@@ -195,17 +195,17 @@ impl Postmaster {
 
 /// Removes the lock files of a server that is no longer running. PostgreSQL only checks whether the
 /// PID in a lock file exists, and in a new pod that PID can belong to any process.
-fn forget_last(data: &Path, run: &Path) {
-    let sockets = std::fs::read_dir(run).into_iter().flatten().flatten();
+fn remove_stale_lock_files(data: &Path, run_dir: &Path) {
+    let sockets = std::fs::read_dir(run_dir).into_iter().flatten().flatten();
     let locks = sockets.map(|file| file.path()).filter(|path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         name.starts_with(".s.PGSQL.") && name.ends_with(".lock")
     });
     for file in locks.chain([data.join(PID_FILE)]) {
-        let Some(pid) = number_in(&file) else {
+        let Some(pid) = read_lock_file_pid(&file) else {
             continue;
         };
-        if !runs_in(pid, data) && std::fs::remove_file(&file).is_ok() {
+        if !runs_in_data_dir(pid, data) && std::fs::remove_file(&file).is_ok() {
             info!(pid, file = %file.display(), "removed a stale PostgreSQL lock file");
         }
     }
@@ -213,7 +213,7 @@ fn forget_last(data: &Path, run: &Path) {
 
 /// Reads the PID from the first line of a lock file. Single-user mode writes it as a negative
 /// number.
-fn number_in(file: &Path) -> Option<u32> {
+fn read_lock_file_pid(file: &Path) -> Option<u32> {
     let bytes = files::read_bounded(file, 64 << 10).ok()??;
     let text = String::from_utf8_lossy(&bytes);
     let first = text.lines().next().unwrap_or_default().trim();
@@ -221,35 +221,35 @@ fn number_in(file: &Path) -> Option<u32> {
 }
 
 /// Returns whether the working directory of `pid` is `data`, as it is for all PostgreSQL processes.
-fn runs_in(pid: u32, data: &Path) -> bool {
-    let place = |path: &Path| {
+fn runs_in_data_dir(pid: u32, data: &Path) -> bool {
+    let file_id = |path: &Path| {
         let meta = std::fs::metadata(path).ok()?;
         Some((meta.dev(), meta.ino()))
     };
-    let at = place(Path::new(&format!("/proc/{pid}/cwd")));
-    at.is_some() && at == place(data)
+    let cwd = file_id(Path::new(&format!("/proc/{pid}/cwd")));
+    cwd.is_some() && cwd == file_id(data)
 }
 
 /// Returns whether `postmaster.pid` shows that the server accepts connections.
 pub(crate) fn accepts_connections(data: &Path, pid: u32) -> bool {
-    says(data, pid, &["ready", "standby"])
+    has_pid_file_status(data, pid, &["ready", "standby"])
 }
 
 /// Returns whether `postmaster.pid` shows that the server accepts connections and is not a standby.
 pub(crate) fn accepts_writes(data: &Path, pid: u32) -> bool {
-    says(data, pid, &["ready"])
+    has_pid_file_status(data, pid, &["ready"])
 }
 
-fn says(data: &Path, pid: u32, any: &[&str]) -> bool {
+fn has_pid_file_status(data: &Path, pid: u32, statuses: &[&str]) -> bool {
     let Ok(Some(bytes)) = files::read_bounded(&data.join(PID_FILE), 64 << 10) else {
         return false;
     };
     let text = String::from_utf8_lossy(&bytes);
     let mut lines = text.lines();
-    let own = lines.next().and_then(|l| l.trim().parse().ok()) == Some(pid);
-    own && lines
+    let pid_matches = lines.next().and_then(|l| l.trim().parse().ok()) == Some(pid);
+    pid_matches && lines
         .nth(6)
-        .is_some_and(|status| any.contains(&status.trim()))
+        .is_some_and(|status| statuses.contains(&status.trim()))
 }
 
 #[cfg(test)]
@@ -257,32 +257,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_of_a_postgresql_that_is_gone_are_removed_and_no_others() {
-        let [data, run, elsewhere] = std::array::from_fn(|_| tempfile::tempdir().unwrap());
+    fn removes_only_stale_lock_files() {
+        let [data, run_dir, other_dir] = std::array::from_fn(|_| tempfile::tempdir().unwrap());
         let sleeper = |dir: &Path| {
             let mut command = std::process::Command::new("sleep");
             command.arg("60").current_dir(dir).spawn().unwrap()
         };
         let files = [
             data.path().join(PID_FILE),
-            run.path().join(".s.PGSQL.5432.lock"),
+            run_dir.path().join(".s.PGSQL.5432.lock"),
         ];
-        let write = |pid: u32| {
+        let remaining_locks = |pid: u32| {
             for file in &files {
                 std::fs::write(file, format!("{pid}\n/data\n")).unwrap();
             }
-            std::fs::write(run.path().join("other.lock"), "1\n").unwrap();
-            forget_last(data.path(), run.path());
-            assert!(run.path().join("other.lock").exists());
+            std::fs::write(run_dir.path().join("other.lock"), "1\n").unwrap();
+            remove_stale_lock_files(data.path(), run_dir.path());
+            assert!(run_dir.path().join("other.lock").exists());
             files.iter().filter(|file| file.exists()).count()
         };
-        let (mut itself, mut other) = (sleeper(data.path()), sleeper(elsewhere.path()));
-        assert_eq!(write(itself.id()), 2, "the server is running");
-        assert_eq!(write(other.id()), 0, "the PID was reused");
-        for process in [&mut itself, &mut other] {
+        let (mut server, mut other) = (sleeper(data.path()), sleeper(other_dir.path()));
+        assert_eq!(remaining_locks(server.id()), 2, "the server is running");
+        assert_eq!(remaining_locks(other.id()), 0, "the PID was reused");
+        for process in [&mut server, &mut other] {
             process.kill().unwrap();
             process.wait().unwrap();
         }
-        assert_eq!(write(itself.id()), 0, "the PID does not exist");
+        assert_eq!(remaining_locks(server.id()), 0, "the PID does not exist");
     }
 }

@@ -13,54 +13,54 @@ use nix::unistd::Pid;
 
 /// A process, identified by its PID and start time so that a reused PID does not match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Proc {
+pub struct ProcessId {
     pub pid: i32,
     /// The start time, in clock ticks since boot.
-    pub started: u64,
+    pub start_time: u64,
 }
 
 /// Selected fields of `/proc/PID/stat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stat {
+pub struct ProcessStat {
     /// The state code, such as `R`, `S`, `D`, `T` or `Z`.
     pub state: char,
     /// The parent's PID.
     pub parent: i32,
     /// The start time, in clock ticks since boot.
-    pub started: u64,
+    pub start_time: u64,
 }
 
-impl Stat {
+impl ProcessStat {
     /// Returns whether the process has exited and only remains to be reaped. Its memory and sockets
     /// are already released.
     #[must_use]
-    pub fn ended(&self) -> bool {
+    pub fn has_exited(&self) -> bool {
         matches!(self.state, 'Z' | 'X' | 'x')
     }
 }
 
-impl Proc {
+impl ProcessId {
     /// Identifies the process that currently has `pid`.
     #[must_use]
-    pub fn of(pid: u32) -> Option<Self> {
+    pub fn from_pid(pid: u32) -> Option<Self> {
         let pid = i32::try_from(pid).ok()?;
         Some(Self {
             pid,
-            started: stat(pid)?.started,
+            start_time: read_stat(pid)?.start_time,
         })
     }
 
     /// Returns the process's status, even for a zombie. Returns `None` if it has been reaped or its
     /// PID was reused.
     #[must_use]
-    pub fn stat(&self) -> Option<Stat> {
-        stat(self.pid).filter(|s| s.started == self.started)
+    pub fn stat(&self) -> Option<ProcessStat> {
+        read_stat(self.pid).filter(|s| s.start_time == self.start_time)
     }
 
     /// Returns whether the process exists and is not a zombie.
     #[must_use]
-    pub fn alive(&self) -> bool {
-        self.stat().is_some_and(|s| !s.ended())
+    pub fn is_alive(&self) -> bool {
+        self.stat().is_some_and(|s| !s.has_exited())
     }
 
     /// Sends `signal` to the process. Does nothing if the process has exited.
@@ -68,7 +68,7 @@ impl Proc {
         // The PID could be reused between the check and the signal only if the kernel cycled
         // through all PIDs within microseconds. A PID of 0 or less would signal whole process
         // groups.
-        if self.pid <= 0 || !self.alive() {
+        if self.pid <= 0 || !self.is_alive() {
             return Ok(());
         }
         match kill(Pid::from_raw(self.pid), signal) {
@@ -80,13 +80,13 @@ impl Proc {
 
 /// Sends SIGHUP to the postmaster, unless it has not installed its handler yet. The signal would
 /// terminate it at that stage, and it is about to read its configuration anyway.
-pub fn reload(postmaster: i32) {
-    if postmaster > 0 && catches(postmaster, Signal::SIGHUP) {
+pub fn reload_postmaster(postmaster: i32) {
+    if postmaster > 0 && has_signal_handler(postmaster, Signal::SIGHUP) {
         let _ = kill(Pid::from_raw(postmaster), Signal::SIGHUP);
     }
 }
 
-fn catches(pid: i32, signal: Signal) -> bool {
+fn has_signal_handler(pid: i32, signal: Signal) -> bool {
     let Ok(status) = std::fs::read_to_string(format!("/proc/{pid}/status")) else {
         return false;
     };
@@ -99,40 +99,40 @@ fn catches(pid: i32, signal: Signal) -> bool {
 
 /// Reads `/proc/PID/stat`.
 #[must_use]
-pub fn stat(pid: i32) -> Option<Stat> {
+pub fn read_stat(pid: i32) -> Option<ProcessStat> {
     // Preallocate, so that one read returns the whole file. This runs many times per second.
     let mut text = Vec::with_capacity(1024);
     let file = File::open(format!("/proc/{pid}/stat")).ok()?;
     file.take(4096).read_to_end(&mut text).ok()?;
-    parse(&String::from_utf8_lossy(&text))
+    parse_stat(&String::from_utf8_lossy(&text))
 }
 
-fn parse(text: &str) -> Option<Stat> {
+fn parse_stat(text: &str) -> Option<ProcessStat> {
     // The command name is in parentheses and may itself contain parentheses.
     let mut fields = text.rsplit_once(')')?.1.split_whitespace();
-    Some(Stat {
+    Some(ProcessStat {
         state: fields.next()?.chars().next()?,
         parent: fields.next()?.parse().ok()?,
-        started: fields.nth(17)?.parse().ok()?,
+        start_time: fields.nth(17)?.parse().ok()?,
     })
 }
 
 /// Lists all processes, including zombies. A process that exists throughout the call is always
 /// included. One that starts during the call may be missing.
-pub fn all() -> io::Result<Vec<(Proc, Stat)>> {
-    let mut found = Vec::new();
+pub fn list_processes() -> io::Result<Vec<(ProcessId, ProcessStat)>> {
+    let mut processes = Vec::new();
     for entry in std::fs::read_dir("/proc")? {
         let name = entry?.file_name();
         let Some(pid) = name.to_str().and_then(|n| n.parse::<i32>().ok()) else {
             continue;
         };
         // Skip processes that have exited in the meantime.
-        if let Some(stat) = stat(pid) {
-            let started = stat.started;
-            found.push((Proc { pid, started }, stat));
+        if let Some(stat) = read_stat(pid) {
+            let start_time = stat.start_time;
+            processes.push((ProcessId { pid, start_time }, stat));
         }
     }
-    Ok(found)
+    Ok(processes)
 }
 
 /// Returns the process's command line or the title that it has set. It is empty for a zombie.
@@ -143,22 +143,22 @@ pub fn title(pid: i32) -> Option<Vec<u8>> {
 
 /// Returns the inode numbers of the process's open sockets. Fails if the process has exited or
 /// belongs to another user.
-pub fn sockets(pid: i32) -> io::Result<BTreeSet<u64>> {
-    let mut found = BTreeSet::new();
+pub fn socket_inodes(pid: i32) -> io::Result<BTreeSet<u64>> {
+    let mut inodes = BTreeSet::new();
     for entry in std::fs::read_dir(format!("/proc/{pid}/fd"))? {
         // Skip descriptors that have been closed in the meantime.
         let Ok(target) = std::fs::read_link(entry?.path()) else {
             continue;
         };
-        let number = target.to_str().and_then(|t| {
+        let inode = target.to_str().and_then(|t| {
             t.strip_prefix("socket:[")?
                 .strip_suffix(']')?
                 .parse::<u64>()
                 .ok()
         });
-        found.extend(number);
+        inodes.extend(inode);
     }
-    Ok(found)
+    Ok(inodes)
 }
 
 #[cfg(test)]
@@ -166,26 +166,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sockets_are_told_apart() {
-        let me = i32::try_from(std::process::id()).unwrap();
+    fn lists_newly_opened_sockets() {
+        let pid = i32::try_from(std::process::id()).unwrap();
         let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let before = sockets(me).unwrap();
+        let before = socket_inodes(pid).unwrap();
         let client = std::net::TcpStream::connect(server.local_addr().unwrap()).unwrap();
-        assert!(!sockets(me).unwrap().is_subset(&before));
+        assert!(!socket_inodes(pid).unwrap().is_subset(&before));
         drop(client);
-        assert!(sockets(-1).is_err());
+        assert!(socket_inodes(-1).is_err());
     }
 
     #[test]
-    fn own_stat_can_be_read() {
-        let me = Proc::of(std::process::id()).unwrap();
-        let stat = me.stat().unwrap();
+    fn reads_own_stat_and_detects_pid_reuse() {
+        let current = ProcessId::from_pid(std::process::id()).unwrap();
+        let stat = current.stat().unwrap();
         assert_eq!(stat.parent, nix::unistd::getppid().as_raw());
-        assert!(me.started > 0 && me.alive());
-        assert!(all().unwrap().iter().any(|(p, _)| *p == me));
-        let earlier = Proc {
-            started: me.started - 1,
-            ..me
+        assert!(current.start_time > 0 && current.is_alive());
+        assert!(list_processes().unwrap().iter().any(|(p, _)| *p == current));
+        let earlier = ProcessId {
+            start_time: current.start_time - 1,
+            ..current
         };
         assert_eq!(earlier.stat(), None);
         // This would kill the test process if the start time were ignored.
@@ -193,11 +193,11 @@ mod tests {
     }
 
     #[test]
-    fn a_name_may_contain_anything() {
+    fn parses_stat_with_parentheses_in_command_name() {
         let text = "7 (a) R 1) Z 42 0 0 0 0 0 0 0 0 0 0 0 0 0 20 0 1 0 4711 0 0";
-        let stat = parse(text).unwrap();
-        assert_eq!((stat.parent, stat.started), (42, 4711));
-        assert!(stat.ended());
-        assert_eq!(parse("7 (a) R"), None);
+        let stat = parse_stat(text).unwrap();
+        assert_eq!((stat.parent, stat.start_time), (42, 4711));
+        assert!(stat.has_exited());
+        assert_eq!(parse_stat("7 (a) R"), None);
     }
 }

@@ -3,26 +3,26 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use super::proc::{self, Proc};
+use super::proc::{self, ProcessId};
 
 /// The type of a PostgreSQL child process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProcessKind {
     /// The WAL receiver, which may still be starting.
-    Receiver,
+    WalReceiver,
     /// The worker that copies failover slots from the primary (PostgreSQL 17 and later).
     SlotSync,
     /// A forked child that has not set its title yet. A client backend stays in this state until
     /// the client has identified itself.
-    Unnamed,
+    Untitled,
     Other,
-    Gone,
+    Exited,
 }
 
 /// Lists the postmaster's children.
-pub fn children(postmaster: i32) -> io::Result<BTreeSet<Proc>> {
-    let all = proc::all()?.into_iter();
-    Ok(all
+pub fn children(postmaster: i32) -> io::Result<BTreeSet<ProcessId>> {
+    let processes = proc::list_processes()?.into_iter();
+    Ok(processes
         .filter(|(_, stat)| stat.parent == postmaster)
         .map(|(child, _)| child)
         .collect())
@@ -31,14 +31,14 @@ pub fn children(postmaster: i32) -> io::Result<BTreeSet<Proc>> {
 /// Classifies a process by its title. A new child inherits `postmaster_title` until it sets its
 /// own.
 #[must_use]
-pub fn kind(of: Proc, own: &[u8]) -> ProcessKind {
-    if of.stat().is_none() {
-        return ProcessKind::Gone;
+pub fn classify_process(process: ProcessId, postmaster_title: &[u8]) -> ProcessKind {
+    if process.stat().is_none() {
+        return ProcessKind::Exited;
     }
-    match proc::title(of.pid) {
+    match proc::title(process.pid) {
         // A zombie has no title and can no longer acknowledge WAL.
-        Some(title) if !title.is_empty() => classify(&title, own),
-        _ => ProcessKind::Gone,
+        Some(title) if !title.is_empty() => classify_title(&title, postmaster_title),
+        _ => ProcessKind::Exited,
     }
 }
 
@@ -50,26 +50,26 @@ pub fn kind(of: Proc, own: &[u8]) -> ProcessKind {
 /// kernel's connection table would also give the answer, but scanning it for the whole machine
 /// takes longer than detaching from the upstream.
 #[must_use]
-pub fn has_client(of: Proc, own: &[u8], listening: &BTreeSet<u64>) -> bool {
+pub fn is_client_backend(process: ProcessId, postmaster_title: &[u8], listening: &BTreeSet<u64>) -> bool {
     // A postmaster without listening sockets is exiting, so the comparison proves nothing. Check
     // the title last, because the child may have become a WAL receiver in the meantime.
     !listening.is_empty()
-        && proc::sockets(of.pid).is_ok_and(|its| !its.is_subset(listening))
-        && kind(of, own) == ProcessKind::Unnamed
+        && proc::socket_inodes(process.pid).is_ok_and(|sockets| !sockets.is_subset(listening))
+        && classify_process(process, postmaster_title) == ProcessKind::Untitled
 }
 
-fn classify(title: &[u8], postmaster: &[u8]) -> ProcessKind {
+fn classify_title(title: &[u8], postmaster_title: &[u8]) -> ProcessKind {
     let text = String::from_utf8_lossy(title);
-    if !text.starts_with("postgres:") || title == postmaster {
+    if !text.starts_with("postgres:") || title == postmaster_title {
         // The child has been forked but has not set its title yet.
-        return ProcessKind::Unnamed;
+        return ProcessKind::Untitled;
     }
     // The title has the form "postgres: CLUSTER: walreceiver ...".
     if text
         .split([' ', '\0'])
         .any(|word| word == "walreceiver" || word == "wal_receiver")
     {
-        ProcessKind::Receiver
+        ProcessKind::WalReceiver
     } else if text.contains(": slotsync worker") {
         ProcessKind::SlotSync
     } else {
@@ -79,14 +79,14 @@ fn classify(title: &[u8], postmaster: &[u8]) -> ProcessKind {
 
 /// Returns whether the postmaster has children and all of them are untitled. During a clean
 /// shutdown, every process that still writes, sends or archives WAL has a title.
-pub fn only_unnamed(postmaster: Proc) -> io::Result<bool> {
-    let own = proc::title(postmaster.pid).unwrap_or_default();
+pub fn has_only_untitled_children(postmaster: ProcessId) -> io::Result<bool> {
+    let postmaster_title = proc::title(postmaster.pid).unwrap_or_default();
     let children = children(postmaster.pid)?.into_iter();
     let kinds: Vec<ProcessKind> = children
-        .map(|child| kind(child, &own))
-        .filter(|kind| *kind != ProcessKind::Gone)
+        .map(|child| classify_process(child, &postmaster_title))
+        .filter(|kind| *kind != ProcessKind::Exited)
         .collect();
-    Ok(!kinds.is_empty() && kinds.iter().all(|kind| *kind == ProcessKind::Unnamed))
+    Ok(!kinds.is_empty() && kinds.iter().all(|kind| *kind == ProcessKind::Untitled))
 }
 
 #[cfg(test)]
@@ -96,53 +96,53 @@ mod tests {
     use super::*;
 
     #[test]
-    fn titles() {
+    fn classifies_process_titles() {
         let postmaster = b"/usr/bin/postgres\0-D\0/data\0";
-        let of = |t: &[u8]| classify(t, postmaster);
+        let kind_of = |t: &[u8]| classify_title(t, postmaster);
         assert_eq!(
-            of(b"postgres: s-2: walreceiver streaming 0/3000060\0\0"),
-            ProcessKind::Receiver
+            kind_of(b"postgres: s-2: walreceiver streaming 0/3000060\0\0"),
+            ProcessKind::WalReceiver
         );
-        assert_eq!(of(b"postgres: s-2: walreceiver \0"), ProcessKind::Receiver);
+        assert_eq!(kind_of(b"postgres: s-2: walreceiver \0"), ProcessKind::WalReceiver);
         assert_eq!(
-            of(b"postgres: s-2: startup recovering 0001"),
+            kind_of(b"postgres: s-2: startup recovering 0001"),
             ProcessKind::Other
         );
         assert_eq!(
-            of(b"postgres: s-2: slotsync worker \0"),
+            kind_of(b"postgres: s-2: slotsync worker \0"),
             ProcessKind::SlotSync
         );
-        assert_eq!(of(postmaster), ProcessKind::Unnamed);
+        assert_eq!(kind_of(postmaster), ProcessKind::Untitled);
     }
 
     /// A child that is not provably a client backend must be waited for, because it may be a WAL
     /// receiver without a title yet.
     #[test]
-    fn only_a_socket_of_its_own_tells_a_client() {
-        let (ours, its) = std::os::unix::net::UnixStream::pair().unwrap();
-        let begin = |stdin: Stdio| {
+    fn detects_client_backend_only_by_its_own_socket() {
+        let (local_end, child_end) = std::os::unix::net::UnixStream::pair().unwrap();
+        let spawn = |stdin: Stdio| {
             let child = Command::new("sleep").arg("100").stdin(stdin).spawn();
             let child = child.unwrap();
-            let process = Proc::of(child.id()).unwrap();
+            let process = ProcessId::from_pid(child.id()).unwrap();
             // Right after the spawn the title is empty, like that of an exited process.
-            while kind(process, b"") == ProcessKind::Gone {
+            while classify_process(process, b"") == ProcessKind::Exited {
                 std::thread::yield_now();
             }
             (process, child)
         };
-        let (alone, mut first) = begin(Stdio::null());
-        let (client, mut second) = begin(Stdio::from(std::os::fd::OwnedFd::from(its)));
+        let (socketless, mut first) = spawn(Stdio::null());
+        let (client, mut second) = spawn(Stdio::from(std::os::fd::OwnedFd::from(child_end)));
         let listening = BTreeSet::from([1]);
-        assert!(!has_client(alone, b"", &listening));
-        assert!(has_client(client, b"", &listening));
-        assert!(!has_client(client, b"", &BTreeSet::new()));
-        let inherited = proc::sockets(client.pid).unwrap();
-        assert!(!has_client(client, b"", &inherited));
+        assert!(!is_client_backend(socketless, b"", &listening));
+        assert!(is_client_backend(client, b"", &listening));
+        assert!(!is_client_backend(client, b"", &BTreeSet::new()));
+        let inherited = proc::socket_inodes(client.pid).unwrap();
+        assert!(!is_client_backend(client, b"", &inherited));
         for child in [&mut first, &mut second] {
             child.kill().unwrap();
             child.wait().unwrap();
         }
-        assert!(!has_client(client, b"", &listening));
-        drop(ours);
+        assert!(!is_client_backend(client, b"", &listening));
+        drop(local_end);
     }
 }

@@ -10,55 +10,55 @@ use std::time::Duration;
 
 use tokio::process::Command;
 
-use super::reaper::Children;
+use super::reaper::ChildRegistry;
 use super::wal;
 use domicile_failover::Lsn;
 
-pub const SUPPORTED: std::ops::RangeInclusive<u32> = 15..=18;
+pub const SUPPORTED_MAJOR_VERSIONS: std::ops::RangeInclusive<u32> = 15..=18;
 
 /// A PostgreSQL installation in the image.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Programs {
+pub struct PostgresBinaries {
     /// The directory that contains the binaries.
     pub dir: PathBuf,
     pub major: u32,
     /// The full version, such as "17.6".
     pub version: String,
     /// The directory of PostgreSQL's loadable libraries, if it was found.
-    libraries: Option<PathBuf>,
+    library_dir: Option<PathBuf>,
 }
 
-impl Programs {
+impl PostgresBinaries {
     /// Returns whether the image contains the loadable library `name`.
     #[must_use]
-    pub fn have_library(&self, name: &str) -> bool {
+    pub fn has_library(&self, name: &str) -> bool {
         let file = format!("{name}.so");
-        let folder = self.libraries.as_ref();
-        !name.contains('/') && folder.is_some_and(|folder| folder.join(file).is_file())
+        let lib_dir = self.library_dir.as_ref();
+        !name.contains('/') && lib_dir.is_some_and(|lib_dir| lib_dir.join(file).is_file())
     }
 }
 
 /// Finds a supported PostgreSQL installation, preferring `preferred_major` and otherwise the newest
 /// version.
 pub async fn find(
-    given: Option<&Path>,
-    wanted: Option<u32>,
-    children: &Children,
-) -> Result<Programs, String> {
+    configured_dir: Option<&Path>,
+    preferred_major: Option<u32>,
+    children: &ChildRegistry,
+) -> Result<PostgresBinaries, String> {
     let mut found = Vec::new();
     let mut unsupported = None;
-    for dir in candidates(given) {
+    for dir in candidate_dirs(configured_dir) {
         if !dir.join("postgres").is_file() || !dir.join("initdb").is_file() {
             continue;
         }
         let mut command = command(&dir, "postgres");
         command.arg("--version");
-        let Ok(text) = output(command, Duration::from_secs(20), children).await else {
+        let Ok(text) = run_checked(command, Duration::from_secs(20), children).await else {
             continue;
         };
         match parse_version(&text) {
-            Some((major, version)) if SUPPORTED.contains(&major) => found.push(Programs {
-                libraries: libraries(&dir, children).await,
+            Some((major, version)) if SUPPORTED_MAJOR_VERSIONS.contains(&major) => found.push(PostgresBinaries {
+                library_dir: find_library_dir(&dir, children).await,
                 dir,
                 major,
                 version,
@@ -67,7 +67,7 @@ pub async fn find(
             None => {}
         }
     }
-    found.sort_by_key(|p| (Some(p.major) == wanted, p.major));
+    found.sort_by_key(|p| (Some(p.major) == preferred_major, p.major));
     found.pop().ok_or_else(|| match unsupported {
         Some(version) => format!(
             "the image has PostgreSQL {version}, but only versions 15 to 18 are supported; set postgres.image to a supported version"
@@ -80,22 +80,22 @@ pub async fn find(
 
 /// Finds the library directory, using `pg_config` or else a path relative to the binaries. It is
 /// recognized by `plpgsql.so`, which every database cluster requires.
-async fn libraries(dir: &Path, children: &Children) -> Option<PathBuf> {
+async fn find_library_dir(dir: &Path, children: &ChildRegistry) -> Option<PathBuf> {
     let mut command = command(dir, "pg_config");
     command.arg("--pkglibdir");
-    let said = output(command, Duration::from_secs(20), children).await;
-    let said = said.ok().map(|text| PathBuf::from(text.trim()));
-    let beside = ["../lib", "../lib/postgresql"].map(|folder| dir.join(folder));
-    let mut all = said.into_iter().chain(beside);
-    all.find(|folder| folder.join("plpgsql.so").is_file())
+    let reported = run_checked(command, Duration::from_secs(20), children).await;
+    let reported = reported.ok().map(|text| PathBuf::from(text.trim()));
+    let fallbacks = ["../lib", "../lib/postgresql"].map(|lib_dir| dir.join(lib_dir));
+    let mut candidates = reported.into_iter().chain(fallbacks);
+    candidates.find(|lib_dir| lib_dir.join("plpgsql.so").is_file())
 }
 
-fn candidates(given: Option<&Path>) -> Vec<PathBuf> {
-    if let Some(dir) = given {
+fn candidate_dirs(configured_dir: Option<&Path>) -> Vec<PathBuf> {
+    if let Some(dir) = configured_dir {
         return vec![dir.to_owned()];
     }
     let mut dirs = Vec::new();
-    for major in SUPPORTED {
+    for major in SUPPORTED_MAJOR_VERSIONS {
         dirs.push(PathBuf::from(format!("/usr/lib/postgresql/{major}/bin")));
         dirs.push(PathBuf::from(format!("/usr/pgsql-{major}/bin")));
     }
@@ -123,8 +123,8 @@ fn parse_version(text: &str) -> Option<(u32, String)> {
 /// Builds a command for a PostgreSQL binary, without the inherited environment variables that would
 /// change its behavior.
 #[must_use]
-pub fn command(dir: &Path, program: &str) -> Command {
-    let mut command = Command::new(dir.join(program));
+pub fn command(dir: &Path, binary: &str) -> Command {
+    let mut command = Command::new(dir.join(binary));
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if [
@@ -160,41 +160,41 @@ pub fn command(dir: &Path, program: &str) -> Command {
 
 /// Runs a short command and returns its stdout. If the command fails, the error includes the last
 /// line of its stderr.
-pub async fn output(
+pub async fn run_checked(
     command: Command,
-    limit: Duration,
-    children: &Children,
+    timeout: Duration,
+    children: &ChildRegistry,
 ) -> Result<String, String> {
-    let out = run(command, limit, children).await?;
+    let out = run_with_timeout(command, timeout, children).await?;
     if out.status.success() {
         return Ok(String::from_utf8_lossy(&out.stdout).into_owned());
     }
     let text = String::from_utf8_lossy(&out.stderr);
-    let last = text
+    let last_line = text
         .lines()
         .rfind(|l| !l.trim().is_empty())
         .unwrap_or("")
         .chars()
         .take(300)
         .collect::<String>();
-    Err(format!("the command failed ({}): {last}", out.status))
+    Err(format!("the command failed ({}): {last_line}", out.status))
 }
 
 /// Runs a short command and returns its stdout and stderr, regardless of its exit status.
-pub async fn said(
+pub async fn run_unchecked(
     command: Command,
-    limit: Duration,
-    children: &Children,
+    timeout: Duration,
+    children: &ChildRegistry,
 ) -> Result<(String, String), String> {
-    let out = run(command, limit, children).await?;
+    let out = run_with_timeout(command, timeout, children).await?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     Ok((text(&out.stdout), text(&out.stderr)))
 }
 
-async fn run(
+async fn run_with_timeout(
     command: Command,
-    limit: Duration,
-    children: &Children,
+    timeout: Duration,
+    children: &ChildRegistry,
 ) -> Result<std::process::Output, String> {
     let run = async {
         let child = children
@@ -204,71 +204,71 @@ async fn run(
         let out = child.wait_with_output().await;
         out.map_err(|e| format!("failed to wait for the command: {e}"))
     };
-    tokio::time::timeout(limit, run)
+    tokio::time::timeout(timeout, run)
         .await
-        .map_err(|_| format!("the command timed out after {}s", limit.as_secs()))?
+        .map_err(|_| format!("the command timed out after {}s", timeout.as_secs()))?
 }
 
 /// Reads the primary's settings that a standby must match or exceed, keyed by their names in
 /// `pg_controldata`.
 pub async fn control_settings(
-    programs: &Programs,
+    binaries: &PostgresBinaries,
     data: &Path,
-    children: &Children,
+    children: &ChildRegistry,
 ) -> Result<BTreeMap<String, u64>, String> {
-    let text = control_data(programs, data, children).await?;
+    let text = run_pg_controldata(binaries, data, children).await?;
     Ok(parse_control_settings(&text))
 }
 
 /// Reads the timeline and LSN up to which the data directory must replay WAL to become consistent.
-pub async fn recovery_end(
-    programs: &Programs,
+pub async fn min_recovery_point(
+    binaries: &PostgresBinaries,
     data: &Path,
-    children: &Children,
+    children: &ChildRegistry,
 ) -> Result<(u32, Lsn), String> {
-    let text = control_data(programs, data, children).await?;
-    parse_recovery_end(&text)
+    let text = run_pg_controldata(binaries, data, children).await?;
+    parse_min_recovery_point(&text)
         .ok_or_else(|| "failed to parse the output of pg_controldata".to_owned())
 }
 
 /// Reads the timeline of a data directory that was shut down cleanly.
-pub async fn timeline(
-    programs: &Programs,
+pub async fn current_timeline(
+    binaries: &PostgresBinaries,
     data: &Path,
-    children: &Children,
+    children: &ChildRegistry,
 ) -> Result<u32, String> {
-    let text = control_data(programs, data, children).await?;
+    let text = run_pg_controldata(binaries, data, children).await?;
     parse_timeline(&text).ok_or_else(|| "failed to parse the output of pg_controldata".to_owned())
 }
 
-async fn control_data(
-    programs: &Programs,
+async fn run_pg_controldata(
+    binaries: &PostgresBinaries,
     data: &Path,
-    children: &Children,
+    children: &ChildRegistry,
 ) -> Result<String, String> {
-    let mut command = command(&programs.dir, "pg_controldata");
+    let mut command = command(&binaries.dir, "pg_controldata");
     command.arg("-D").arg(data);
-    output(command, Duration::from_secs(20), children)
+    run_checked(command, Duration::from_secs(20), children)
         .await
         .map_err(|e| format!("pg_controldata: {e}"))
 }
 
-fn value<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+fn control_field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let line = text.lines().find_map(|l| l.strip_prefix(name));
     line.map(str::trim)
 }
 
-fn parse_recovery_end(text: &str) -> Option<(u32, Lsn)> {
-    let timeline = value(text, "Min recovery ending loc's timeline:")?;
-    let end = value(text, "Minimum recovery ending location:")?;
+fn parse_min_recovery_point(text: &str) -> Option<(u32, Lsn)> {
+    let timeline = control_field(text, "Min recovery ending loc's timeline:")?;
+    let end = control_field(text, "Minimum recovery ending location:")?;
     Some((timeline.parse().ok()?, wal::parse_lsn(end)?))
 }
 
 /// Returns the later of the recovery and checkpoint timelines, because a standby can be ahead of
 /// its last checkpoint.
 fn parse_timeline(text: &str) -> Option<u32> {
-    let (recovered, _) = parse_recovery_end(text)?;
-    let checkpoint = value(text, "Latest checkpoint's TimeLineID:")?;
+    let (recovered, _) = parse_min_recovery_point(text)?;
+    let checkpoint = control_field(text, "Latest checkpoint's TimeLineID:")?;
     Some(recovered.max(checkpoint.parse().ok()?))
 }
 
@@ -286,7 +286,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions() {
+    fn parses_version_output() {
         let v = |s| parse_version(s);
         assert_eq!(
             v("postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)\n"),
@@ -300,17 +300,17 @@ mod tests {
     }
 
     #[test]
-    fn control_data() {
+    fn parses_pg_controldata_output() {
         let text = "wal_level setting:                    replica\n\
                     max_connections setting:              100\n\
                     max_prepared_xacts setting:           0\nData page checksum version: 1\n";
-        let got = parse_control_settings(text);
-        assert_eq!(got.get("max_connections"), Some(&100));
-        assert_eq!(got.len(), 2);
+        let settings = parse_control_settings(text);
+        assert_eq!(settings.get("max_connections"), Some(&100));
+        assert_eq!(settings.len(), 2);
         let text = "Minimum recovery ending location:     1/3000148\n\
                     Min recovery ending loc's timeline:   2\nBackup start location: 0/0\n";
-        assert_eq!(parse_recovery_end(text), Some((2, 0x1_0300_0148)));
-        assert_eq!(parse_recovery_end(""), None);
+        assert_eq!(parse_min_recovery_point(text), Some((2, 0x1_0300_0148)));
+        assert_eq!(parse_min_recovery_point(""), None);
         let text = |latest| format!("Latest checkpoint's TimeLineID:       {latest}\n{text}");
         assert_eq!(parse_timeline(&text(1)), Some(2));
         assert_eq!(parse_timeline(&text(3)), Some(3));

@@ -14,9 +14,9 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// The registry of child processes that the manager waits for itself.
 #[derive(Clone, Debug, Default)]
-pub struct Children(Arc<Mutex<BTreeSet<i32>>>);
+pub struct ChildRegistry(Arc<Mutex<BTreeSet<i32>>>);
 
-impl Children {
+impl ChildRegistry {
     fn pids(&self) -> std::sync::MutexGuard<'_, BTreeSet<i32>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -34,7 +34,7 @@ impl Children {
     }
 
     /// Unregisters a child after the caller has waited for it, because an orphan may reuse its PID.
-    pub fn forget(&self, pid: Option<u32>) {
+    pub fn unregister(&self, pid: Option<u32>) {
         if let Some(pid) = pid.and_then(|p| i32::try_from(p).ok()) {
             self.pids().remove(&pid);
         }
@@ -43,12 +43,12 @@ impl Children {
     /// Returns a guard that unregisters the child when dropped, even if the caller stops waiting
     /// for it.
     #[must_use]
-    pub fn guard(&self, child: &Child) -> Guard {
-        Guard(self.clone(), child.id())
+    pub fn guard(&self, child: &Child) -> ChildGuard {
+        ChildGuard(self.clone(), child.id())
     }
 
     /// Reaps exited processes that are not registered, and returns their number.
-    fn reap(&self) -> usize {
+    fn reap_orphans(&self) -> usize {
         let pids = self.pids();
         let mut reaped = 0;
         // The number of zombies is finite, but bound the loop anyway.
@@ -57,7 +57,7 @@ impl Children {
             let Ok(status) = waitid(Id::All, peek) else {
                 break;
             };
-            let Some(pid) = ended(&status) else { break };
+            let Some(pid) = exited_pid(&status) else { break };
             if pids.contains(&pid.as_raw()) {
                 // A registered zombie hides the others until its waiter reaps it. The next run
                 // handles them.
@@ -75,15 +75,15 @@ impl Children {
 
 /// Unregisters a child when dropped.
 #[derive(Debug)]
-pub struct Guard(Children, Option<u32>);
+pub struct ChildGuard(ChildRegistry, Option<u32>);
 
-impl Drop for Guard {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
-        self.0.forget(self.1);
+        self.0.unregister(self.1);
     }
 }
 
-fn ended(status: &WaitStatus) -> Option<Pid> {
+fn exited_pid(status: &WaitStatus) -> Option<Pid> {
     match status {
         WaitStatus::Exited(pid, _) | WaitStatus::Signaled(pid, _, _) => Some(*pid),
         _ => None,
@@ -91,18 +91,18 @@ fn ended(status: &WaitStatus) -> Option<Pid> {
 }
 
 /// Reaps orphans for the life of the process. Run this only as PID 1.
-pub async fn run(children: Children) {
-    let Ok(mut ended) = signal(SignalKind::child()) else {
+pub async fn run(children: ChildRegistry) {
+    let Ok(mut sigchld) = signal(SignalKind::child()) else {
         return;
     };
     // Also poll, because signals coalesce and a registered zombie may have hidden an orphan.
-    let mut again = tokio::time::interval(std::time::Duration::from_secs(5));
+    let mut interval = tokio::time::interval(std::time::Duration::from_secs(5));
     loop {
         tokio::select! {
-            _ = ended.recv() => {}
-            _ = again.tick() => {}
+            _ = sigchld.recv() => {}
+            _ = interval.tick() => {}
         }
-        children.reap();
+        children.reap_orphans();
     }
 }
 
@@ -111,18 +111,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_own_child_is_left_to_its_waiter() {
-        let children = Children::default();
-        let mut own = children.spawn(Command::new("true")).unwrap();
+    async fn does_not_reap_registered_child() {
+        let children = ChildRegistry::default();
+        let mut child = children.spawn(Command::new("true")).unwrap();
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
         // Wait until the child is a zombie, without reaping it.
-        let pid = Pid::from_raw(i32::try_from(own.id().unwrap()).unwrap());
+        let pid = Pid::from_raw(i32::try_from(child.id().unwrap()).unwrap());
         let peek = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
-        while waitid(Id::Pid(pid), peek).is_ok_and(|s| ended(&s).is_none()) {
+        while waitid(Id::Pid(pid), peek).is_ok_and(|s| exited_pid(&s).is_none()) {
             assert!(std::time::Instant::now() < deadline);
             tokio::task::yield_now().await;
         }
-        children.reap();
-        assert!(own.wait().await.unwrap().success());
+        children.reap_orphans();
+        assert!(child.wait().await.unwrap().success());
     }
 }

@@ -7,8 +7,8 @@
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::postgres::kill::Family;
-use crate::postgres::proc::Proc;
+use crate::postgres::kill::ProcessTree;
+use crate::postgres::proc::ProcessId;
 use domicile_shared::clock::boottime_ms;
 
 /// A handle to the shared state of the PostgreSQL process.
@@ -17,25 +17,25 @@ pub struct PostgresProcess(Arc<Mutex<ProcessState>>);
 
 #[derive(Debug, Default)]
 struct ProcessState {
-    family: Option<Family>,
+    tree: Option<ProcessTree>,
     /// Whether the server accepts writes or is about to, because it is being promoted or was
     /// started for bootstrap.
-    leads: bool,
-    stopped: bool,
+    writable: bool,
+    stopped_by_agent: bool,
     /// When the lease expires and the watchdog kills the server, in milliseconds on the boot-time
     /// clock.
-    until: Option<u64>,
+    lease_deadline: Option<u64>,
 }
 
 /// Describes the exit of a PostgreSQL server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EndedPostgres {
+pub struct PostgresExit {
     /// The postmaster that exited.
-    pub postmaster: Option<Proc>,
+    pub postmaster: Option<ProcessId>,
     /// Whether the agent stopped it.
     pub by_agent: bool,
     /// Whether its lease had expired, in which case the watchdog may have killed it.
-    pub lease_over: bool,
+    pub lease_expired: bool,
 }
 
 impl PostgresProcess {
@@ -44,76 +44,76 @@ impl PostgresProcess {
     }
 
     /// Records a newly started postmaster, replacing the state of the previous one.
-    pub fn started(&self, pid: u32, data: &Path, leads: bool) {
+    pub fn record_start(&self, pid: u32, data: &Path, writable: bool) {
         *self.state() = ProcessState {
-            family: Proc::of(pid).map(|p| Family::on(p, data)),
-            leads,
-            stopped: false,
-            until: None,
+            tree: ProcessId::from_pid(pid).map(|p| ProcessTree::with_data_dir(p, data)),
+            writable,
+            stopped_by_agent: false,
+            lease_deadline: None,
         };
     }
 
     /// Sets the lease expiry, in milliseconds on the boot-time clock.
-    pub(crate) fn may_serve(&self, until: u64) {
-        self.state().until = Some(until);
+    pub(crate) fn set_lease_deadline(&self, deadline: u64) {
+        self.state().lease_deadline = Some(deadline);
     }
 
     /// Returns the lease expiry, if the server is writable.
     #[must_use]
-    pub(crate) fn lease(&self) -> Option<u64> {
+    pub(crate) fn lease_deadline(&self) -> Option<u64> {
         let state = self.state();
-        state.until.filter(|_| state.leads)
+        state.lease_deadline.filter(|_| state.writable)
     }
 
     /// Returns the process tree of the most recently started server.
     #[must_use]
-    pub(crate) fn family(&self) -> Option<Family> {
-        self.state().family.clone()
+    pub(crate) fn process_tree(&self) -> Option<ProcessTree> {
+        self.state().tree.clone()
     }
 
     /// Records that the server has exited, and returns the circumstances.
     #[must_use]
-    pub fn ended(&self) -> EndedPostgres {
+    pub fn record_exit(&self) -> PostgresExit {
         let mut state = self.state();
-        EndedPostgres {
-            postmaster: state.family.as_ref().map(Family::postmaster),
-            by_agent: std::mem::take(&mut state.stopped),
+        PostgresExit {
+            postmaster: state.tree.as_ref().map(ProcessTree::postmaster),
+            by_agent: std::mem::take(&mut state.stopped_by_agent),
             // An abandoned promotion leaves a standby with an expired deadline, which is not an
             // expired lease.
-            lease_over: state.leads && state.until.take().is_some_and(|t| t <= boottime_ms()),
+            lease_expired: state.writable && state.lease_deadline.take().is_some_and(|t| t <= boottime_ms()),
         }
     }
 
     /// Returns the most recently started postmaster. It may have exited, even while its children
     /// are still running.
     #[must_use]
-    pub fn latest(&self) -> Option<Proc> {
-        self.state().family.as_ref().map(Family::postmaster)
+    pub fn last_postmaster(&self) -> Option<ProcessId> {
+        self.state().tree.as_ref().map(ProcessTree::postmaster)
     }
 
     /// Returns the postmaster if it is alive.
     #[must_use]
-    pub fn process(&self) -> Option<Proc> {
+    pub fn live_postmaster(&self) -> Option<ProcessId> {
         let state = self.state();
-        let process = state.family.as_ref()?.postmaster();
-        process.alive().then_some(process)
+        let process = state.tree.as_ref()?.postmaster();
+        process.is_alive().then_some(process)
     }
 
     /// Returns whether all processes of the most recently started server have exited, including
     /// orphaned children.
-    pub fn is_over(&self) -> std::io::Result<bool> {
-        let family = self.state().family.clone();
-        family.map_or(Ok(true), |mut family| Ok(family.living()?.is_empty()))
+    pub fn has_fully_exited(&self) -> std::io::Result<bool> {
+        let tree = self.state().tree.clone();
+        tree.map_or(Ok(true), |mut tree| Ok(tree.live_processes()?.is_empty()))
     }
 
     /// Returns whether the server accepts writes or is about to.
     #[must_use]
-    pub fn leads(&self) -> bool {
-        self.state().leads
+    pub fn is_writable(&self) -> bool {
+        self.state().writable
     }
 
-    pub(crate) fn set_leads(&self) {
-        self.state().leads = true;
+    pub(crate) fn mark_writable(&self) {
+        self.state().writable = true;
     }
 
     /// Marks the server as stopped by the agent and returns its process tree. If `expected` is set
@@ -121,14 +121,14 @@ impl PostgresProcess {
     ///
     /// The check and the mark are atomic. Marking the next postmaster by mistake would make its
     /// crash look like a requested stop.
-    pub(crate) fn stops(&self, only: Option<Proc>) -> Option<Family> {
+    pub(crate) fn begin_agent_stop(&self, expected: Option<ProcessId>) -> Option<ProcessTree> {
         let mut state = self.state();
-        let family = state.family.clone()?;
-        if only.is_some_and(|p| p != family.postmaster()) {
+        let tree = state.tree.clone()?;
+        if expected.is_some_and(|p| p != tree.postmaster()) {
             return None;
         }
-        state.stopped = true;
-        Some(family)
+        state.stopped_by_agent = true;
+        Some(tree)
     }
 }
 
@@ -137,53 +137,53 @@ mod tests {
     use super::*;
     use std::process::{Child, Command};
 
-    fn process(dir: &Path) -> (Child, Proc) {
+    fn spawn_process(dir: &Path) -> (Child, ProcessId) {
         let child = Command::new("sleep")
             .arg("1000")
             .current_dir(dir)
             .spawn()
             .unwrap();
-        let process = Proc::of(child.id()).unwrap();
+        let process = ProcessId::from_pid(child.id()).unwrap();
         (child, process)
     }
 
     #[test]
-    fn the_end_of_an_earlier_one_is_not_its_successors() {
+    fn stop_of_previous_postmaster_does_not_affect_next() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut first, was) = process(dir.path());
-        let (mut second, is) = process(dir.path());
+        let (mut first, first_id) = spawn_process(dir.path());
+        let (mut second, second_id) = spawn_process(dir.path());
         let server = PostgresProcess::default();
-        let end = |postmaster, by_agent, lease_over| EndedPostgres {
+        let exit = |postmaster, by_agent, lease_expired| PostgresExit {
             postmaster: Some(postmaster),
             by_agent,
-            lease_over,
+            lease_expired,
         };
-        server.started(first.id(), dir.path(), true);
-        server.may_serve(boottime_ms() + 60_000);
-        assert_eq!(server.ended(), end(was, false, false));
-        server.may_serve(boottime_ms());
-        assert_eq!(server.ended(), end(was, false, true));
-        server.started(first.id(), dir.path(), false);
-        server.may_serve(boottime_ms());
-        assert_eq!(server.ended(), end(was, false, false));
-        server.may_serve(boottime_ms());
+        server.record_start(first.id(), dir.path(), true);
+        server.set_lease_deadline(boottime_ms() + 60_000);
+        assert_eq!(server.record_exit(), exit(first_id, false, false));
+        server.set_lease_deadline(boottime_ms());
+        assert_eq!(server.record_exit(), exit(first_id, false, true));
+        server.record_start(first.id(), dir.path(), false);
+        server.set_lease_deadline(boottime_ms());
+        assert_eq!(server.record_exit(), exit(first_id, false, false));
+        server.set_lease_deadline(boottime_ms());
 
         // The agent tries to stop the first postmaster after the second one has started.
-        server.started(second.id(), dir.path(), false);
-        assert!(server.stops(Some(was)).is_none());
-        assert_eq!(server.ended(), end(is, false, false), "the agent did not stop it");
+        server.record_start(second.id(), dir.path(), false);
+        assert!(server.begin_agent_stop(Some(first_id)).is_none());
+        assert_eq!(server.record_exit(), exit(second_id, false, false), "the agent did not stop it");
 
-        let family = server.stops(Some(is)).unwrap();
-        assert_eq!(family.postmaster(), is);
-        assert_eq!(server.ended(), end(is, true, false));
-        assert!(server.stops(None).is_some());
-        assert!(!server.is_over().unwrap());
+        let tree = server.begin_agent_stop(Some(second_id)).unwrap();
+        assert_eq!(tree.postmaster(), second_id);
+        assert_eq!(server.record_exit(), exit(second_id, true, false));
+        assert!(server.begin_agent_stop(None).is_some());
+        assert!(!server.has_fully_exited().unwrap());
         for child in [&mut first, &mut second] {
             child.kill().unwrap();
             child.wait().unwrap();
         }
-        assert_eq!(server.process(), None);
-        assert!(server.is_over().unwrap());
-        assert_eq!(server.latest(), Some(is));
+        assert_eq!(server.live_postmaster(), None);
+        assert!(server.has_fully_exited().unwrap());
+        assert_eq!(server.last_postmaster(), Some(second_id));
     }
 }

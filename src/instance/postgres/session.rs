@@ -19,7 +19,7 @@ use domicile_api::names::SUPERUSER;
 
 /// The settings of the manager's sessions. They are sent in the startup packet, so they override
 /// the user's parameters.
-const OPTIONS: &str = "-c search_path=pg_catalog -c synchronous_commit=local \
+const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c synchronous_commit=local \
     -c default_transaction_read_only=off -c statement_timeout=0 -c lock_timeout=2s \
     -c idle_in_transaction_session_timeout=0 -c log_statement=none -c log_min_error_statement=panic \
     -c log_min_duration_statement=-1 -c client_min_messages=warning -c DateStyle=ISO \
@@ -27,7 +27,7 @@ const OPTIONS: &str = "-c search_path=pg_catalog -c synchronous_commit=local \
 
 /// The size of the prepared statement cache. There are about a dozen fixed queries. The limit keeps
 /// dynamically built SQL from filling PostgreSQL's memory.
-const PREPARED_MAX: usize = 32;
+const MAX_PREPARED_STATEMENTS: usize = 32;
 
 /// A connection with a statement timeout and a prepared statement cache. It is closed on drop.
 pub struct Session {
@@ -36,48 +36,48 @@ pub struct Session {
     /// instead of two.
     prepared: Mutex<HashMap<String, Statement>>,
     _driver: AbortOnDropHandle<()>,
-    limit: Duration,
+    timeout: Duration,
 }
 
 /// A plain connection to any database, for tasks that run their own statements. It is closed on
 /// drop.
-pub struct Link {
+pub struct LocalConnection {
     pub client: Client,
     driver: AbortOnDropHandle<()>,
 }
 
-impl Link {
+impl LocalConnection {
     /// Connects to `database` within `timeout`, with `options` in addition to the manager's session
     /// settings.
     pub async fn connect(
-        run: &Path,
+        run_dir: &Path,
         port: u16,
         database: &str,
         options: &str,
-        limit: Duration,
+        timeout: Duration,
     ) -> anyhow::Result<Self> {
-        Self::open(run, port, database, &format!("{OPTIONS} {options}"), limit).await
+        Self::open(run_dir, port, database, &format!("{SESSION_OPTIONS} {options}"), timeout).await
     }
 
     async fn open(
-        run: &Path,
+        run_dir: &Path,
         port: u16,
         database: &str,
         options: &str,
-        limit: Duration,
+        timeout: Duration,
     ) -> anyhow::Result<Self> {
         let mut config = tokio_postgres::Config::new();
         config
-            .host_path(run)
+            .host_path(run_dir)
             .port(port)
             .user(SUPERUSER)
             .dbname(database)
             .application_name("domicile")
             .options(options)
-            .connect_timeout(limit);
-        let (client, connection) = tokio::time::timeout(limit, config.connect(NoTls))
+            .connect_timeout(timeout);
+        let (client, connection) = tokio::time::timeout(timeout, config.connect(NoTls))
             .await
-            .with_context(|| format!("timed out after {limit:?} connecting to PostgreSQL"))??;
+            .with_context(|| format!("timed out after {timeout:?} connecting to PostgreSQL"))??;
         let driver = tokio::spawn(async move {
             // A connection failure surfaces as an error of the next statement.
             let _ = connection.await;
@@ -93,61 +93,61 @@ impl Session {
     /// Connects to `database`. `timeout` applies to the connection attempt and to each later
     /// statement.
     pub async fn connect(
-        run: &Path,
+        run_dir: &Path,
         port: u16,
         database: &str,
-        limit: Duration,
+        timeout: Duration,
     ) -> anyhow::Result<Self> {
-        let Link { client, driver } = Link::open(run, port, database, OPTIONS, limit).await?;
+        let LocalConnection { client, driver } = LocalConnection::open(run_dir, port, database, SESSION_OPTIONS, timeout).await?;
         Ok(Self {
             client,
             prepared: Mutex::default(),
             _driver: driver,
-            limit,
+            timeout,
         })
     }
 
     #[must_use]
-    pub fn closed(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         self.client.is_closed()
     }
 
     /// Returns the timeout of each statement.
     #[must_use]
-    pub fn limit(&self) -> Duration {
-        self.limit
+    pub fn timeout(&self) -> Duration {
+        self.timeout
     }
 
     /// Runs one or more statements that return no rows.
     pub async fn execute(&self, sql: &str) -> anyhow::Result<()> {
-        self.execute_within(sql, self.limit).await
+        self.execute_with_timeout(sql, self.timeout).await
     }
 
     /// Like [`Session::execute`], but with a different timeout.
-    pub async fn execute_within(&self, sql: &str, limit: Duration) -> anyhow::Result<()> {
-        tokio::time::timeout(limit, self.client.batch_execute(sql))
+    pub async fn execute_with_timeout(&self, sql: &str, timeout: Duration) -> anyhow::Result<()> {
+        tokio::time::timeout(timeout, self.client.batch_execute(sql))
             .await
-            .with_context(|| query_timeout_message(limit))?
-            .map_err(|e| without_words(&e))
+            .with_context(|| query_timeout_message(timeout))?
+            .map_err(|e| redact_error(&e))
     }
 
     /// Sets a session setting to a secret value, which appears neither in the statement text nor in
     /// logs.
-    pub async fn set(&self, setting: &str, secret: &str) -> anyhow::Result<()> {
+    pub async fn set_secret(&self, setting: &str, secret: &str) -> anyhow::Result<()> {
         let parameters: [&(dyn ToSql + Sync); 2] = [&setting, &Secret(secret)];
         let query = self
             .client
             .query("SELECT set_config($1, $2, false) IS NULL", &parameters);
-        tokio::time::timeout(self.limit, query)
+        tokio::time::timeout(self.timeout, query)
             .await
-            .with_context(|| query_timeout_message(self.limit))?
-            .map_err(|e| without_words(&e))?;
+            .with_context(|| query_timeout_message(self.timeout))?
+            .map_err(|e| redact_error(&e))?;
         Ok(())
     }
 
     /// Runs a query without parameters that must return exactly one row.
-    pub async fn row(&self, sql: &str) -> anyhow::Result<Row> {
-        let mut rows = self.rows(sql).await?;
+    pub async fn query_one(&self, sql: &str) -> anyhow::Result<Row> {
+        let mut rows = self.query_all(sql).await?;
         match (rows.pop(), rows.is_empty()) {
             (Some(row), true) => Ok(row),
             _ => anyhow::bail!("the query did not return exactly one row"),
@@ -155,39 +155,39 @@ impl Session {
     }
 
     /// Runs a query without parameters.
-    pub async fn rows(&self, sql: &str) -> anyhow::Result<Vec<Row>> {
-        self.ask(sql, &[]).await
+    pub async fn query_all(&self, sql: &str) -> anyhow::Result<Vec<Row>> {
+        self.query(sql, &[]).await
     }
 
     /// Runs a query with text parameters, and returns whether it produced any rows.
-    pub async fn any(&self, sql: &str, parameters: &[&str]) -> anyhow::Result<bool> {
-        Ok(!self.ask(sql, parameters).await?.is_empty())
+    pub async fn query_exists(&self, sql: &str, parameters: &[&str]) -> anyhow::Result<bool> {
+        Ok(!self.query(sql, parameters).await?.is_empty())
     }
 
     /// Runs a query with text parameters.
-    pub async fn ask(&self, sql: &str, parameters: &[&str]) -> anyhow::Result<Vec<Row>> {
+    pub async fn query(&self, sql: &str, parameters: &[&str]) -> anyhow::Result<Vec<Row>> {
         let parameters: Vec<&(dyn ToSql + Sync)> = parameters
             .iter()
             .map(|p| p as &(dyn ToSql + Sync))
             .collect();
-        let asked = async {
-            let statement = self.statement(sql).await?;
+        let response = async {
+            let statement = self.prepare_cached(sql).await?;
             self.client.query(&statement, &parameters).await
         };
-        tokio::time::timeout(self.limit, asked)
+        tokio::time::timeout(self.timeout, response)
             .await
-            .with_context(|| query_timeout_message(self.limit))?
-            .map_err(|e| without_words(&e))
+            .with_context(|| query_timeout_message(self.timeout))?
+            .map_err(|e| redact_error(&e))
     }
 
-    async fn statement(&self, sql: &str) -> Result<Statement, tokio_postgres::Error> {
+    async fn prepare_cached(&self, sql: &str) -> Result<Statement, tokio_postgres::Error> {
         let prepared = || self.prepared.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(statement) = prepared().get(sql) {
             return Ok(statement.clone());
         }
         let statement = self.client.prepare(sql).await?;
         let mut prepared = prepared();
-        if prepared.len() < PREPARED_MAX {
+        if prepared.len() < MAX_PREPARED_STATEMENTS {
             prepared.insert(sql.to_owned(), statement.clone());
         }
         Ok(statement)
@@ -226,6 +226,6 @@ pub(super) fn query_timeout_message(timeout: Duration) -> String {
 
 /// Converts the error to one without PostgreSQL's message, which could contain personal data.
 #[must_use]
-pub fn without_words(error: &tokio_postgres::Error) -> anyhow::Error {
+pub fn redact_error(error: &tokio_postgres::Error) -> anyhow::Error {
     anyhow::Error::msg(domicile_shared::postgres::refusal(error))
 }

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use sha2::{Digest as _, Sha256};
 
-use super::log_size::VolumeRoom;
+use super::log_size::WalBudget;
 use super::statements;
 use domicile_api::names;
 use domicile_api::parameters::{self, LIBRARIES, LOGGING_LIBRARIES};
@@ -20,7 +20,7 @@ pub use domicile_api::parameters::{RESERVED, is_reserved};
 
 /// The parameters that a standby must set at least as high as its primary, named as in
 /// `pg_controldata`.
-pub const FLOORS: &[&str] = &[
+pub const PRIMARY_MINIMUM_PARAMETERS: &[&str] = &[
     "max_connections",
     "max_worker_processes",
     "max_wal_senders",
@@ -36,37 +36,37 @@ pub const UPSTREAM_FILE: &str = "upstream.conf";
 
 /// The custom setting with the public key that workers use to encrypt erasure journal entries.
 /// Every session can read it.
-pub const SEALED_FOR: &str = "domicile.sealed_for";
+pub const JOURNAL_RECIPIENT_SETTING: &str = "domicile.sealed_for";
 /// The custom setting with the number of days after which no backup contains data that is erased
 /// today.
-pub const GONE_AFTER_DAYS: &str = "domicile.backups_gone_after_days";
+pub const BACKUP_EXPIRY_DAYS_SETTING: &str = "domicile.backups_gone_after_days";
 
 /// The custom setting that is `on` while writing to the bucket is suspended, so that workers do not
 /// wait for it.
-pub const BACKUPS_REST: &str = "domicile.backups_rest";
+pub const BACKUPS_SUSPENDED_SETTING: &str = "domicile.backups_rest";
 
 /// The custom setting with the fingerprint of the file, which shows which version PostgreSQL has
 /// loaded.
-const MARK: &str = "domicile.configuration";
+const FINGERPRINT_SETTING: &str = "domicile.configuration";
 
 /// The backup settings that workers read from PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Backups {
+pub struct BackupSettings {
     /// The public key with which workers encrypt erasure journal entries.
-    pub sealed_for: String,
+    pub journal_recipient: String,
     /// The number of days after which no backup contains erased data.
-    pub gone_after_days: Option<u32>,
+    pub expiry_days: Option<u32>,
     /// Whether new backups are suspended.
-    pub rest: bool,
+    pub suspended: bool,
 }
 
 /// The maximum `wal_keep_size` for a store that workflows erase from, while all instances are
 /// available.
-pub const KEPT_WHERE_ERASED: u64 = 32;
+pub const ERASURE_WAL_KEEP_MIB: u64 = 32;
 
 /// The remedy for an overridden `synchronous_standby_names`. It avoids `ALTER SYSTEM RESET`, which
 /// [`render`] disables from PostgreSQL 17 on.
-pub const RULE_OVERRIDDEN: &str = "synchronous_standby_names is overridden; remove it from data/postgresql.auto.conf on the volume, \
+pub const SYNC_NAMES_OVERRIDDEN_HINT: &str = "synchronous_standby_names is overridden; remove it from data/postgresql.auto.conf on the volume, \
     then run SELECT pg_reload_conf()";
 
 /// The inputs of [`render`].
@@ -80,24 +80,24 @@ pub struct ConfigurationInput<'a> {
     pub listen: &'a str,
     pub port: u16,
     /// The directory for sockets, keys and configuration files.
-    pub run: &'a Path,
+    pub run_dir: &'a Path,
     /// `failover.detectionSeconds`.
     pub detection_seconds: u32,
-    pub volume: VolumeRoom,
+    pub wal_budget: WalBudget,
     /// Whether workflows erase from the store's tables, in which case old WAL segments must be
     /// removed.
-    pub erases: bool,
+    pub is_erasure_target: bool,
     /// Whether all instances are available, in which case none of them needs old WAL.
-    pub complete: bool,
+    pub all_instances_ready: bool,
     /// The backup settings for workers, if the store has backups.
-    pub backups: Option<&'a Backups>,
+    pub backups: Option<&'a BackupSettings>,
     /// The user's parameters that passed validation.
-    pub user: &'a BTreeMap<String, String>,
+    pub user_parameters: &'a BTreeMap<String, String>,
     /// The primary's values of [`PRIMARY_MINIMUM_PARAMETERS`], if this instance was started as a
     /// standby.
-    pub floors: &'a BTreeMap<String, u64>,
+    pub primary_minimums: &'a BTreeMap<String, u64>,
     /// Whether to load `pg_stat_statements`.
-    pub counts_statements: bool,
+    pub stat_statements_enabled: bool,
     /// The physical slots that consumers of failover slots wait for. `None` disables slot synchronization.
     pub standby_slots: Option<&'a BTreeSet<String>>,
 }
@@ -109,36 +109,36 @@ pub fn replication_timeout(detection_seconds: u32) -> u32 {
     detection_seconds.saturating_mul(2).clamp(5, 600)
 }
 
-const MEGABYTE: u64 = 1024 * 1024;
+const MIB: u64 = 1024 * 1024;
 
 /// Splits the user's parameters into the allowed ones and the names of those that are reserved or
 /// malformed.
 #[must_use]
-pub fn split(user: &BTreeMap<String, String>) -> (BTreeMap<String, String>, Vec<String>) {
-    let mut kept = BTreeMap::new();
+pub fn filter_user_parameters(user: &BTreeMap<String, String>) -> (BTreeMap<String, String>, Vec<String>) {
+    let mut allowed = BTreeMap::new();
     let mut ignored = Vec::new();
     for (name, value) in user {
         let lower = name.to_ascii_lowercase();
-        let own = statements::SETTINGS.iter().any(|(own, _)| *own == lower);
-        if own || is_reserved(&lower) || !well_formed(name) || value.contains(['\n', '\r', '\0']) {
+        let managed = statements::FIXED_SETTINGS.iter().any(|(managed, _)| *managed == lower);
+        if managed || is_reserved(&lower) || !is_valid_parameter_name(name) || value.contains(['\n', '\r', '\0']) {
             ignored.push(name.clone());
         } else {
-            kept.insert(name.clone(), value.clone());
+            allowed.insert(name.clone(), value.clone());
         }
     }
-    (kept, ignored)
+    (allowed, ignored)
 }
 
 /// Returns whether `name` is a plain parameter name that cannot inject other syntax.
-fn well_formed(name: &str) -> bool {
-    let part = |p: &str| {
+fn is_valid_parameter_name(name: &str) -> bool {
+    let is_valid_part = |p: &str| {
         p.bytes()
             .next()
             .is_some_and(|b| b.is_ascii_lowercase() || b == b'_')
             && p.bytes()
                 .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
     };
-    name.len() <= 63 && name.split('.').count() <= 2 && name.split('.').all(part)
+    name.len() <= 63 && name.split('.').count() <= 2 && name.split('.').all(is_valid_part)
 }
 
 /// Renders `postgresql.conf`.
@@ -150,9 +150,9 @@ pub fn render(input: &ConfigurationInput<'_>) -> String {
     };
 
     // Defaults, which the user's parameters override.
-    let most = format!("{}MB", input.volume.most());
-    let ready = format!("{}MB", input.volume.ready());
-    let temp_file_limit = format!("{}MB", input.volume.temp_file_limit());
+    let max_wal_size = format!("{}MB", input.wal_budget.default_max_wal_size());
+    let min_wal_size = format!("{}MB", input.wal_budget.default_min_wal_size());
+    let temp_file_limit = format!("{}MB", input.wal_budget.temp_file_limit());
     for (name, value) in [
         ("timezone", "UTC"),
         ("log_timezone", "UTC"),
@@ -162,34 +162,34 @@ pub fn render(input: &ConfigurationInput<'_>) -> String {
         ("tcp_keepalives_count", "3"),
         // Limits how long a dead client holds its connection.
         ("tcp_user_timeout", "30s"),
-        ("max_wal_size", most.as_str()),
-        ("min_wal_size", ready.as_str()),
+        ("max_wal_size", max_wal_size.as_str()),
+        ("min_wal_size", min_wal_size.as_str()),
         ("temp_file_limit", temp_file_limit.as_str()),
     ] {
-        if !input.user.contains_key(name) {
+        if !input.user_parameters.contains_key(name) {
             set(name, value);
         }
     }
-    for (name, value) in input.user.iter().filter(|(name, _)| *name != LIBRARIES) {
+    for (name, value) in input.user_parameters.iter().filter(|(name, _)| *name != LIBRARIES) {
         set(name, value);
     }
-    for (name, value) in floors(input.user, input.floors) {
+    for (name, value) in raised_parameters(input.user_parameters, input.primary_minimums) {
         set(name, &value.to_string());
     }
-    for (name, megabytes) in input.volume.limited(input.user) {
+    for (name, megabytes) in input.wal_budget.capped_parameters(input.user_parameters) {
         set(name, &format!("{megabytes}MB"));
     }
 
-    for (name, value) in fixed(input) {
+    for (name, value) in fixed_settings(input) {
         set(name, &value);
     }
     if let Some(backups) = input.backups {
-        set(SEALED_FOR, &backups.sealed_for);
-        if let Some(days) = backups.gone_after_days {
-            set(GONE_AFTER_DAYS, &days.to_string());
+        set(JOURNAL_RECIPIENT_SETTING, &backups.journal_recipient);
+        if let Some(days) = backups.expiry_days {
+            set(BACKUP_EXPIRY_DAYS_SETTING, &days.to_string());
         }
-        if backups.rest {
-            set(BACKUPS_REST, "on");
+        if backups.suspended {
+            set(BACKUPS_SUSPENDED_SETTING, "on");
         }
     }
     for file in [
@@ -204,23 +204,23 @@ pub fn render(input: &ConfigurationInput<'_>) -> String {
 /// Appends a fingerprint setting to the configuration. Returns the new text and the fingerprint,
 /// which sessions can read once PostgreSQL has loaded the file.
 #[must_use]
-pub fn marked(mut text: String) -> (String, String) {
+pub fn append_fingerprint(mut text: String) -> (String, String) {
     let digest = Sha256::digest(text.as_bytes());
-    let mark: String = digest.iter().take(8).map(|b| format!("{b:02x}")).collect();
-    let _ = writeln!(text, "{MARK} = {}", quote(&mark));
-    (text, mark)
+    let fingerprint: String = digest.iter().take(8).map(|b| format!("{b:02x}")).collect();
+    let _ = writeln!(text, "{FINGERPRINT_SETTING} = {}", quote(&fingerprint));
+    (text, fingerprint)
 }
 
 /// Returns the parameters that must be raised above the user's or default value to match the
 /// primary. A standby refuses to start with a lower value, and every instance starts as a standby.
 #[must_use]
-pub fn floors(
+pub fn raised_parameters(
     user: &BTreeMap<String, String>,
-    floors: &BTreeMap<String, u64>,
+    minimums: &BTreeMap<String, u64>,
 ) -> BTreeMap<&'static str, u64> {
-    floors
+    minimums
         .iter()
-        .filter_map(|(name, floor)| {
+        .filter_map(|(name, minimum)| {
             let (name, default) = match name.as_str() {
                 "max_prepared_xacts" => ("max_prepared_transactions", 0),
                 "max_locks_per_xact" => ("max_locks_per_transaction", 64),
@@ -228,60 +228,60 @@ pub fn floors(
                 "max_connections" => ("max_connections", 100),
                 _ => return None,
             };
-            let own = user
+            let configured = user
                 .get(name)
                 .map_or(Some(default), |v| v.trim().parse().ok())?;
-            (*floor > own).then_some((name, *floor))
+            (*minimum > configured).then_some((name, *minimum))
         })
         .collect()
 }
 
 /// Returns `reserved_connections` for the effective `max_connections`, which is never below the
 /// primary's value.
-fn reserved_connections(user: &BTreeMap<String, String>, floors: &BTreeMap<String, u64>) -> u64 {
-    let floor = floors.get("max_connections").copied().unwrap_or(0);
-    parameters::reserved_connections(parameters::max_connections(user).max(floor))
+fn reserved_connections(user: &BTreeMap<String, String>, minimums: &BTreeMap<String, u64>) -> u64 {
+    let minimum = minimums.get("max_connections").copied().unwrap_or(0);
+    parameters::reserved_connections(parameters::max_connections(user).max(minimum))
 }
 
 /// Returns `shared_preload_libraries`. The user's libraries load after Domicile's, so that they
 /// take precedence.
-fn libraries(input: &ConfigurationInput<'_>) -> String {
-    let own = input.counts_statements.then_some(statements::LIBRARY);
-    let asked = input.user.get(LIBRARIES).map_or("", String::as_str);
-    let asked = listed(asked).filter(|library| *library != statements::LIBRARY);
-    own.into_iter().chain(asked).collect::<Vec<_>>().join(", ")
+fn preload_libraries(input: &ConfigurationInput<'_>) -> String {
+    let builtin = input.stat_statements_enabled.then_some(statements::LIBRARY);
+    let requested = input.user_parameters.get(LIBRARIES).map_or("", String::as_str);
+    let requested = parse_library_list(requested).filter(|library| *library != statements::LIBRARY);
+    builtin.into_iter().chain(requested).collect::<Vec<_>>().join(", ")
 }
 
 /// Parses a comma-separated library list. Libraries that log statements are dropped, even if the
 /// API server admitted them.
-pub fn listed(libraries: &str) -> impl Iterator<Item = &str> {
+pub fn parse_library_list(libraries: &str) -> impl Iterator<Item = &str> {
     let names = libraries.split(',').map(str::trim);
     names.filter(|name| !name.is_empty() && !LOGGING_LIBRARIES.contains(name))
 }
 
 /// Returns the settings that the user's parameters cannot override.
-fn fixed(input: &ConfigurationInput<'_>) -> Vec<(&'static str, String)> {
-    let path = |name: &str| input.run.join(name).display().to_string();
+fn fixed_settings(input: &ConfigurationInput<'_>) -> Vec<(&'static str, String)> {
+    let path = |name: &str| input.run_dir.join(name).display().to_string();
     let timeout = format!("{}s", replication_timeout(input.detection_seconds));
     // Slots retain the WAL that standbys need. `wal_keep_size` covers the periods without a slot,
     // and standbys that were down during a failover. Erased data remains in the WAL for just as
     // long.
-    let most = if input.erases && input.complete {
-        KEPT_WHERE_ERASED
+    let max_keep_mib = if input.is_erasure_target && input.all_instances_ready {
+        ERASURE_WAL_KEEP_MIB
     } else {
         1024
     };
-    let keep = (input.volume.bytes / 50 / MEGABYTE)
-        .clamp(16, most)
-        .min(input.volume.fits.unwrap_or(u64::MAX));
+    let keep_mib = (input.wal_budget.volume_bytes / 50 / MIB)
+        .clamp(16, max_keep_mib)
+        .min(input.wal_budget.capacity.unwrap_or(u64::MAX));
     let senders = input
-        .floors
+        .primary_minimums
         .get("max_wal_senders")
         .copied()
         .unwrap_or(0)
         .max(20);
     let superuser_connections = parameters::SUPERUSER_CONNECTIONS.to_string();
-    let mut all: Vec<(&'static str, String)> = [
+    let mut settings: Vec<(&'static str, String)> = [
         ("listen_addresses", input.listen),
         ("unix_socket_permissions", "0700"),
         ("external_pid_file", ""),
@@ -328,44 +328,44 @@ fn fixed(input: &ConfigurationInput<'_>) -> Vec<(&'static str, String)> {
     .into_iter()
     .map(|(k, v)| (k, v.to_owned()))
     .collect();
-    all.extend([
+    settings.extend([
         ("port", input.port.to_string()),
-        ("unix_socket_directories", input.run.display().to_string()),
+        ("unix_socket_directories", input.run_dir.display().to_string()),
         ("hba_file", path("conf/pg_hba.conf")),
         ("ident_file", path("conf/pg_ident.conf")),
         ("ssl_ca_file", path("tls/ca.crt")),
         ("ssl_cert_file", path("tls/tls.crt")),
         ("ssl_key_file", path("tls/tls.key")),
         ("max_wal_senders", senders.to_string()),
-        ("wal_keep_size", format!("{keep}MB")),
+        ("wal_keep_size", format!("{keep_mib}MB")),
         (
             "max_slot_wal_keep_size",
-            format!("{}MB", input.volume.held_back()),
+            format!("{}MB", input.wal_budget.max_slot_wal_keep_size()),
         ),
         ("wal_sender_timeout", timeout.clone()),
         ("wal_receiver_timeout", timeout),
         ("cluster_name", input.instance.to_owned()),
-        ("shared_preload_libraries", libraries(input)),
+        ("shared_preload_libraries", preload_libraries(input)),
     ]);
-    if input.counts_statements {
-        let own = statements::SETTINGS.iter();
-        all.extend(own.map(|(name, value)| (*name, (*value).to_owned())));
+    if input.stat_statements_enabled {
+        let stat_settings = statements::FIXED_SETTINGS.iter();
+        settings.extend(stat_settings.map(|(name, value)| (*name, (*value).to_owned())));
     }
-    if input.erases {
+    if input.is_erasure_target {
         // A recycled segment keeps its old content until it is overwritten, which can take weeks on
         // a quiet store.
-        all.push(("wal_recycle", "off".to_owned()));
+        settings.push(("wal_recycle", "off".to_owned()));
     }
     if input.major >= 16 {
-        let reserved = reserved_connections(input.user, input.floors);
-        all.push(("reserved_connections", reserved.to_string()));
+        let reserved = reserved_connections(input.user_parameters, input.primary_minimums);
+        settings.push(("reserved_connections", reserved.to_string()));
     }
     if input.major >= 17 {
         // ALTER SYSTEM would override this file and outlast the manager's later changes.
-        all.push(("allow_alter_system", "off".to_owned()));
+        settings.push(("allow_alter_system", "off".to_owned()));
         if let Some(slots) = input.standby_slots {
             let slots: Vec<&str> = slots.iter().map(String::as_str).collect();
-            all.extend([
+            settings.extend([
                 ("synchronized_standby_slots", slots.join(",")),
                 ("sync_replication_slots", "on".to_owned()),
                 // Required by slot synchronization. It delays vacuum on the primary, so other stores run without it.
@@ -374,25 +374,25 @@ fn fixed(input: &ConfigurationInput<'_>) -> Vec<(&'static str, String)> {
         }
     }
     if input.major >= 18 {
-        all.push(("idle_replication_slot_timeout", "0".to_owned()));
+        settings.push(("idle_replication_slot_timeout", "0".to_owned()));
     }
-    all
+    settings
 }
 
 /// Renders `upstream.conf`. Without an upstream it sets `primary_conninfo` to an empty string
 /// explicitly, so that no value from another source makes the standby connect.
 #[must_use]
-pub fn upstream(conninfo: Option<&str>, slot: &str) -> String {
+pub fn render_upstream(conninfo: Option<&str>, slot: &str) -> String {
     let slot = if conninfo.is_some() { slot } else { "" };
     // A detached standby must replay its WAL immediately. Its vote waits for the replay, and a
     // query must not delay that.
-    let hurry = if conninfo.is_some() {
+    let replay_delays = if conninfo.is_some() {
         ""
     } else {
         "max_standby_streaming_delay = 0\nmax_standby_archive_delay = 0\n"
     };
     format!(
-        "# Written by Domicile; changes are overwritten.\nprimary_conninfo = {}\nprimary_slot_name = {}\n{hurry}",
+        "# Written by Domicile; changes are overwritten.\nprimary_conninfo = {}\nprimary_slot_name = {}\n{replay_delays}",
         quote(conninfo.unwrap_or_default()),
         quote(slot)
     )
@@ -400,7 +400,7 @@ pub fn upstream(conninfo: Option<&str>, slot: &str) -> String {
 
 /// Returns the name of an instance's replication slot.
 #[must_use]
-pub fn slot(instance: &str) -> String {
+pub fn slot_name(instance: &str) -> String {
     names::replication_slot(instance)
 }
 

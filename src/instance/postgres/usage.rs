@@ -10,35 +10,35 @@ use super::session::Session;
 
 /// The label for all slots that Domicile does not manage. A user-chosen slot name could contain
 /// personal data.
-pub const OTHERS: &str = "others";
+pub const OTHER_SLOTS_LABEL: &str = "others";
 
 /// A snapshot of PostgreSQL's resource usage.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Usage {
+pub struct ResourceUsage {
     /// Number of client connections.
     pub connections: i64,
     /// `max_connections` minus the reserved connections.
     pub usable_connections: i64,
     /// Age of the oldest open client transaction, or 0 if there is none.
-    pub oldest_transaction: f64,
+    pub oldest_transaction_seconds: f64,
     /// Number of statements that started more than a second ago and are waiting for synchronous
     /// replication.
     pub waiting_commits: i64,
     /// Age of the oldest unfrozen XID or multixact ID. `None` on a standby.
-    pub number_age: Option<i64>,
+    pub xid_age: Option<i64>,
     /// Number of deadlocks since the last statistics reset.
     pub deadlocks: u64,
-    pub slots: HeldLog,
+    pub slots: RetainedWal,
 }
 
 /// WAL that replication slots retain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HeldLog {
+pub struct RetainedWal {
     /// Retained bytes by name of Domicile's own slots. [`OTHER_SLOTS_LABEL`] holds the maximum over
     /// all other slots.
     pub bytes: BTreeMap<String, i64>,
     /// Number of inactive slots that Domicile does not manage.
-    pub unread: usize,
+    pub inactive: usize,
 }
 
 /// A slot's name, the bytes of WAL that it retains, and whether it is active.
@@ -48,7 +48,7 @@ type SlotRow = (String, i64, bool);
 /// excluded. Prepared transactions are read separately, because they belong to no session. A
 /// synchronized slot (`synced`, PostgreSQL 17 and later) counts as active, because it is consumed
 /// on the primary.
-const USAGE: &str = "SELECT clients.number, \
+const USAGE_SQL: &str = "SELECT clients.number, \
     current_setting('max_connections')::bigint - current_setting('superuser_reserved_connections')::bigint \
         - coalesce(current_setting('reserved_connections', true), '0')::bigint, \
     coalesce(extract(epoch FROM clock_timestamp() - least(clients.oldest, (SELECT min(prepared) FROM pg_prepared_xacts))), 0)::float8, \
@@ -69,37 +69,37 @@ const USAGE: &str = "SELECT clients.number, \
         WHERE restart_lsn IS NOT NULL AND wal_status <> 'lost') slots";
 
 /// Queries the current usage. `is_own` identifies Domicile's own slots by name.
-pub async fn read_usage(session: &Session, is_own: impl Fn(&str) -> bool) -> anyhow::Result<Usage> {
-    let row = session.row(USAGE).await?;
+pub async fn read_usage(session: &Session, is_own: impl Fn(&str) -> bool) -> anyhow::Result<ResourceUsage> {
+    let row = session.query_one(USAGE_SQL).await?;
     let deadlocks: i64 = row.try_get(5)?;
-    let (names, bytes, read): (Vec<String>, Vec<i64>, Vec<bool>) =
+    let (names, bytes, active): (Vec<String>, Vec<i64>, Vec<bool>) =
         (row.try_get(6)?, row.try_get(7)?, row.try_get(8)?);
-    let slots = names.into_iter().zip(bytes).zip(read);
-    Ok(Usage {
+    let slots = names.into_iter().zip(bytes).zip(active);
+    Ok(ResourceUsage {
         connections: row.try_get(0)?,
         usable_connections: row.try_get(1)?,
-        oldest_transaction: row.try_get(2)?,
+        oldest_transaction_seconds: row.try_get(2)?,
         waiting_commits: row.try_get(3)?,
-        number_age: row.try_get(4)?,
+        xid_age: row.try_get(4)?,
         deadlocks: u64::try_from(deadlocks).unwrap_or(0),
-        slots: held_log(
-            slots.map(|((name, bytes), read)| (name, bytes, read)),
+        slots: summarize_slots(
+            slots.map(|((name, bytes), active)| (name, bytes, active)),
             is_own,
         ),
     })
 }
 
-fn held_log(slots: impl Iterator<Item = SlotRow>, is_own: impl Fn(&str) -> bool) -> HeldLog {
-    let mut held = HeldLog::default();
-    for (name, bytes, read) in slots {
+fn summarize_slots(slots: impl Iterator<Item = SlotRow>, is_own: impl Fn(&str) -> bool) -> RetainedWal {
+    let mut retained = RetainedWal::default();
+    for (name, bytes, active) in slots {
         let own = is_own(&name);
-        held.unread += usize::from(!own && !read);
-        let name = if own { name } else { OTHERS.to_owned() };
+        retained.inactive += usize::from(!own && !active);
+        let name = if own { name } else { OTHER_SLOTS_LABEL.to_owned() };
         // Slots retain overlapping WAL, so take the maximum instead of the sum.
-        let most = held.bytes.entry(name).or_default();
-        *most = bytes.max(*most);
+        let max_bytes = retained.bytes.entry(name).or_default();
+        *max_bytes = bytes.max(*max_bytes);
     }
-    held
+    retained
 }
 
 #[cfg(test)]
@@ -107,15 +107,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_others_gave_are_not_kept() {
+    fn omits_user_chosen_slot_names() {
         let slots = [
             ("s_2", 5, false),
             ("jo_smith", 70, true),
             ("ann_smith", 30, false),
         ];
-        let slots = slots.map(|(name, bytes, read)| (name.to_owned(), bytes, read));
-        let held = held_log(slots.into_iter(), |name| name == "s_2");
-        let bytes = [(OTHERS.to_owned(), 70), ("s_2".to_owned(), 5)];
-        assert_eq!((held.bytes, held.unread), (bytes.into(), 1));
+        let slots = slots.map(|(name, bytes, active)| (name.to_owned(), bytes, active));
+        let retained = summarize_slots(slots.into_iter(), |name| name == "s_2");
+        let bytes = [(OTHER_SLOTS_LABEL.to_owned(), 70), ("s_2".to_owned(), 5)];
+        assert_eq!((retained.bytes, retained.inactive), (bytes.into(), 1));
     }
 }

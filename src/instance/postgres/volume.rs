@@ -19,23 +19,23 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::data_directory::{self, VolumeContent};
 use domicile_shared::files;
 
-pub(crate) const DATA: &str = "data";
-pub(crate) const FRESH: &str = "data.new";
+pub(crate) const DATA_DIR: &str = "data";
+pub(crate) const STAGING_DIR: &str = "data.new";
 /// Holds the replaced PGDATA on file systems that cannot exchange two directories atomically.
-pub(crate) const OLD: &str = "data.old";
-const STATE: &str = "state";
+pub(crate) const OLD_DATA_DIR: &str = "data.old";
+const STATE_DIR: &str = "state";
 
 /// The progress of `pg_rewind`, recorded on the volume until the rewound instance has rejoined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Rewind {
+pub enum RewindState {
     /// `pg_rewind` has started to modify PGDATA, which is a mix of two histories.
-    Begun,
+    #[serde(rename = "Begun")] Started,
     /// `pg_rewind` has finished. PGDATA is consistent once PostgreSQL has replayed its WAL.
     Done,
 }
 
 /// The state file that holds the [`RewindState`].
-pub(crate) const REWIND: &str = "rewind.json";
+pub(crate) const REWIND_FILE: &str = "rewind.json";
 
 /// The data volume, locked for exclusive use by this process.
 #[derive(Debug)]
@@ -57,14 +57,14 @@ impl Volume {
     ///
     /// Fails if the volume is not writable, or if another instance manager holds the lock.
     pub fn open(root: &Path) -> anyhow::Result<Self> {
-        let state = root.join(STATE);
-        std::fs::create_dir_all(&state)
+        let state_dir = root.join(STATE_DIR);
+        std::fs::create_dir_all(&state_dir)
             .with_context(|| format!("failed to write to the volume at {}", root.display()))?;
         let lock = File::options()
             .create(true)
             .truncate(false)
             .write(true)
-            .open(state.join("lock"))
+            .open(state_dir.join("lock"))
             .context("failed to open the lock file of the volume")?;
         let lock = Flock::lock(lock, FlockArg::LockExclusiveNonblock)
             .map_err(|(_, e)| e)
@@ -76,14 +76,14 @@ impl Volume {
     }
 
     #[must_use]
-    pub fn data(&self) -> PathBuf {
-        self.root.join(DATA)
+    pub fn pgdata(&self) -> PathBuf {
+        self.root.join(DATA_DIR)
     }
 
     /// Returns the directory in which a new database cluster is built.
     #[must_use]
-    pub fn fresh(&self) -> PathBuf {
-        self.root.join(FRESH)
+    pub fn staging_dir(&self) -> PathBuf {
+        self.root.join(STAGING_DIR)
     }
 
     /// Returns the volume's mount point.
@@ -94,8 +94,8 @@ impl Volume {
 
     /// Returns whether an unfinished or replaced data directory exists next to PGDATA.
     #[must_use]
-    pub fn leftover(&self) -> bool {
-        self.fresh().exists() || self.root.join(OLD).exists()
+    pub fn has_leftovers(&self) -> bool {
+        self.staging_dir().exists() || self.root.join(OLD_DATA_DIR).exists()
     }
 
     /// Inspects PGDATA.
@@ -106,9 +106,9 @@ impl Volume {
 
     /// Returns the free and total size of the volume, in bytes.
     pub fn space(&self) -> io::Result<(u64, u64)> {
-        let s = nix::sys::statvfs::statvfs(&self.root)?;
-        let unit = s.fragment_size();
-        Ok((s.blocks_available() * unit, s.blocks() * unit))
+        let stats = nix::sys::statvfs::statvfs(&self.root)?;
+        let block_size = stats.fragment_size();
+        Ok((stats.blocks_available() * block_size, stats.blocks() * block_size))
     }
 
     /// Like [`Volume::space`], but counts temporary files of queries and of logical decoding as
@@ -116,11 +116,11 @@ impl Volume {
     /// during the measurement that they would be mistaken for data.
     #[must_use]
     pub fn space_without_temp_files(&self) -> Option<(u64, u64)> {
-        let directories = ["base/pgsql_tmp", "pg_replslot"].map(|name| self.data().join(name));
+        let directories = ["base/pgsql_tmp", "pg_replslot"].map(|name| self.pgdata().join(name));
         let temp_bytes = || -> u64 {
             directories
                 .iter()
-                .map(|d| data_directory::bytes_of(d))
+                .map(|d| data_directory::total_size(d))
                 .sum()
         };
         let before = temp_bytes();
@@ -130,65 +130,65 @@ impl Volume {
     }
 
     /// Returns the volume's identity, and generates and stores one if there is none.
-    pub fn identity(&self) -> anyhow::Result<VolumeIdentity> {
-        if let Some(identity) = self.recall("identity.json")? {
+    pub fn ensure_identity(&self) -> anyhow::Result<VolumeIdentity> {
+        if let Some(identity) = self.read_state("identity.json")? {
             return Ok(identity);
         }
         // No vowels, so that an ID never spells a word, and no easily confused characters.
-        const LETTERS: &[u8] = b"23456789bcdfghjkmnpqrstvwxz";
+        const ALPHABET: &[u8] = b"23456789bcdfghjkmnpqrstvwxz";
         let mut rng = rand::rng();
         let identity = VolumeIdentity {
             id: (0..5)
-                .filter_map(|_| LETTERS.get(rng.random_range(0..LETTERS.len())))
+                .filter_map(|_| ALPHABET.get(rng.random_range(0..ALPHABET.len())))
                 .map(|b| char::from(*b))
                 .collect(),
         };
-        self.remember("identity.json", &identity)?;
+        self.write_state("identity.json", &identity)?;
         Ok(identity)
     }
 
     /// Removes the identity, so that the volume's content counts as a different data copy from now
     /// on.
-    pub fn forget_identity(&self) -> io::Result<()> {
-        match std::fs::remove_file(self.root.join(STATE).join("identity.json")) {
+    pub fn remove_identity(&self) -> io::Result<()> {
+        match std::fs::remove_file(self.root.join(STATE_DIR).join("identity.json")) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-            done => done,
+            result => result,
         }
     }
 
     /// Returns the stored identity, or `None` if it is missing or unreadable.
     #[must_use]
-    pub fn known_identity(&self) -> Option<VolumeIdentity> {
-        self.recall("identity.json").ok().flatten()
+    pub fn stored_identity(&self) -> Option<VolumeIdentity> {
+        self.read_state("identity.json").ok().flatten()
     }
 
     /// Durably writes `value` as JSON to `state/{name}`.
-    pub fn remember<T: Serialize>(&self, name: &str, fact: &T) -> anyhow::Result<()> {
-        remember(&self.root, name, fact)
+    pub fn write_state<T: Serialize>(&self, name: &str, value: &T) -> anyhow::Result<()> {
+        write_state(&self.root, name, value)
     }
 
     /// Reads the JSON file `state/{name}`. Returns `None` if it does not exist.
-    pub fn recall<T: DeserializeOwned>(&self, name: &str) -> anyhow::Result<Option<T>> {
-        let path = self.root.join(STATE).join(name);
+    pub fn read_state<T: DeserializeOwned>(&self, name: &str) -> anyhow::Result<Option<T>> {
+        let path = self.root.join(STATE_DIR).join(name);
         let Some(bytes) = files::read_bounded(&path, 4 << 20)? else {
             return Ok(None);
         };
-        let fact = serde_json::from_slice(&bytes)
-            .with_context(|| format!("failed to parse {STATE}/{name} on the volume"))?;
-        Ok(Some(fact))
+        let value = serde_json::from_slice(&bytes)
+            .with_context(|| format!("failed to parse {STATE_DIR}/{name} on the volume"))?;
+        Ok(Some(value))
     }
 }
 
 /// Returns the state of a rewind, if one was started. An unparsable file is conservatively treated
 /// as [`RewindState::Started`].
-pub fn rewind(root: &Path) -> io::Result<Option<Rewind>> {
-    let mark = files::read_bounded(&root.join(STATE).join(REWIND), 64)?;
-    Ok(mark.map(|mark| serde_json::from_slice(&mark).unwrap_or(Rewind::Begun)))
+pub fn read_rewind_state(root: &Path) -> io::Result<Option<RewindState>> {
+    let bytes = files::read_bounded(&root.join(STATE_DIR).join(REWIND_FILE), 64)?;
+    Ok(bytes.map(|bytes| serde_json::from_slice(&bytes).unwrap_or(RewindState::Started)))
 }
 
 /// Durably removes the rewind marker, so that PGDATA counts as an ordinary data directory.
-pub fn forget_rewind(root: &Path) -> io::Result<()> {
-    let path = root.join(STATE).join(REWIND);
+pub fn clear_rewind_state(root: &Path) -> io::Result<()> {
+    let path = root.join(STATE_DIR).join(REWIND_FILE);
     match std::fs::remove_file(&path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(e) => Err(e),
@@ -197,80 +197,80 @@ pub fn forget_rewind(root: &Path) -> io::Result<()> {
 }
 
 /// Like [`Volume::write_state`], for use on a blocking thread.
-pub fn remember<T: Serialize>(root: &Path, name: &str, fact: &T) -> anyhow::Result<()> {
-    let bytes = serde_json::to_vec(fact)?;
-    files::replace_durably(&root.join(STATE).join(name), &bytes, 0o600)
-        .with_context(|| format!("failed to write {STATE}/{name} on the volume"))
+pub fn write_state<T: Serialize>(root: &Path, name: &str, value: &T) -> anyhow::Result<()> {
+    let bytes = serde_json::to_vec(value)?;
+    files::replace_durably(&root.join(STATE_DIR).join(name), &bytes, 0o600)
+        .with_context(|| format!("failed to write {STATE_DIR}/{name} on the volume"))
 }
 
 /// Inspects the PGDATA of the volume at `root`. An interrupted rewind makes it incomplete.
 #[must_use]
 pub fn read_content(root: &Path) -> VolumeContent {
-    let content = data_directory::inspect(&root.join(DATA));
+    let content = data_directory::inspect(&root.join(DATA_DIR));
     if !matches!(content, VolumeContent::Cluster(_)) {
         return content;
     }
-    match rewind(root) {
-        Ok(Some(Rewind::Begun)) => VolumeContent::Remains(
+    match read_rewind_state(root) {
+        Ok(Some(RewindState::Started)) => VolumeContent::Incomplete(
             "the data directory (data/ on the volume) is incomplete: a rewind did not finish"
                 .to_owned(),
         ),
         Ok(_) => content,
-        // Not `VolumeContent::Remains`: that state is reported to the other instances, and the data
-        // can never be used again afterwards.
+        // Not `VolumeContent::Incomplete`: that state is reported to the other instances, and the
+        // data can never be used again afterwards.
         Err(e) => VolumeContent::Unusable(format!("failed to read the volume: {e}")),
     }
 }
 
 /// Removes unfinished and replaced data directories. This can take long, so call it on a blocking
 /// thread.
-pub fn clear_leftover(root: &Path) -> io::Result<()> {
-    for leftover in [FRESH, OLD] {
+pub fn remove_leftovers(root: &Path) -> io::Result<()> {
+    for leftover in [STAGING_DIR, OLD_DATA_DIR] {
         match std::fs::remove_dir_all(root.join(leftover)) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
             _ => {}
         }
     }
-    files::sync_parent(&root.join(FRESH))
+    files::sync_parent(&root.join(STAGING_DIR))
 }
 
 /// Makes the completed `data.new` the PGDATA. An existing PGDATA is atomically exchanged with it
 /// and becomes a leftover.
-pub fn finish(root: &Path) -> io::Result<()> {
-    let (fresh, data) = (root.join(FRESH), root.join(DATA));
+pub fn publish_staged(root: &Path) -> io::Result<()> {
+    let (staged, pgdata) = (root.join(STAGING_DIR), root.join(DATA_DIR));
     // `initdb` and `pg_basebackup` have synced their files, but the directory entry of
     // `standby.signal` is not synced yet.
-    File::open(&fresh)?.sync_all()?;
-    if data.exists() {
+    File::open(&staged)?.sync_all()?;
+    if pgdata.exists() {
         let exchanged = nix::fcntl::renameat2(
             AT_FDCWD,
-            &fresh,
+            &staged,
             AT_FDCWD,
-            &data,
+            &pgdata,
             RenameFlags::RENAME_EXCHANGE,
         );
         match exchanged {
             // The file system cannot exchange directories. Use two renames, each of which leaves
             // only complete directories.
             Err(Errno::EINVAL | Errno::ENOSYS | Errno::EOPNOTSUPP) => {
-                std::fs::rename(&data, root.join(OLD))?;
-                std::fs::rename(&fresh, &data)?;
+                std::fs::rename(&pgdata, root.join(OLD_DATA_DIR))?;
+                std::fs::rename(&staged, &pgdata)?;
             }
             other => other?,
         }
     } else {
-        std::fs::rename(&fresh, &data)?;
+        std::fs::rename(&staged, &pgdata)?;
     }
-    files::sync_parent(&data)
+    files::sync_parent(&pgdata)
 }
 
 /// Renames an existing PGDATA to a leftover, so that a crash during its removal cannot leave a
 /// partial `data/`.
-pub fn aside(root: &Path) -> io::Result<()> {
-    let data = root.join(DATA);
-    if data.exists() {
-        std::fs::rename(&data, root.join(FRESH))?;
-        files::sync_parent(&data)?;
+pub fn discard_pgdata(root: &Path) -> io::Result<()> {
+    let pgdata = root.join(DATA_DIR);
+    if pgdata.exists() {
+        std::fs::rename(&pgdata, root.join(STAGING_DIR))?;
+        files::sync_parent(&pgdata)?;
     }
     Ok(())
 }
@@ -279,25 +279,25 @@ pub fn aside(root: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn cluster(dir: &Path, id: u64) {
+    fn write_fake_cluster(dir: &Path, id: u64) {
         std::fs::create_dir_all(dir.join("global")).unwrap();
         std::fs::write(dir.join("PG_VERSION"), "17\n").unwrap();
         std::fs::write(dir.join("global/pg_control"), id.to_ne_bytes()).unwrap();
     }
 
     #[test]
-    fn what_a_volume_holds() {
+    fn classifies_volume_content() {
         let dir = tempfile::tempdir().unwrap();
         let volume = Volume::open(dir.path()).unwrap();
         assert_eq!(volume.content(), VolumeContent::Empty);
-        std::fs::create_dir(volume.data()).unwrap();
-        assert!(matches!(volume.content(), VolumeContent::Remains(_)));
-        cluster(&volume.data(), 7);
-        std::fs::remove_file(volume.data().join("PG_VERSION")).unwrap();
+        std::fs::create_dir(volume.pgdata()).unwrap();
+        assert!(matches!(volume.content(), VolumeContent::Incomplete(_)));
+        write_fake_cluster(&volume.pgdata(), 7);
+        std::fs::remove_file(volume.pgdata().join("PG_VERSION")).unwrap();
         assert!(matches!(volume.content(), VolumeContent::Unusable(_)));
-        std::fs::write(volume.data().join("PG_VERSION"), "new").unwrap();
+        std::fs::write(volume.pgdata().join("PG_VERSION"), "new").unwrap();
         assert!(matches!(volume.content(), VolumeContent::Unusable(_)));
-        cluster(&volume.data(), 7);
+        write_fake_cluster(&volume.pgdata(), 7);
         let VolumeContent::Cluster(c) = volume.content() else {
             panic!()
         };
@@ -305,81 +305,81 @@ mod tests {
             (c.major, c.system_identifier.as_str(), c.standby),
             (17, "7", false)
         );
-        std::fs::write(volume.data().join("standby.signal"), "").unwrap();
+        std::fs::write(volume.pgdata().join("standby.signal"), "").unwrap();
         assert!(matches!(volume.content(), VolumeContent::Cluster(c) if c.standby));
-        std::fs::write(volume.data().join("global/pg_control"), "abc").unwrap();
+        std::fs::write(volume.pgdata().join("global/pg_control"), "abc").unwrap();
         assert!(matches!(volume.content(), VolumeContent::Unusable(_)));
     }
 
     #[test]
-    fn half_a_rewound_copy_is_none() {
+    fn treats_interrupted_rewind_as_incomplete_data() {
         let dir = tempfile::tempdir().unwrap();
         let volume = Volume::open(dir.path()).unwrap();
-        cluster(&volume.data(), 7);
-        let is_whole = || matches!(volume.content(), VolumeContent::Cluster(_));
-        let before = data_directory::trace(&volume.data());
-        volume.remember(REWIND, &Rewind::Begun).unwrap();
-        assert!(matches!(volume.content(), VolumeContent::Remains(_)));
-        assert_eq!(data_directory::trace(&volume.data()), before);
-        std::fs::write(volume.data().join("global/pg_control"), "another").unwrap();
-        assert_ne!(data_directory::trace(&volume.data()), before);
-        cluster(&volume.data(), 7);
-        volume.remember(REWIND, &Rewind::Done).unwrap();
-        assert!(is_whole());
-        let mark = dir.path().join(STATE).join(REWIND);
-        std::fs::write(&mark, "{").unwrap();
+        write_fake_cluster(&volume.pgdata(), 7);
+        let is_complete = || matches!(volume.content(), VolumeContent::Cluster(_));
+        let before = data_directory::fingerprint(&volume.pgdata());
+        volume.write_state(REWIND_FILE, &RewindState::Started).unwrap();
+        assert!(matches!(volume.content(), VolumeContent::Incomplete(_)));
+        assert_eq!(data_directory::fingerprint(&volume.pgdata()), before);
+        std::fs::write(volume.pgdata().join("global/pg_control"), "another").unwrap();
+        assert_ne!(data_directory::fingerprint(&volume.pgdata()), before);
+        write_fake_cluster(&volume.pgdata(), 7);
+        volume.write_state(REWIND_FILE, &RewindState::Done).unwrap();
+        assert!(is_complete());
+        let marker = dir.path().join(STATE_DIR).join(REWIND_FILE);
+        std::fs::write(&marker, "{").unwrap();
         assert!(
-            matches!(volume.content(), VolumeContent::Remains(_)),
+            matches!(volume.content(), VolumeContent::Incomplete(_)),
             "torn"
         );
-        forget_rewind(dir.path()).unwrap();
-        assert!(is_whole());
+        clear_rewind_state(dir.path()).unwrap();
+        assert!(is_complete());
         // A read error must not cause the data to be discarded.
-        std::fs::create_dir(&mark).unwrap();
+        std::fs::create_dir(&marker).unwrap();
         assert!(matches!(volume.content(), VolumeContent::Unusable(_)));
     }
 
     #[test]
-    fn a_copy_replaces_another_in_one_step() {
+    fn replaces_pgdata_atomically() {
         let dir = tempfile::tempdir().unwrap();
         let volume = Volume::open(dir.path()).unwrap();
         let id = |c: VolumeContent| match c {
             VolumeContent::Cluster(c) => c.system_identifier,
             other => panic!("{other:?}"),
         };
-        cluster(&volume.fresh(), 1);
-        finish(dir.path()).unwrap();
+        write_fake_cluster(&volume.staging_dir(), 1);
+        publish_staged(dir.path()).unwrap();
         assert_eq!(id(volume.content()), "1");
-        assert!(!volume.leftover());
-        cluster(&volume.fresh(), 2);
-        finish(dir.path()).unwrap();
+        assert!(!volume.has_leftovers());
+        write_fake_cluster(&volume.staging_dir(), 2);
+        publish_staged(dir.path()).unwrap();
         assert_eq!(id(volume.content()), "2");
-        assert_eq!(id(data_directory::inspect(&volume.fresh())), "1");
-        clear_leftover(dir.path()).unwrap();
-        assert!(!volume.leftover());
-        aside(dir.path()).unwrap();
+        assert_eq!(id(data_directory::inspect(&volume.staging_dir())), "1");
+        remove_leftovers(dir.path()).unwrap();
+        assert!(!volume.has_leftovers());
+        discard_pgdata(dir.path()).unwrap();
         assert_eq!(volume.content(), VolumeContent::Empty);
-        assert!(volume.leftover());
+        assert!(volume.has_leftovers());
     }
 
     #[test]
-    fn facts_and_identity_stay() {
+    fn persists_identity_across_reopen() {
         let dir = tempfile::tempdir().unwrap();
         let volume = Volume::open(dir.path()).unwrap();
-        assert!(volume.known_identity().is_none());
-        let id = volume.identity().unwrap();
+        assert!(volume.stored_identity().is_none());
+        let id = volume.ensure_identity().unwrap();
         assert_eq!(id.id.len(), 5);
-        assert_eq!(volume.identity().unwrap(), id);
+        assert_eq!(volume.ensure_identity().unwrap(), id);
         drop(volume);
-        assert_eq!(Volume::open(dir.path()).unwrap().known_identity(), Some(id));
+        assert_eq!(Volume::open(dir.path()).unwrap().stored_identity(), Some(id));
     }
 
     #[test]
-    fn one_manager_at_a_time() {
+    fn rejects_second_instance_manager() {
         let dir = tempfile::tempdir().unwrap();
         let first = Volume::open(dir.path()).unwrap();
-        let refused = Volume::open(dir.path()).unwrap_err().to_string();
-        assert!(refused.contains("another instance manager"), "{refused}");
+        let error = Volume::open(dir.path()).unwrap_err().to_string();
+        assert!(error.contains("another instance manager"), "{error}");
         drop(first);
         Volume::open(dir.path()).unwrap();
     }

@@ -28,15 +28,15 @@ use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tracing::warn;
 
-use super::proc::Proc;
-use super::reaper::{Children, Guard};
+use super::proc::ProcessId;
+use super::reaper::{ChildRegistry, ChildGuard};
 
 /// Name of the subcommand.
 pub const SUBCOMMAND: &str = "watchdog";
 /// Size of a command record, in bytes.
-pub const RECORD: usize = 512;
+pub const RECORD_SIZE: usize = 512;
 /// Requested pipe capacity, in bytes. The kernel may round it up to its page size.
-const PIPE: i32 = 4096;
+const PIPE_CAPACITY: i32 = 4096;
 
 /// A report from the watchdog, or its exit.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,32 +45,32 @@ pub enum WatchdogEvent {
     Killed(u32),
     /// The deadline passed, and this many processes are still alive. The watchdog keeps trying to
     /// kill them.
-    Left(u32),
+    StillAlive(u32),
     /// The watchdog process exited. The primary is unguarded until [`Watchdog::restart`].
-    Ended(String),
+    Exited(String),
 }
 
 /// A handle to the watchdog process. Dropping it while the watchdog is armed kills PostgreSQL.
 #[derive(Debug)]
 pub struct Watchdog {
-    children: Children,
-    program: PathBuf,
+    children: ChildRegistry,
+    binary: PathBuf,
     child: Child,
     input: PipeWriter,
     output: Lines<BufReader<ChildStdout>>,
-    last: Option<[u8; RECORD]>,
-    _guard: Guard,
+    armed_record: Option<[u8; RECORD_SIZE]>,
+    _guard: ChildGuard,
 }
 
 impl Watchdog {
     /// Spawns the watchdog. `binary` is the path of the current executable.
-    pub fn start(children: &Children, program: &Path) -> io::Result<Self> {
+    pub fn start(children: &ChildRegistry, binary: &Path) -> io::Result<Self> {
         let (reader, writer) = io::pipe()?;
         // Best effort: a larger pipe only delays the detection of a hung watchdog.
-        let _ = fcntl(writer.as_fd(), FcntlArg::F_SETPIPE_SZ(PIPE));
+        let _ = fcntl(writer.as_fd(), FcntlArg::F_SETPIPE_SZ(PIPE_CAPACITY));
         // Only the write end. The watchdog configures the read end itself.
         fcntl(writer.as_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
-        let mut command = Command::new(program);
+        let mut command = Command::new(binary);
         command
             .arg(SUBCOMMAND)
             .env_clear()
@@ -89,11 +89,11 @@ impl Watchdog {
         })?;
         Ok(Self {
             children: children.clone(),
-            program: program.to_owned(),
+            binary: binary.to_owned(),
             input: writer,
             output: BufReader::new(output).lines(),
             child,
-            last: None,
+            armed_record: None,
             _guard: guard,
         })
     }
@@ -110,11 +110,11 @@ impl Watchdog {
     /// # Errors
     /// Returns `WouldBlock` if the watchdog hangs, and another error if it has exited. In both
     /// cases the caller must [`Watchdog::restart`] it.
-    pub fn guard(&mut self, postmaster: Proc, deadline_ms: u64) -> io::Result<()> {
-        let Proc { pid, started } = postmaster;
+    pub fn arm(&mut self, postmaster: ProcessId, deadline_ms: u64) -> io::Result<()> {
+        let ProcessId { pid, start_time: started } = postmaster;
         let text = format!("serve {pid} {started} {deadline_ms}");
-        let record = process::record(&text);
-        self.last = Some(record);
+        let record = process::encode_record(&text);
+        self.armed_record = Some(record);
         self.send(&record)
     }
 
@@ -123,15 +123,15 @@ impl Watchdog {
     /// # Errors
     /// Fails like [`Watchdog::arm`]. The watchdog may then still kill PostgreSQL at its previous
     /// deadline.
-    pub fn release(&mut self) -> io::Result<()> {
-        self.last = None;
-        self.send(&process::record("release"))
+    pub fn disarm(&mut self) -> io::Result<()> {
+        self.armed_record = None;
+        self.send(&process::encode_record("release"))
     }
 
-    fn send(&self, record: &[u8; RECORD]) -> io::Result<()> {
+    fn send(&self, record: &[u8; RECORD_SIZE]) -> io::Result<()> {
         // A pipe write of at most `PIPE_BUF` bytes is atomic.
         match (&self.input).write(record) {
-            Ok(RECORD) => Ok(()),
+            Ok(RECORD_SIZE) => Ok(()),
             Ok(_) => Err(io::Error::other(
                 "a message to the watchdog was only partially written",
             )),
@@ -147,33 +147,33 @@ impl Watchdog {
     pub fn restart(&mut self) -> io::Result<()> {
         // Kill it before its input is closed, because EOF would make it kill PostgreSQL.
         let killed = self.child.start_kill();
-        let mut next = Self::start(&self.children, &self.program)?;
-        next.last = self.last;
-        if let Some(record) = next.last {
-            next.send(&record)?;
+        let mut replacement = Self::start(&self.children, &self.binary)?;
+        replacement.armed_record = self.armed_record;
+        if let Some(record) = replacement.armed_record {
+            replacement.send(&record)?;
         }
         // Usually the old process has already exited. Its zombie is reaped like any other.
         drop(killed);
-        *self = next;
+        *self = replacement;
         Ok(())
     }
 
     /// Waits for the next event. Cancel safe.
-    pub async fn event(&mut self) -> WatchdogEvent {
+    pub async fn next_event(&mut self) -> WatchdogEvent {
         while let Ok(Some(line)) = self.output.next_line().await {
-            let number = |prefix: &str| line.strip_prefix(prefix)?.parse().ok();
-            if let Some(n) = number("killed ") {
-                self.last = None;
+            let parse_count = |prefix: &str| line.strip_prefix(prefix)?.parse().ok();
+            if let Some(n) = parse_count("killed ") {
+                self.armed_record = None;
                 return WatchdogEvent::Killed(n);
             }
-            if let Some(n) = number("left ") {
-                return WatchdogEvent::Left(n);
+            if let Some(n) = parse_count("left ") {
+                return WatchdogEvent::StillAlive(n);
             }
             warn!(line, "unexpected output from the watchdog");
         }
         match self.child.wait().await {
-            Ok(status) => WatchdogEvent::Ended(status.to_string()),
-            Err(e) => WatchdogEvent::Ended(format!("failed to wait for the watchdog process: {e}")),
+            Ok(status) => WatchdogEvent::Exited(status.to_string()),
+            Err(e) => WatchdogEvent::Exited(format!("failed to wait for the watchdog process: {e}")),
         }
     }
 }

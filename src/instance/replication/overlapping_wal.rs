@@ -19,104 +19,104 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::postgres::programs::{self, Programs};
-use crate::postgres::reaper::Children;
+use crate::postgres::programs::{self, PostgresBinaries};
+use crate::postgres::reaper::ChildRegistry;
 use crate::postgres::wal;
 use domicile_failover::Lsn;
 use domicile_shared::files;
 
 /// Timeout for running `pg_waldump` on one segment.
-const LIMIT: Duration = Duration::from_secs(60);
+const WALDUMP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many segments with a switch point are examined, newest first. A standby that missed several
 /// failovers switches through each of their timelines.
-const PARTINGS: usize = 4;
+const MAX_SWITCH_SEGMENTS: usize = 4;
 
 /// One timeline's file of a WAL segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Piece {
+struct SegmentFile {
     timeline: u32,
     /// The LSN at which the next timeline forked from this one. `None` for the latest timeline.
-    left: Option<Lsn>,
+    switch_point: Option<Lsn>,
     /// The end of the last complete record.
     end: Lsn,
 }
 
 /// Returns the timelines whose file must be removed. `segments` is ordered from the newest timeline
 /// to the oldest.
-fn too_short(pieces: &[Piece]) -> Vec<u32> {
-    let foreign = |p: &Piece| p.left.is_some_and(|left| p.end > left);
-    let best = pieces.iter().map(|p| p.end).max();
-    let Some(best) = best.filter(|_| !pieces.iter().any(foreign)) else {
+fn timelines_to_remove(segments: &[SegmentFile]) -> Vec<u32> {
+    let has_diverged = |segment: &SegmentFile| segment.switch_point.is_some_and(|switch_point| segment.end > switch_point);
+    let max_end = segments.iter().map(|segment| segment.end).max();
+    let Some(max_end) = max_end.filter(|_| !segments.iter().any(has_diverged)) else {
         return Vec::new();
     };
     // PostgreSQL reads the file of the newest timeline that exists.
-    let shorter = pieces.iter().take_while(|p| p.end < best);
-    shorter.map(|p| p.timeline).collect()
+    let shorter = segments.iter().take_while(|segment| segment.end < max_end);
+    shorter.map(|segment| segment.timeline).collect()
 }
 
 /// Removes the segment files that would shadow a longer file, and returns their timelines.
 ///
 /// Fails if the WAL cannot be read or a file cannot be removed. A failure loses no needed WAL.
-pub async fn clear(
-    programs: &Programs,
-    data: &Path,
-    children: &Children,
+pub async fn remove_short_segments(
+    programs: &PostgresBinaries,
+    pgdata: &Path,
+    children: &ChildRegistry,
 ) -> Result<Vec<u32>, String> {
-    let folder = data.join("pg_wal");
-    let Some((newest, history)) = newest(&folder)? else {
+    let wal_dir = pgdata.join("pg_wal");
+    let Some((latest_timeline, history)) = read_latest_history(&wal_dir)? else {
         return Ok(Vec::new());
     };
-    let Some(size) = wal::segment_size(&folder) else {
+    let Some(segment_bytes) = wal::segment_size(&wal_dir) else {
         return Ok(Vec::new());
     };
-    let partings: BTreeSet<Lsn> = history.iter().map(|(_, at)| at - at % size).collect();
-    let mut gone = Vec::new();
-    for start in partings.into_iter().rev().take(PARTINGS) {
-        let path = |timeline| folder.join(wal::segment_name(timeline, start, size));
-        let next = |timeline| folder.join(wal::segment_name(timeline, start + size, size));
-        let older = history.iter().rev().map(|(t, at)| (*t, Some(*at)));
-        let all = std::iter::once((newest, None)).chain(older);
-        let there: Vec<(u32, Option<Lsn>)> = all.filter(|(t, _)| path(*t).exists()).collect();
-        if there.len() < 2 {
+    let switch_segments: BTreeSet<Lsn> = history.iter().map(|(_, lsn)| lsn - lsn % segment_bytes).collect();
+    let mut removed = Vec::new();
+    for start in switch_segments.into_iter().rev().take(MAX_SWITCH_SEGMENTS) {
+        let path = |timeline| wal_dir.join(wal::segment_name(timeline, start, segment_bytes));
+        let next_path = |timeline| wal_dir.join(wal::segment_name(timeline, start + segment_bytes, segment_bytes));
+        let older = history.iter().rev().map(|(t, lsn)| (*t, Some(*lsn)));
+        let timelines = std::iter::once((latest_timeline, None)).chain(older);
+        let existing: Vec<(u32, Option<Lsn>)> = timelines.filter(|(t, _)| path(*t).exists()).collect();
+        if existing.len() < 2 {
             continue;
         }
-        let mut pieces: Vec<Piece> = Vec::new();
-        for (timeline, left) in there {
+        let mut segments: Vec<SegmentFile> = Vec::new();
+        for (timeline, switch_point) in existing {
             // A timeline that was left before the end of a newer file cannot add anything to it.
-            let longest = pieces.iter().map(|p| p.end).max();
-            if left.is_some_and(|left| longest.is_some_and(|end| left <= end)) {
+            let longest = segments.iter().map(|segment| segment.end).max();
+            if switch_point.is_some_and(|switch_point| longest.is_some_and(|end| switch_point <= end)) {
                 break;
             }
             // A record that starts before the switch point may end in the next segment.
-            let further = Some(next(timeline)).filter(|f| left.is_some() && f.exists());
-            let files = [Some(path(timeline)), further];
-            let Some(end) = end(programs, files.iter().flatten(), start, children).await? else {
-                pieces.clear();
+            let continuation = Some(next_path(timeline)).filter(|f| switch_point.is_some() && f.exists());
+            let files = [Some(path(timeline)), continuation];
+            let Some(end) = last_record_end(programs, files.iter().flatten(), start, children).await? else {
+                segments.clear();
                 break;
             };
-            pieces.push(Piece {
+            segments.push(SegmentFile {
                 timeline,
-                left,
+                switch_point,
                 end,
             });
         }
-        for timeline in too_short(&pieces) {
+        for timeline in timelines_to_remove(&segments) {
             let file = path(timeline);
             std::fs::remove_file(&file)
                 .map_err(|e| format!("failed to remove {}: {e}", file.display()))?;
-            gone.push(timeline);
+            removed.push(timeline);
         }
     }
-    if !gone.is_empty() {
-        files::sync_parent(&folder.join("0"))
-            .map_err(|e| format!("failed to sync {}: {e}", folder.display()))?;
+    if !removed.is_empty() {
+        files::sync_parent(&wal_dir.join("0"))
+            .map_err(|e| format!("failed to sync {}: {e}", wal_dir.display()))?;
     }
-    Ok(gone)
+    Ok(removed)
 }
 
 /// Returns the latest timeline and its history.
-fn newest(folder: &Path) -> Result<Option<(u32, wal::Left)>, String> {
-    let entries = std::fs::read_dir(folder).map_err(|e| format!("failed to read pg_wal: {e}"))?;
+fn read_latest_history(wal_dir: &Path) -> Result<Option<(u32, wal::TimelineHistory)>, String> {
+    let entries = std::fs::read_dir(wal_dir).map_err(|e| format!("failed to read pg_wal: {e}"))?;
     let names = entries
         .flatten()
         .filter_map(|e| e.file_name().into_string().ok());
@@ -124,38 +124,38 @@ fn newest(folder: &Path) -> Result<Option<(u32, wal::Left)>, String> {
         let digits = name.strip_suffix(".history")?;
         u32::from_str_radix(digits, 16).ok()
     });
-    let Some(newest) = timelines.max() else {
+    let Some(latest_timeline) = timelines.max() else {
         return Ok(None);
     };
-    let history = wal::history(folder, newest)
-        .ok_or_else(|| format!("failed to parse the history file of timeline {newest}"))?;
-    Ok(Some((newest, history)))
+    let history = wal::read_history(wal_dir, latest_timeline)
+        .ok_or_else(|| format!("failed to parse the history file of timeline {latest_timeline}"))?;
+    Ok(Some((latest_timeline, history)))
 }
 
 /// Returns the end of the last complete record in `files`, the first of which starts at `start`.
 /// Returns `None` if the output of `pg_waldump` is inconclusive.
-async fn end(
-    programs: &Programs,
+async fn last_record_end(
+    programs: &PostgresBinaries,
     files: impl Iterator<Item = &PathBuf>,
     start: Lsn,
-    children: &Children,
+    children: &ChildRegistry,
 ) -> Result<Option<Lsn>, String> {
     let mut command = programs::command(&programs.dir, "pg_waldump");
     command.arg("--stats").args(files);
     // Ignore the exit status: `pg_waldump` fails whenever the WAL ends inside the file.
-    let said = programs::said(command, LIMIT, children)
+    let output = programs::run_unchecked(command, WALDUMP_TIMEOUT, children)
         .await
         .map_err(|e| format!("pg_waldump: {e}"))?;
-    if let Some(end) = parse_stats(&said.0) {
+    if let Some(end) = parse_waldump_end(&output.0) {
         return Ok(Some(end));
     }
-    let nothing = said.1.contains("could not find a valid record")
+    let is_empty = output.1.contains("could not find a valid record")
         // The error for a zero-filled file.
-        || said.1.contains("WAL segment size");
-    Ok(nothing.then_some(start))
+        || output.1.contains("WAL segment size");
+    Ok(is_empty.then_some(start))
 }
 
-fn parse_stats(text: &str) -> Option<Lsn> {
+fn parse_waldump_end(text: &str) -> Option<Lsn> {
     let line = text
         .lines()
         .find_map(|l| l.strip_prefix("WAL statistics between "))?;
@@ -167,59 +167,59 @@ fn parse_stats(text: &str) -> Option<Lsn> {
 mod tests {
     use super::*;
 
-    fn piece(timeline: u32, left: Option<Lsn>, end: Lsn) -> Piece {
-        Piece {
+    fn segment_file(timeline: u32, switch_point: Option<Lsn>, end: Lsn) -> SegmentFile {
+        SegmentFile {
             timeline,
-            left,
+            switch_point,
             end,
         }
     }
 
     #[test]
-    fn a_file_goes_only_if_an_older_one_has_more_of_the_same_history() {
+    fn removes_file_only_if_older_one_has_more_of_same_history() {
         // The usual case: the new timeline's file extends past the switch point.
-        assert!(too_short(&[piece(3, None, 120), piece(2, Some(100), 100)]).is_empty());
+        assert!(timelines_to_remove(&[segment_file(3, None, 120), segment_file(2, Some(100), 100)]).is_empty());
         // The standby stopped while streaming the new file.
         for end in [100, 90] {
-            let both = [piece(3, None, 40), piece(2, Some(100), end)];
-            assert_eq!(too_short(&both), [3]);
+            let both = [segment_file(3, None, 40), segment_file(2, Some(100), end)];
+            assert_eq!(timelines_to_remove(&both), [3]);
         }
         // The same for two consecutive timeline switches.
         let twice = [
-            piece(4, None, 40),
-            piece(3, Some(100), 60),
-            piece(2, Some(100), 100),
+            segment_file(4, None, 40),
+            segment_file(3, Some(100), 60),
+            segment_file(2, Some(100), 100),
         ];
-        assert_eq!(too_short(&twice), [4, 3]);
+        assert_eq!(timelines_to_remove(&twice), [4, 3]);
         // The older timeline continued past the switch point, so it has diverged.
-        assert!(too_short(&[piece(3, None, 40), piece(2, Some(100), 110)]).is_empty());
-        assert!(too_short(&[]).is_empty());
-        assert!(too_short(&[piece(3, None, 40)]).is_empty());
+        assert!(timelines_to_remove(&[segment_file(3, None, 40), segment_file(2, Some(100), 110)]).is_empty());
+        assert!(timelines_to_remove(&[]).is_empty());
+        assert!(timelines_to_remove(&[segment_file(3, None, 40)]).is_empty());
     }
 
     #[test]
-    fn what_postgresql_says() {
+    fn parses_waldump_stats() {
         let stats = "WAL statistics between 0/5000028 and 0/501FB20:\nType   N\n";
-        assert_eq!(parse_stats(stats), Some(0x501_FB20));
-        assert_eq!(parse_stats(""), None);
+        assert_eq!(parse_waldump_end(stats), Some(0x501_FB20));
+        assert_eq!(parse_waldump_end(""), None);
     }
 
     proptest::proptest! {
         /// For any set of files, the file that PostgreSQL reads afterwards is longer than every
         /// removed file, and has not diverged.
         #[test]
-        fn nothing_is_shortened(ends in proptest::collection::vec((0u64..50, 0u64..50), 1..5)) {
+        fn never_shortens_wal(ends in proptest::collection::vec((0u64..50, 0u64..50), 1..5)) {
             let count = u32::try_from(ends.len()).unwrap();
-            let pieces: Vec<Piece> = ends.iter().zip(0u32..).map(|((end, left), n)| {
-                piece(count - n, (n > 0).then_some(*left), *end)
+            let segments: Vec<SegmentFile> = ends.iter().zip(0u32..).map(|((end, switch_point), n)| {
+                segment_file(count - n, (n > 0).then_some(*switch_point), *end)
             }).collect();
-            let gone = too_short(&pieces);
-            let read = pieces.iter().find(|p| !gone.contains(&p.timeline));
-            let foreign = |p: &Piece| p.left.is_some_and(|left| p.end > left);
-            if !gone.is_empty() {
+            let removed = timelines_to_remove(&segments);
+            let read = segments.iter().find(|segment| !removed.contains(&segment.timeline));
+            let has_diverged = |segment: &SegmentFile| segment.switch_point.is_some_and(|switch_point| segment.end > switch_point);
+            if !removed.is_empty() {
                 let read = read.unwrap();
-                proptest::prop_assert!(pieces.iter().filter(|p| gone.contains(&p.timeline)).all(|p| p.end < read.end));
-                proptest::prop_assert!(!foreign(read));
+                proptest::prop_assert!(segments.iter().filter(|segment| removed.contains(&segment.timeline)).all(|segment| segment.end < read.end));
+                proptest::prop_assert!(!has_diverged(read));
             }
         }
     }

@@ -42,25 +42,25 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::postgres::conninfo::{self, Downstream, Upstream};
-use crate::postgres::proc::{self, Proc};
-use crate::postgres::processes::{ProcessKind, children, has_client, kind};
+use crate::postgres::proc::{self, ProcessId};
+use crate::postgres::processes::{ProcessKind, children, is_client_backend, classify_process};
 use crate::postgres::settings;
 use domicile_shared::{files, tls};
 
 /// Configures the standby to stream from `upstream`. Takes effect at the next reload. `major` is
 /// the database cluster's major version.
-pub fn follow(
-    run: &Path,
+pub fn set_upstream(
+    run_dir: &Path,
     certificate: &tls::Certificate,
-    to: &Upstream,
+    upstream: &Upstream,
     voter: &str,
     instance: &str,
     timeout_seconds: u32,
     major: Option<u32>,
 ) -> io::Result<()> {
-    certificate.install_client(run)?;
-    let dir = tls::client_dir(run);
-    let down = Downstream {
+    certificate.install_client(run_dir)?;
+    let dir = tls::client_dir(run_dir);
+    let downstream = Downstream {
         // The voter name identifies the volume, not just the instance. A re-cloned standby must not
         // acknowledge under its predecessor's name.
         application_name: voter.to_owned(),
@@ -70,54 +70,54 @@ pub fn follow(
         timeout_seconds,
         direct_tls: major.is_some_and(|major| major >= conninfo::DIRECT_TLS_SINCE),
     };
-    set(run, &conninfo::render(to, &down), instance).map(drop)
+    write_upstream_conf(run_dir, &conninfo::render(upstream, &downstream), instance).map(drop)
 }
 
 /// Like [`set_upstream`], but through the relay socket in `socket_dir`, which needs no client key.
 /// Returns whether the configuration changed.
-pub fn follow_by(
-    run: &Path,
-    folder: &Path,
+pub fn set_upstream_via_relay(
+    run_dir: &Path,
+    socket_dir: &Path,
     port: u16,
     voter: &str,
     instance: &str,
     timeout_seconds: u32,
 ) -> io::Result<bool> {
-    let conninfo = conninfo::render_local(folder, port, voter, timeout_seconds);
-    set(run, &conninfo, instance)
+    let conninfo = conninfo::render_relay(socket_dir, port, voter, timeout_seconds);
+    write_upstream_conf(run_dir, &conninfo, instance)
 }
 
-fn set(run: &Path, conninfo: &str, instance: &str) -> io::Result<bool> {
-    let text = settings::upstream(Some(conninfo), &settings::slot(instance));
-    if says(run, &text)? {
+fn write_upstream_conf(run_dir: &Path, conninfo: &str, instance: &str) -> io::Result<bool> {
+    let text = settings::render_upstream(Some(conninfo), &settings::slot_name(instance));
+    if upstream_conf_equals(run_dir, &text)? {
         return Ok(false);
     }
-    let path = run.join("conf").join(settings::UPSTREAM_FILE);
+    let path = run_dir.join("conf").join(settings::UPSTREAM_FILE);
     files::replace(&path, text.as_bytes(), 0o600)?;
     Ok(true)
 }
 
-fn says(run: &Path, text: &str) -> io::Result<bool> {
-    let path = run.join("conf").join(settings::UPSTREAM_FILE);
-    let now = files::read_bounded(&path, 64 << 10)?;
-    Ok(now.as_deref() == Some(text.as_bytes()))
+fn upstream_conf_equals(run_dir: &Path, text: &str) -> io::Result<bool> {
+    let path = run_dir.join("conf").join(settings::UPSTREAM_FILE);
+    let current = files::read_bounded(&path, 64 << 10)?;
+    Ok(current.as_deref() == Some(text.as_bytes()))
 }
 
 /// Clears `primary_conninfo` and removes the client key, so that PostgreSQL starts without an
 /// upstream.
-pub fn forsake(run: &Path) -> io::Result<()> {
-    let text = settings::upstream(None, "");
+pub fn clear_upstream(run_dir: &Path) -> io::Result<()> {
+    let text = settings::render_upstream(None, "");
     files::replace(
-        &run.join("conf").join(settings::UPSTREAM_FILE),
+        &run_dir.join("conf").join(settings::UPSTREAM_FILE),
         text.as_bytes(),
         0o600,
     )?;
-    tls::remove_client_key(run)
+    tls::remove_client_key(run_dir)
 }
 
 /// Returns whether `upstream.conf` is as [`clear_upstream`] writes it.
-pub fn forsaken(run: &Path) -> io::Result<bool> {
-    says(run, &settings::upstream(None, ""))
+pub fn is_upstream_cleared(run_dir: &Path) -> io::Result<bool> {
+    upstream_conf_equals(run_dir, &settings::render_upstream(None, ""))
 }
 
 /// Detaches the standby from its upstream, as described in the module documentation. Returns the
@@ -127,71 +127,71 @@ pub fn forsaken(run: &Path) -> io::Result<bool> {
 /// Fails if a WAL receiver is still alive after `timeout`, or if the postmaster exited in the
 /// meantime. The caller must then stop PostgreSQL immediately. Until it has, the standby does not
 /// count as detached.
-pub async fn cut(run: &Path, postmaster: Proc, limit: Duration) -> anyhow::Result<Duration> {
-    let begun = Instant::now();
-    forsake(run).context("failed to clear primary_conninfo")?;
-    proc::reload(postmaster.pid);
+pub async fn detach(run_dir: &Path, postmaster: ProcessId, timeout: Duration) -> anyhow::Result<Duration> {
+    let started = Instant::now();
+    clear_upstream(run_dir).context("failed to clear primary_conninfo")?;
+    proc::reload_postmaster(postmaster.pid);
 
     let children = children(postmaster.pid).context("failed to list the PostgreSQL processes")?;
     // The children of a dead postmaster are reparented, and would be missing from the list.
-    if !postmaster.alive() {
+    if !postmaster.is_alive() {
         bail!("PostgreSQL exited while it was being detached from its upstream");
     }
-    let mut pause = Duration::from_millis(1);
-    let mut suspects = children.clone();
-    let mut again = true;
+    let mut backoff = Duration::from_millis(1);
+    let mut candidates = children.clone();
+    let mut needs_second_pass = true;
     loop {
-        suspects = end_receivers(suspects, postmaster.pid);
-        if suspects.is_empty() {
-            if !std::mem::take(&mut again) {
-                return Ok(begun.elapsed());
+        candidates = terminate_receivers(candidates, postmaster.pid);
+        if candidates.is_empty() {
+            if !std::mem::take(&mut needs_second_pass) {
+                return Ok(started.elapsed());
             }
-            suspects.clone_from(&children);
+            candidates.clone_from(&children);
             continue;
         }
-        if begun.elapsed() >= limit {
+        if started.elapsed() >= timeout {
             bail!(
                 "{} WAL receiver processes are still running after {} ms",
-                suspects.len(),
-                limit.as_millis()
+                candidates.len(),
+                timeout.as_millis()
             );
         }
         // Poll, because the receivers are not children of this process and cannot be waited for.
         // They exit quickly.
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(Duration::from_millis(20));
+        tokio::time::sleep(backoff).await;
+        backoff = (backoff * 2).min(Duration::from_millis(20));
     }
 }
 
 /// Sends `SIGTERM` to the WAL receivers among `candidates`. Returns the processes that are, or may
 /// turn out to be, receivers.
-fn end_receivers(of: BTreeSet<Proc>, postmaster: i32) -> BTreeSet<Proc> {
-    let own = proc::title(postmaster).unwrap_or_default();
-    let listening = proc::sockets(postmaster).unwrap_or_default();
-    let open = |suspect: &Proc| match kind(*suspect, &own) {
-        ProcessKind::Receiver => {
-            let _ = kill(Pid::from_raw(suspect.pid), Signal::SIGTERM);
+fn terminate_receivers(candidates: BTreeSet<ProcessId>, postmaster: i32) -> BTreeSet<ProcessId> {
+    let postmaster_title = proc::title(postmaster).unwrap_or_default();
+    let listening = proc::socket_inodes(postmaster).unwrap_or_default();
+    let may_be_receiver = |process: &ProcessId| match classify_process(*process, &postmaster_title) {
+        ProcessKind::WalReceiver => {
+            let _ = kill(Pid::from_raw(process.pid), Signal::SIGTERM);
             true
         }
         // Promotion waits for this worker, which may be blocked on a query to an unresponsive primary. It acknowledges nothing.
         ProcessKind::SlotSync => {
-            let _ = suspect.signal(Signal::SIGTERM);
+            let _ = process.signal(Signal::SIGTERM);
             false
         }
-        ProcessKind::Unnamed => !has_client(*suspect, &own, &listening),
-        ProcessKind::Other | ProcessKind::Gone => false,
+        ProcessKind::Untitled => !is_client_backend(*process, &postmaster_title, &listening),
+        ProcessKind::Other | ProcessKind::Exited => false,
     };
-    of.into_iter().filter(open).collect()
+    candidates.into_iter().filter(may_be_receiver).collect()
 }
 
 /// Returns the PID of the WAL receiver, if one is running. For tests and diagnostics.
 #[must_use]
-pub fn process(postmaster: u32) -> Option<i32> {
+pub fn find_pid(postmaster: u32) -> Option<i32> {
     let postmaster = i32::try_from(postmaster).ok()?;
-    let own = proc::title(postmaster)?;
+    let postmaster_title = proc::title(postmaster)?;
     children(postmaster)
         .ok()?
         .into_iter()
-        .find(|p| kind(*p, &own) == ProcessKind::Receiver)
+        .find(|p| classify_process(*p, &postmaster_title) == ProcessKind::WalReceiver)
         .map(|p| p.pid)
 }

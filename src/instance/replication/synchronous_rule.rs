@@ -17,19 +17,19 @@ use domicile_shared::files;
 pub const SYNC_FILE: &str = "sync.conf";
 
 /// A value that blocks all commits, because no voter has this name.
-pub const NOBODY: &str = "ANY 1 (\"-\")";
+pub const UNSATISFIABLE_QUORUM: &str = "ANY 1 (\"-\")";
 
 /// Renders a quorum as a value of `synchronous_standby_names`.
 #[must_use]
-pub fn render(rule: &Rule<String>) -> String {
-    if rule.acks == 0 {
+pub fn render(quorum: &Rule<String>) -> String {
+    if quorum.acks == 0 {
         return String::new();
     }
-    if rule.members.is_empty() {
-        return NOBODY.to_owned();
+    if quorum.members.is_empty() {
+        return UNSATISFIABLE_QUORUM.to_owned();
     }
-    let mut out = format!("ANY {} (", rule.acks);
-    for (i, member) in rule.members.iter().enumerate() {
+    let mut out = format!("ANY {} (", quorum.acks);
+    for (i, member) in quorum.members.iter().enumerate() {
         let separator = if i == 0 { "" } else { ", " };
         let _ = write!(out, "{separator}\"{}\"", member.replace('"', "\"\""));
     }
@@ -38,11 +38,11 @@ pub fn render(rule: &Rule<String>) -> String {
 }
 
 /// Writes [`SYNC_FILE`]. Returns whether its content changed.
-pub fn write(run: &Path, rule: &str) -> io::Result<bool> {
-    let path = run.join("conf").join(SYNC_FILE);
+pub fn write_conf(run_dir: &Path, standby_names: &str) -> io::Result<bool> {
+    let path = run_dir.join("conf").join(SYNC_FILE);
     let text = format!(
         "# Written by Domicile; changes are overwritten.\nsynchronous_standby_names = {}\n",
-        settings::quote(rule)
+        settings::quote(standby_names)
     );
     if files::read_bounded(&path, 64 << 10)?.as_deref() == Some(text.as_bytes()) {
         return Ok(false);
@@ -54,19 +54,19 @@ pub fn write(run: &Path, rule: &str) -> io::Result<bool> {
 /// Returns the names of the other instances in the store's status. If none is listed yet, returns
 /// the names that the `desired` number of instances will get.
 #[must_use]
-pub fn others(
+pub fn other_instances(
     store: &str,
-    me: &str,
+    own_name: &str,
     listed: &BTreeSet<String>,
     desired: usize,
 ) -> BTreeSet<String> {
-    let listed: BTreeSet<String> = listed.iter().filter(|n| *n != me).cloned().collect();
+    let listed: BTreeSet<String> = listed.iter().filter(|n| *n != own_name).cloned().collect();
     if !listed.is_empty() {
         return listed;
     }
     (1..=u32::try_from(desired).unwrap_or(u32::MAX).min(64))
         .map(|slot| names::instance(store, slot))
-        .filter(|n| n != me)
+        .filter(|n| n != own_name)
         .take(desired.saturating_sub(1))
         .collect()
 }
@@ -75,26 +75,26 @@ pub fn others(
 /// of the instances (at least one) regardless of the durability setting, and enough of its members
 /// are streaming.
 #[must_use]
-pub fn durable<T>(
+pub fn is_durable<T>(
     configuration: &Configuration<String>,
-    in_force: bool,
+    applied: bool,
     streaming: &BTreeMap<String, T>,
 ) -> bool {
-    let wanted = (configuration.copies().count() / 2).max(1);
-    let present = configuration
+    let required_acks = (configuration.copies().count() / 2).max(1);
+    let streaming_members = configuration
         .sync
         .members
         .iter()
         .filter(|m| streaming.contains_key(*m))
         .count();
-    in_force && configuration.sync.acks >= wanted && present >= configuration.sync.acks
+    applied && configuration.sync.acks >= required_acks && streaming_members >= configuration.sync.acks
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn rule(members: &[&str], acks: usize) -> Rule<String> {
+    fn quorum(members: &[&str], acks: usize) -> Rule<String> {
         Rule {
             members: members.iter().map(|m| (*m).to_owned()).collect(),
             acks,
@@ -102,36 +102,36 @@ mod tests {
     }
 
     #[test]
-    fn as_postgresql_reads_it() {
+    fn renders_synchronous_standby_names() {
         assert_eq!(
-            render(&rule(&["s-2/b", "s-1/a"], 1)),
+            render(&quorum(&["s-2/b", "s-1/a"], 1)),
             r#"ANY 1 ("s-1/a", "s-2/b")"#
         );
-        assert_eq!(render(&rule(&[], 1)), NOBODY);
-        assert_eq!(render(&rule(&[], 0)), "");
+        assert_eq!(render(&quorum(&[], 1)), UNSATISFIABLE_QUORUM);
+        assert_eq!(render(&quorum(&[], 0)), "");
         // More acknowledgments than members: commits block.
-        assert_eq!(render(&rule(&["s-1/a"], 2)), r#"ANY 2 ("s-1/a")"#);
+        assert_eq!(render(&quorum(&["s-1/a"], 2)), r#"ANY 2 ("s-1/a")"#);
     }
 
     #[test]
-    fn the_file_is_written_when_it_changes() {
+    fn writes_file_only_on_change() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("conf")).unwrap();
-        assert!(write(dir.path(), NOBODY).unwrap());
-        assert!(!write(dir.path(), NOBODY).unwrap());
-        assert!(write(dir.path(), "").unwrap());
+        assert!(write_conf(dir.path(), UNSATISFIABLE_QUORUM).unwrap());
+        assert!(!write_conf(dir.path(), UNSATISFIABLE_QUORUM).unwrap());
+        assert!(write_conf(dir.path(), "").unwrap());
     }
 
     #[test]
-    fn names_come_from_the_list_or_from_the_placement() {
+    fn derives_other_instances_from_status_or_desired_count() {
         let set = |names: &[&str]| {
             names
                 .iter()
                 .map(|n| (*n).to_owned())
                 .collect::<BTreeSet<_>>()
         };
-        assert_eq!(others("s", "s-1", &set(&["s-1", "s-3"]), 3), set(&["s-3"]));
-        assert_eq!(others("s", "s-1", &set(&["s-1"]), 3), set(&["s-2", "s-3"]));
-        assert_eq!(others("s", "s-2", &set(&[]), 3), set(&["s-1", "s-3"]));
+        assert_eq!(other_instances("s", "s-1", &set(&["s-1", "s-3"]), 3), set(&["s-3"]));
+        assert_eq!(other_instances("s", "s-1", &set(&["s-1"]), 3), set(&["s-2", "s-3"]));
+        assert_eq!(other_instances("s", "s-2", &set(&[]), 3), set(&["s-1", "s-3"]));
     }
 }

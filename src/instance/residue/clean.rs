@@ -15,190 +15,190 @@ use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 use tracing::debug;
 
-use super::known::{CleaningJob, CleaningMemory, CleaningProgress, CleaningStage};
-use super::pace::Took;
-use super::readers::reader;
-use super::way::{EndedStatement, run_beside};
+use super::known::{CleanupJob, CleanupTracker, CleanupProgress, CleanupStage};
+use super::pace::CleanupDurations;
+use super::readers::find_xmin_holder;
+use super::way::{StatementOutcome, run_yielding};
 use super::{connect, log};
-use crate::postgres::session::without_words;
+use crate::postgres::session::redact_error;
 use crate::workflows::PostgresSocket;
 
 /// Statistics catalogs up to this size, in bytes, are rewritten. No query can be planned during the
 /// rewrite.
-const STATISTICS_UP_TO: i64 = 8 << 20;
+const MAX_CATALOG_REWRITE_BYTES: i64 = 8 << 20;
 /// Timeouts for statements that take an exclusive lock.
-const BRIEFLY: &str = "SET lock_timeout = '100ms'; SET statement_timeout = '10s'";
+const EXCLUSIVE_TIMEOUTS_SQL: &str = "SET lock_timeout = '100ms'; SET statement_timeout = '10s'";
 /// Timeouts for a plain `VACUUM`, which may take hours and loses its progress if it is canceled.
-const BESIDE: &str = "SET lock_timeout = '2s'; SET statement_timeout = 0";
+const VACUUM_TIMEOUTS_SQL: &str = "SET lock_timeout = '2s'; SET statement_timeout = 0";
 /// Timeouts for statements that hold back the xmin horizon while they run.
-const BOUNDED: &str = "SET lock_timeout = '2s'; SET statement_timeout = '1h'";
+const BOUNDED_TIMEOUTS_SQL: &str = "SET lock_timeout = '2s'; SET statement_timeout = '1h'";
 
 /// The SQL for one stage of a cleanup job.
-struct CleaningStep {
-    limits: String,
+struct CleanupStep {
+    timeouts_sql: String,
     sql: String,
     /// Whether the statement takes an exclusive lock.
-    alone: bool,
-    next: Option<CleaningStage>,
+    exclusive: bool,
+    next: Option<CleanupStage>,
 }
 
-impl CleaningStep {
+impl CleanupStep {
     /// Set `only` if PostgreSQL would otherwise also process the table's children, which have their
     /// own jobs.
-    fn of(job: &CleaningJob, stage: CleaningStage, only: bool) -> Self {
+    fn new(job: &CleanupJob, stage: CleanupStage, only: bool) -> Self {
         let name = &job.table.name;
         let name = &if only {
             format!("ONLY {name}")
         } else {
             name.clone()
         };
-        let (limits, sql, alone, next) = match stage {
-            CleaningStage::Refresh if job.table.unique => {
+        let (timeouts_sql, sql, exclusive, next) = match stage {
+            CleanupStage::Refresh if job.table.has_unique_index => {
                 let sql = format!("REFRESH MATERIALIZED VIEW CONCURRENTLY {name}");
-                (BOUNDED, sql, false, CleaningStage::Rows)
+                (BOUNDED_TIMEOUTS_SQL, sql, false, CleanupStage::Vacuum)
             }
             // This blocks readers for as long as the view's query runs.
-            CleaningStage::Refresh => {
+            CleanupStage::Refresh => {
                 let sql = format!("REFRESH MATERIALIZED VIEW {name}");
-                (BRIEFLY, sql, true, CleaningStage::Statistics)
+                (EXCLUSIVE_TIMEOUTS_SQL, sql, true, CleanupStage::Analyze)
             }
-            CleaningStage::Rows if job.small => {
+            CleanupStage::Vacuum if job.rewritable => {
                 let sql = format!("VACUUM FULL {name}");
-                (BRIEFLY, sql, true, CleaningStage::Statistics)
+                (EXCLUSIVE_TIMEOUTS_SQL, sql, true, CleanupStage::Analyze)
             }
             // Without `INDEX_CLEANUP ON`, PostgreSQL skips the indexes if there are only a few dead
             // rows.
-            CleaningStage::Rows => {
+            CleanupStage::Vacuum => {
                 let sql = format!("VACUUM (INDEX_CLEANUP ON) {name}");
-                (BESIDE, sql, false, CleaningStage::Statistics)
+                (VACUUM_TIMEOUTS_SQL, sql, false, CleanupStage::Analyze)
             }
-            CleaningStage::Statistics => {
+            CleanupStage::Analyze => {
                 // A parent with many children can take long, so the timeout doubles after each
                 // failure.
                 let minutes = 1 << job.failures.min(6);
                 return Self {
-                    limits: format!(
+                    timeouts_sql: format!(
                         "SET lock_timeout = '2s'; SET statement_timeout = '{minutes}min'"
                     ),
-                    sql: fresh_statistics(job.table.oid, name),
-                    alone: false,
+                    sql: rebuild_statistics_sql(job.table.oid, name),
+                    exclusive: false,
                     next: None,
                 };
             }
         };
         Self {
-            limits: limits.to_owned(),
+            timeouts_sql: timeouts_sql.to_owned(),
             sql,
-            alone,
+            exclusive,
             next: Some(next),
         }
     }
 }
 
 /// Like [`clean_table`], on a new connection.
-pub async fn clean_beside(
+pub async fn connect_and_clean_table(
     socket: PostgresSocket,
     database: String,
-    job: CleaningJob,
-) -> anyhow::Result<CleaningProgress> {
-    let link = connect(&socket, &database).await?;
-    clean(&link.client, &socket, &job).await
+    job: CleanupJob,
+) -> anyhow::Result<CleanupProgress> {
+    let connection = connect(&socket, &database).await?;
+    clean_table(&connection.client, &socket, &job).await
 }
 
 /// Runs as many stages of `job` as are possible now.
 ///
 /// A failed statement is reported in the returned progress. An error means that the connection was
 /// lost or must be closed.
-pub async fn clean(
+pub async fn clean_table(
     client: &Client,
     socket: &PostgresSocket,
-    job: &CleaningJob,
-) -> anyhow::Result<CleaningProgress> {
-    let only = job.table.has_heirs && does_heirs(client).await?;
-    let mut came = CleaningProgress {
-        left: Some(job.stage),
-        ..CleaningProgress::default()
+    job: &CleanupJob,
+) -> anyhow::Result<CleanupProgress> {
+    let only = job.table.has_children && processes_children(client).await?;
+    let mut progress = CleanupProgress {
+        remaining: Some(job.stage),
+        ..CleanupProgress::default()
     };
-    while let Some(stage) = came.left {
-        let step = CleaningStep::of(job, stage, only);
-        let begun = Instant::now();
-        let ended = run(client, socket, &step.limits, &step.sql, step.alone).await?;
-        let took = begun.elapsed();
-        if step.alone {
-            came.took.alone += took;
+    while let Some(stage) = progress.remaining {
+        let step = CleanupStep::new(job, stage, only);
+        let started = Instant::now();
+        let outcome = run_with_timeouts(client, socket, &step.timeouts_sql, &step.sql, step.exclusive).await?;
+        let elapsed = started.elapsed();
+        if step.exclusive {
+            progress.durations.exclusive += elapsed;
         } else {
-            came.took.beside += took;
+            progress.durations.concurrent += elapsed;
         }
-        if let Err(e) = ended.done {
+        if let Err(e) = outcome.result {
             if e.is_closed() {
-                return Err(without_words(&e));
+                return Err(redact_error(&e));
             }
-            let late = e.code() == Some(&SqlState::QUERY_CANCELED);
-            came.failed = Some((hindrance(&e, job, stage, ended.gave_way), late));
+            let timed_out = e.code() == Some(&SqlState::QUERY_CANCELED);
+            progress.failure = Some((describe_failure(&e, job, stage, outcome.yielded), timed_out));
             break;
         }
-        came.left = step.next;
-        came.next = next_transaction(client).await?;
+        progress.remaining = step.next;
+        progress.next_xid = next_xid(client).await?;
         // Transactions that read the view during the refresh may still see its old rows.
-        if stage == CleaningStage::Refresh
-            && step.next == Some(CleaningStage::Rows)
-            && (job.small || reader(client, came.next, false).await?.is_some())
+        if stage == CleanupStage::Refresh
+            && step.next == Some(CleanupStage::Vacuum)
+            && (job.rewritable || find_xmin_holder(client, progress.next_xid, false).await?.is_some())
         {
             break;
         }
     }
-    came.end = log::end(client).await?;
-    let (table, took) = (&job.table.name, came.took);
-    let left = match came.left {
-        Some(CleaningStage::Refresh) => "refresh the materialized view",
-        Some(CleaningStage::Rows) => "remove old row versions",
-        Some(CleaningStage::Statistics) => "remove old planner statistics",
+    progress.end_lsn = log::current_insert_lsn(client).await?;
+    let (table, elapsed) = (&job.table.name, progress.durations);
+    let remaining = match progress.remaining {
+        Some(CleanupStage::Refresh) => "refresh the materialized view",
+        Some(CleanupStage::Vacuum) => "remove old row versions",
+        Some(CleanupStage::Analyze) => "remove old planner statistics",
         None => "nothing",
     };
     debug!(
         table,
-        ?took,
-        left,
+        took = ?elapsed,
+        left = remaining,
         "finished a cleanup run that removes erased data from a table's data files"
     );
-    Ok(came)
+    Ok(progress)
 }
 
-async fn run(
+async fn run_with_timeouts(
     client: &Client,
     socket: &PostgresSocket,
-    limits: &str,
+    timeouts_sql: &str,
     sql: &str,
-    alone: bool,
-) -> anyhow::Result<EndedStatement> {
-    let mut done = client.batch_execute(limits).await;
-    if done.is_ok() {
-        if !alone {
-            return run_beside(client, socket, sql).await;
+    exclusive: bool,
+) -> anyhow::Result<StatementOutcome> {
+    let mut result = client.batch_execute(timeouts_sql).await;
+    if result.is_ok() {
+        if !exclusive {
+            return run_yielding(client, socket, sql).await;
         }
-        done = client.batch_execute(sql).await;
+        result = client.batch_execute(sql).await;
     }
-    let gave_way = false;
-    Ok(EndedStatement { done, gave_way })
+    let yielded = false;
+    Ok(StatementOutcome { result, yielded })
 }
 
 /// Returns whether `VACUUM` and `ANALYZE` also process a table's inheritance children, as they do
 /// from PostgreSQL 18 on.
-async fn does_heirs(client: &Client) -> anyhow::Result<bool> {
+async fn processes_children(client: &Client) -> anyhow::Result<bool> {
     let sql = "SELECT current_setting('server_version_num')::int >= 180000";
     let row = client.query_one(sql, &[]).await;
-    Ok(row.map_err(|e| without_words(&e))?.try_get(0)?)
+    Ok(row.map_err(|e| redact_error(&e))?.try_get(0)?)
 }
 
-async fn next_transaction(client: &Client) -> anyhow::Result<i64> {
+async fn next_xid(client: &Client) -> anyhow::Result<i64> {
     let sql = "SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint";
     let row = client.query_one(sql, &[]).await;
-    Ok(row.map_err(|e| without_words(&e))?.try_get(0)?)
+    Ok(row.map_err(|e| redact_error(&e))?.try_get(0)?)
 }
 
 /// Returns the SQL that rebuilds a table's statistics in one transaction. `ANALYZE` alone keeps the
 /// old statistics, including column values, of a table that has become empty.
-fn fresh_statistics(oid: u32, name: &str) -> String {
+fn rebuild_statistics_sql(oid: u32, name: &str) -> String {
     format!(
         "DELETE FROM pg_statistic WHERE starelid = {oid} \
            OR starelid IN (SELECT indexrelid FROM pg_index WHERE indrelid = {oid}); \
@@ -211,55 +211,55 @@ fn fresh_statistics(oid: u32, name: &str) -> String {
 pub async fn clean_statistics(
     client: &Client,
     socket: &PostgresSocket,
-    memory: &mut CleaningMemory,
-    look: Duration,
+    tracker: &mut CleanupTracker,
+    poll_interval: Duration,
 ) -> anyhow::Result<()> {
-    let Some(before) = memory.statistics.due(Instant::now()) else {
+    let Some(xid_horizon) = tracker.statistics.due_horizon(Instant::now()) else {
         return Ok(());
     };
-    if let Some(by) = reader(client, before, true).await? {
-        memory.statistics.wait(by);
+    if let Some(blocker) = find_xmin_holder(client, xid_horizon, true).await? {
+        tracker.statistics.record_blocker(blocker);
         return Ok(());
     }
-    let mut took = Took::default();
+    let mut durations = CleanupDurations::default();
     for table in ["pg_statistic", "pg_statistic_ext_data"] {
         let size = "SELECT pg_total_relation_size($1::text::regclass)";
         let row = client.query_one(size, &[&table]).await;
-        let size: i64 = row.map_err(|e| without_words(&e))?.try_get(0)?;
-        let alone = size <= STATISTICS_UP_TO && !memory.statistics.only_vacuumed();
-        let (limits, how) = if alone {
-            (BRIEFLY, "VACUUM FULL")
+        let size: i64 = row.map_err(|e| redact_error(&e))?.try_get(0)?;
+        let exclusive = size <= MAX_CATALOG_REWRITE_BYTES && !tracker.statistics.is_vacuum_only();
+        let (timeouts_sql, command) = if exclusive {
+            (EXCLUSIVE_TIMEOUTS_SQL, "VACUUM FULL")
         } else {
-            (BOUNDED, "VACUUM (INDEX_CLEANUP ON)")
+            (BOUNDED_TIMEOUTS_SQL, "VACUUM (INDEX_CLEANUP ON)")
         };
-        let begun = Instant::now();
-        let ended = run(client, socket, limits, &format!("{how} {table}"), alone).await?;
-        if alone {
-            took.alone += begun.elapsed();
+        let started = Instant::now();
+        let outcome = run_with_timeouts(client, socket, timeouts_sql, &format!("{command} {table}"), exclusive).await?;
+        if exclusive {
+            durations.exclusive += started.elapsed();
         } else {
-            took.beside += begun.elapsed();
+            durations.concurrent += started.elapsed();
         }
-        match ended.done {
+        match outcome.result {
             Ok(()) => {}
-            Err(e) if e.is_closed() => return Err(without_words(&e)),
+            Err(e) if e.is_closed() => return Err(redact_error(&e)),
             Err(e) => {
-                let late = e.code() == Some(&SqlState::QUERY_CANCELED);
-                let why = format!(
-                    "{:#}; run {how} {table} during a maintenance window",
-                    without_words(&e)
+                let timed_out = e.code() == Some(&SqlState::QUERY_CANCELED);
+                let reason = format!(
+                    "{:#}; run {command} {table} during a maintenance window",
+                    redact_error(&e)
                 );
                 let now = Instant::now();
-                memory.statistics.failed(why, late, took, look, now);
+                tracker.statistics.record_failure(reason, timed_out, durations, poll_interval, now);
                 return Ok(());
             }
         }
     }
-    memory.statistics.cleaned(took, look, Instant::now());
-    memory.moved(log::end(client).await?);
+    tracker.statistics.record_success(durations, poll_interval, Instant::now());
+    tracker.advance_cleaned_lsn(log::current_insert_lsn(client).await?);
     Ok(())
 }
 
-fn is_busy(error: &tokio_postgres::Error) -> bool {
+fn is_lock_or_timeout_error(error: &tokio_postgres::Error) -> bool {
     [
         &SqlState::LOCK_NOT_AVAILABLE,
         &SqlState::QUERY_CANCELED,
@@ -270,78 +270,78 @@ fn is_busy(error: &tokio_postgres::Error) -> bool {
 }
 
 /// Describes why a stage failed, and the remedy.
-fn hindrance(
+fn describe_failure(
     error: &tokio_postgres::Error,
-    job: &CleaningJob,
-    stage: CleaningStage,
-    gave_way: bool,
+    job: &CleanupJob,
+    stage: CleanupStage,
+    yielded: bool,
 ) -> String {
-    let by_hand = match stage {
-        CleaningStage::Refresh => "REFRESH MATERIALIZED VIEW",
-        CleaningStage::Rows if job.small => "VACUUM FULL",
-        CleaningStage::Rows => "VACUUM",
-        CleaningStage::Statistics => "ANALYZE",
+    let manual_command = match stage {
+        CleanupStage::Refresh => "REFRESH MATERIALIZED VIEW",
+        CleanupStage::Vacuum if job.rewritable => "VACUUM FULL",
+        CleanupStage::Vacuum => "VACUUM",
+        CleanupStage::Analyze => "ANALYZE",
     };
-    if !is_busy(error) {
-        let error = without_words(error);
-        return format!("{error:#}; run {by_hand} manually to see the full error");
+    if !is_lock_or_timeout_error(error) {
+        let error = redact_error(error);
+        return format!("{error:#}; run {manual_command} manually to see the full error");
     }
-    let why = match stage {
-        _ if gave_way => "the cleanup was canceled because it blocked other sessions",
-        CleaningStage::Refresh if job.table.unique => {
+    let reason = match stage {
+        _ if yielded => "the cleanup was canceled because it blocked other sessions",
+        CleanupStage::Refresh if job.table.has_unique_index => {
             "the concurrent refresh of the materialized view timed out"
         }
-        CleaningStage::Refresh => {
+        CleanupStage::Refresh => {
             "the refresh of the materialized view timed out (a refresh that blocks readers is limited to a few seconds; add a unique \
              index to the view to allow a concurrent refresh)"
         }
-        CleaningStage::Rows => "the table is continuously in use, so the cleanup could not finish",
-        CleaningStage::Statistics => "updating the table's statistics timed out",
+        CleanupStage::Vacuum => "the table is continuously in use, so the cleanup could not finish",
+        CleanupStage::Analyze => "updating the table's statistics timed out",
     };
-    format!("{why}; run {by_hand} during a maintenance window")
+    format!("{reason}; run {manual_command} during a maintenance window")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::residue::known::{DescribedTable, TableKind};
+    use crate::residue::known::{TableInfo, TableKind};
 
     #[test]
-    fn a_parent_is_cleaned_without_its_heirs() {
-        let mut job = CleaningJob {
-            table: DescribedTable {
+    fn cleans_parent_table_without_its_children() {
+        let mut job = CleanupJob {
+            table: TableInfo {
                 oid: 1,
                 name: "public.visit".into(),
-                kind: TableKind::Rows,
-                has_heirs: true,
+                kind: TableKind::Regular,
+                has_children: true,
                 bytes: 1,
-                changes: 0,
+                changed_rows: 0,
                 workflows: ["w".to_owned()].into(),
-                file: 1,
-                unique: false,
+                relfilenode: 1,
+                has_unique_index: false,
             },
-            stage: CleaningStage::Rows,
-            before: 1,
-            small: true,
+            stage: CleanupStage::Vacuum,
+            xid_horizon: 1,
+            rewritable: true,
             failures: 0,
         };
-        let sql = |job: &CleaningJob, stage, only| CleaningStep::of(job, stage, only).sql;
+        let sql = |job: &CleanupJob, stage, only| CleanupStep::new(job, stage, only).sql;
         assert_eq!(
-            sql(&job, CleaningStage::Rows, true),
+            sql(&job, CleanupStage::Vacuum, true),
             "VACUUM FULL ONLY public.visit"
         );
         // Versions before PostgreSQL 18 do not accept `ONLY` here.
         assert_eq!(
-            sql(&job, CleaningStage::Rows, false),
+            sql(&job, CleanupStage::Vacuum, false),
             "VACUUM FULL public.visit"
         );
-        let statistics = sql(&job, CleaningStage::Statistics, true);
+        let statistics = sql(&job, CleanupStage::Analyze, true);
         assert!(
             statistics.ends_with("ANALYZE ONLY public.visit"),
             "{statistics}"
         );
-        job.small = false;
+        job.rewritable = false;
         let vacuum = "VACUUM (INDEX_CLEANUP ON) ONLY public.visit";
-        assert_eq!(sql(&job, CleaningStage::Rows, true), vacuum);
+        assert_eq!(sql(&job, CleanupStage::Vacuum, true), vacuum);
     }
 }

@@ -2,265 +2,265 @@
 
 use super::*;
 
-const LOOK: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
-fn table(oid: u32, changes: i64) -> DescribedTable {
-    DescribedTable {
+fn table(oid: u32, changed_rows: i64) -> TableInfo {
+    TableInfo {
         oid,
         name: format!("public.t{oid}"),
-        kind: TableKind::Rows,
-        has_heirs: false,
+        kind: TableKind::Regular,
+        has_children: false,
         bytes: u64::from(oid),
-        changes,
+        changed_rows,
         workflows: ["w".to_owned()].into(),
-        file: oid,
-        unique: false,
+        relfilenode: oid,
+        has_unique_index: false,
     }
 }
 
-fn alone(took: Duration) -> Took {
-    Took {
-        alone: took,
-        ..Took::default()
+fn exclusive_for(duration: Duration) -> CleanupDurations {
+    CleanupDurations {
+        exclusive: duration,
+        ..CleanupDurations::default()
     }
 }
 
 /// Returns the pending job for a table, ignoring when it is due.
-fn job(memory: &CleaningMemory, seen: &[DescribedTable], oid: u32, now: Instant) -> CleaningJob {
-    let all = memory.due(seen, Duration::ZERO, now + LOOK * 1000);
-    all.into_iter().find(|job| job.table.oid == oid).unwrap()
+fn pending_job(tracker: &CleanupTracker, tables: &[TableInfo], oid: u32, now: Instant) -> CleanupJob {
+    let jobs = tracker.due_jobs(tables, Duration::ZERO, now + POLL_INTERVAL * 1000);
+    jobs.into_iter().find(|job| job.table.oid == oid).unwrap()
 }
 
 /// Completes a table's cleanup, which held an exclusive lock for `duration`.
-fn cleaned(
-    memory: &mut CleaningMemory,
-    seen: &[DescribedTable],
+fn complete_job(
+    tracker: &mut CleanupTracker,
+    tables: &[TableInfo],
     oid: u32,
-    took: Duration,
-    end: u64,
+    duration: Duration,
+    end_lsn: u64,
     now: Instant,
 ) {
-    let came = CleaningProgress {
-        took: alone(took),
-        next: 1000,
-        end,
-        ..CleaningProgress::default()
+    let progress = CleanupProgress {
+        durations: exclusive_for(duration),
+        next_xid: 1000,
+        end_lsn,
+        ..CleanupProgress::default()
     };
-    let job = job(memory, seen, oid, now);
-    memory.worked(&job, came, LOOK, now);
+    let job = pending_job(tracker, tables, oid, now);
+    tracker.record_progress(&job, progress, POLL_INTERVAL, now);
 }
 
-fn forget_statistics(memory: &mut CleaningMemory) {
-    memory.statistics = Statistics::default();
+fn reset_statistics(tracker: &mut CleanupTracker) {
+    tracker.statistics = StatisticsTracker::default();
 }
 
-fn due(memory: &CleaningMemory, seen: &[DescribedTable], now: Instant) -> Vec<u32> {
-    let due = memory.due(seen, LOOK, now);
-    due.iter().map(|job| job.table.oid).collect()
+fn due_oids(tracker: &CleanupTracker, tables: &[TableInfo], now: Instant) -> Vec<u32> {
+    let jobs = tracker.due_jobs(tables, POLL_INTERVAL, now);
+    jobs.iter().map(|job| job.table.oid).collect()
 }
 
 /// Returns a tracker that has finished its initial cleanup of `tables`.
-fn clean(seen: &[DescribedTable], now: Instant) -> CleaningMemory {
-    let mut memory = CleaningMemory::default();
-    memory.note(seen, 0, 100, now);
-    for table in seen {
-        cleaned(&mut memory, seen, table.oid, Duration::ZERO, 1, now);
+fn clean_tracker(tables: &[TableInfo], now: Instant) -> CleanupTracker {
+    let mut tracker = CleanupTracker::default();
+    tracker.observe(tables, 0, 100, now);
+    for table in tables {
+        complete_job(&mut tracker, tables, table.oid, Duration::ZERO, 1, now);
     }
-    forget_statistics(&mut memory);
-    memory
+    reset_statistics(&mut tracker);
+    tracker
 }
 
 #[test]
-fn who_knows_nothing_cleans_everything_once() {
-    let begin = Instant::now();
-    let seen = [table(1, 0), table(2, 7)];
-    let mut memory = CleaningMemory::default();
-    memory.note(&seen, 0, 100, begin);
-    assert!(memory.has_work());
-    assert_eq!(due(&memory, &seen, begin), [0; 0], "not due immediately");
-    assert_eq!(due(&memory, &seen, begin + LOOK), [1, 2]);
+fn new_tracker_cleans_every_table_once() {
+    let start = Instant::now();
+    let tables = [table(1, 0), table(2, 7)];
+    let mut tracker = CleanupTracker::default();
+    tracker.observe(&tables, 0, 100, start);
+    assert!(tracker.has_pending_work());
+    assert_eq!(due_oids(&tracker, &tables, start), [0; 0], "not due immediately");
+    assert_eq!(due_oids(&tracker, &tables, start + POLL_INTERVAL), [1, 2]);
 }
 
 #[test]
-fn only_where_workers_erased_is_there_work() {
-    let begin = Instant::now();
-    let mut memory = clean(&[table(1, 0), table(2, 0)], begin);
-    assert!(!memory.has_work());
+fn cleans_only_tables_changed_by_erasures() {
+    let start = Instant::now();
+    let mut tracker = clean_tracker(&[table(1, 0), table(2, 0)], start);
+    assert!(!tracker.has_pending_work());
     // The application deletes rows.
-    let seen = [table(1, 5), table(2, 0)];
-    memory.note(&seen, 0, 200, begin + LOOK);
-    assert!(!memory.has_work());
+    let tables = [table(1, 5), table(2, 0)];
+    tracker.observe(&tables, 0, 200, start + POLL_INTERVAL);
+    assert!(!tracker.has_pending_work());
     // A worker erases a data subject. The second table is unchanged.
-    let later = begin + LOOK * 10;
-    memory.note(&seen, 1, 300, later);
-    assert_eq!(due(&memory, &seen, later + LOOK), [1]);
+    let later = start + POLL_INTERVAL * 10;
+    tracker.observe(&tables, 1, 300, later);
+    assert_eq!(due_oids(&tracker, &tables, later + POLL_INTERVAL), [1]);
     // Another erasure arrives before the cleanup, and is handled after the table's cooldown.
-    let more = [table(1, 6), table(2, 0)];
-    memory.note(&more, 2, 400, later + LOOK);
-    assert_eq!(memory.due(&more, LOOK, later + LOOK)[0].before, 300);
-    let took = Duration::from_secs(2);
-    cleaned(&mut memory, &more, 1, took, 9, later + LOOK);
-    assert_eq!(memory.cleaned_at(), 9);
-    memory.note(&more, 2, 500, later + LOOK * 2);
-    assert_eq!(due(&memory, &more, later + LOOK * 20), [0; 0]);
-    assert_eq!(due(&memory, &more, later + LOOK * 21), [1]);
+    let updated = [table(1, 6), table(2, 0)];
+    tracker.observe(&updated, 2, 400, later + POLL_INTERVAL);
+    assert_eq!(tracker.due_jobs(&updated, POLL_INTERVAL, later + POLL_INTERVAL)[0].xid_horizon, 300);
+    let duration = Duration::from_secs(2);
+    complete_job(&mut tracker, &updated, 1, duration, 9, later + POLL_INTERVAL);
+    assert_eq!(tracker.cleaned_lsn(), 9);
+    tracker.observe(&updated, 2, 500, later + POLL_INTERVAL * 2);
+    assert_eq!(due_oids(&tracker, &updated, later + POLL_INTERVAL * 20), [0; 0]);
+    assert_eq!(due_oids(&tracker, &updated, later + POLL_INTERVAL * 21), [1]);
 }
 
 #[test]
-fn counts_that_come_late_are_waited_for() {
-    let begin = Instant::now();
-    let seen = [table(1, 0)];
-    let mut memory = clean(&seen, begin);
-    let later = begin + COUNTS_LATE * 2;
-    assert!(memory.count(0, begin));
-    assert!(!memory.count(0, later), "no new erasure");
+fn waits_for_delayed_statistics_counters() {
+    let start = Instant::now();
+    let tables = [table(1, 0)];
+    let mut tracker = clean_tracker(&tables, start);
+    let later = start + STATS_FLUSH_DELAY * 2;
+    assert!(tracker.record_erasure_count(0, start));
+    assert!(!tracker.record_erasure_count(0, later), "no new erasure");
     // The erasure count changes before the table's row counters do.
-    assert!(memory.count(1, later));
-    memory.note(&seen, 1, 200, later);
-    assert!(!memory.has_work());
-    assert!(memory.count(1, later + LOOK));
+    assert!(tracker.record_erasure_count(1, later));
+    tracker.observe(&tables, 1, 200, later);
+    assert!(!tracker.has_pending_work());
+    assert!(tracker.record_erasure_count(1, later + POLL_INTERVAL));
     let changed = [table(1, 1)];
-    memory.note(&changed, 1, 200, later + LOOK);
-    assert!(memory.has_work());
+    tracker.observe(&changed, 1, 200, later + POLL_INTERVAL);
+    assert!(tracker.has_pending_work());
     // Polling continues after a cleanup, to detect erasures made during it.
-    let then = later + LOOK * 20;
-    cleaned(&mut memory, &changed, 1, Duration::ZERO, 1, then);
-    forget_statistics(&mut memory);
-    assert!(memory.count(1, then + LOOK) && !memory.count(1, then + LOOK * 2));
+    let cleaned_at = later + POLL_INTERVAL * 20;
+    complete_job(&mut tracker, &changed, 1, Duration::ZERO, 1, cleaned_at);
+    reset_statistics(&mut tracker);
+    assert!(tracker.record_erasure_count(1, cleaned_at + POLL_INTERVAL) && !tracker.record_erasure_count(1, cleaned_at + POLL_INTERVAL * 2));
 }
 
 #[test]
-fn a_materialized_view_comes_first_and_at_once() {
-    let begin = Instant::now();
-    let view = DescribedTable {
-        kind: TableKind::View,
+fn refreshes_materialized_view_first_and_immediately() {
+    let start = Instant::now();
+    let view = TableInfo {
+        kind: TableKind::MaterializedView,
         ..table(9, 0)
     };
-    let seen = [table(1, 0), view];
-    let mut memory = clean(&seen, begin);
-    let later = begin + LOOK * 10;
-    memory.note(&seen, 1, 200, later);
-    assert_eq!(due(&memory, &seen, later), [9]);
+    let tables = [table(1, 0), view];
+    let mut tracker = clean_tracker(&tables, start);
+    let later = start + POLL_INTERVAL * 10;
+    tracker.observe(&tables, 1, 200, later);
+    assert_eq!(due_oids(&tracker, &tables, later), [9]);
 }
 
 #[test]
-fn a_rest_ends_within_hours_whatever_the_work_took() {
-    let begin = Instant::now();
-    let seen = [table(1, 0)];
-    let mut memory = clean(&seen, begin);
+fn caps_cooldown_regardless_of_job_duration() {
+    let start = Instant::now();
+    let tables = [table(1, 0)];
+    let mut tracker = clean_tracker(&tables, start);
     let changed = [table(1, 1)];
-    memory.note(&changed, 1, 200, begin);
-    let took = Duration::from_secs(3600 * 10);
-    cleaned(&mut memory, &changed, 1, took, 1, begin);
-    let again = [table(1, 2)];
-    memory.note(&again, 2, 300, begin);
-    assert_eq!(due(&memory, &again, begin + LOOK * 239), [0; 0]);
-    assert_eq!(due(&memory, &again, begin + LOOK * 240), [1]);
+    tracker.observe(&changed, 1, 200, start);
+    let duration = Duration::from_secs(3600 * 10);
+    complete_job(&mut tracker, &changed, 1, duration, 1, start);
+    let changed_again = [table(1, 2)];
+    tracker.observe(&changed_again, 2, 300, start);
+    assert_eq!(due_oids(&tracker, &changed_again, start + POLL_INTERVAL * 239), [0; 0]);
+    assert_eq!(due_oids(&tracker, &changed_again, start + POLL_INTERVAL * 240), [1]);
 }
 
 #[test]
-fn what_lasts_is_told_to_those_whom_it_concerns() {
-    let begin = Instant::now();
-    let mut memory = CleaningMemory::default();
-    let seen = [table(1, 0), table(2, 0)];
-    memory.note(&seen, 0, 100, begin);
-    memory.waits(&seen[0], "a session is in the way".into());
-    assert_eq!(memory.late(|_| false), []);
+fn reports_overdue_blocker_to_affected_workflows() {
+    let start = Instant::now();
+    let mut tracker = CleanupTracker::default();
+    let tables = [table(1, 0), table(2, 0)];
+    tracker.observe(&tables, 0, 100, start);
+    tracker.record_blocker(&tables[0], "a session is in the way".into());
+    assert_eq!(tracker.overdue_messages(|_| false), []);
     assert_eq!(
-        memory.late(|since| since == begin),
+        tracker.overdue_messages(|since| since == start),
         [(
             "w".to_owned(),
             "erased data remains in the data files of public.t1: a session is in the way"
                 .to_owned()
         )]
     );
-    cleaned(&mut memory, &seen, 1, Duration::ZERO, 1, begin);
-    assert_eq!(memory.late(|_| true), []);
+    complete_job(&mut tracker, &tables, 1, Duration::ZERO, 1, start);
+    assert_eq!(tracker.overdue_messages(|_| true), []);
 }
 
 #[test]
-fn a_rewrite_that_takes_too_long_is_no_rewrite_the_next_time() {
-    let begin = Instant::now();
-    let seen = [table(1, 0)];
-    let mut memory = CleaningMemory::default();
-    memory.note(&seen, 0, 100, begin);
-    let first = job(&memory, &seen, 1, begin);
-    assert!(first.rewrites() && first.is_brief());
-    let late = CleaningProgress {
-        left: Some(CleaningStage::Rows),
-        failed: Some(("it is in use".into(), true)),
-        took: alone(Duration::from_secs(10)),
-        ..CleaningProgress::default()
+fn falls_back_to_plain_vacuum_after_rewrite_timeout() {
+    let start = Instant::now();
+    let tables = [table(1, 0)];
+    let mut tracker = CleanupTracker::default();
+    tracker.observe(&tables, 0, 100, start);
+    let first = pending_job(&tracker, &tables, 1, start);
+    assert!(first.is_rewrite() && first.is_brief());
+    let timed_out = CleanupProgress {
+        remaining: Some(CleanupStage::Vacuum),
+        failure: Some(("it is in use".into(), true)),
+        durations: exclusive_for(Duration::from_secs(10)),
+        ..CleanupProgress::default()
     };
-    memory.worked(&first, late, LOOK, begin);
+    tracker.record_progress(&first, timed_out, POLL_INTERVAL, start);
     // Ten seconds of exclusive locking cost a cooldown of 100 intervals.
-    assert_eq!(due(&memory, &seen, begin + LOOK * 99), [0; 0]);
-    assert_eq!(due(&memory, &seen, begin + LOOK * 100), [1]);
-    let then = job(&memory, &seen, 1, begin);
-    assert!(!then.rewrites() && !then.is_brief() && then.stage == CleaningStage::Rows);
+    assert_eq!(due_oids(&tracker, &tables, start + POLL_INTERVAL * 99), [0; 0]);
+    assert_eq!(due_oids(&tracker, &tables, start + POLL_INTERVAL * 100), [1]);
+    let retry = pending_job(&tracker, &tables, 1, start);
+    assert!(!retry.is_rewrite() && !retry.is_brief() && retry.stage == CleanupStage::Vacuum);
     // The residue of a plain `VACUUM` is reported until the table is rewritten.
-    cleaned(&mut memory, &seen, 1, Duration::ZERO, 1, begin);
-    assert!(memory.late(|_| true)[0].1.ends_with(LEFT));
-    assert_eq!(memory.late(|_| false), []);
-    let anew = [DescribedTable {
-        file: 77,
+    complete_job(&mut tracker, &tables, 1, Duration::ZERO, 1, start);
+    assert!(tracker.overdue_messages(|_| true)[0].1.ends_with(VACUUM_ONLY_MESSAGE));
+    assert_eq!(tracker.overdue_messages(|_| false), []);
+    let rewritten = [TableInfo {
+        relfilenode: 77,
         ..table(1, 0)
     }];
-    memory.note(&anew, 0, 200, begin);
-    assert_eq!(memory.late(|_| true), []);
+    tracker.observe(&rewritten, 0, 200, start);
+    assert_eq!(tracker.overdue_messages(|_| true), []);
 }
 
 #[test]
-fn statistics_that_fail_dont_have_a_table_rewritten_again() {
-    let begin = Instant::now();
-    let seen = [table(1, 0)];
-    let mut memory = CleaningMemory::default();
-    memory.note(&seen, 0, 100, begin);
-    let first = job(&memory, &seen, 1, begin);
-    let half = CleaningProgress {
-        left: Some(CleaningStage::Statistics),
-        failed: Some(("later".into(), true)),
-        next: 300,
-        end: 5,
-        ..CleaningProgress::default()
+fn failed_analyze_does_not_repeat_rewrite() {
+    let start = Instant::now();
+    let tables = [table(1, 0)];
+    let mut tracker = CleanupTracker::default();
+    tracker.observe(&tables, 0, 100, start);
+    let first = pending_job(&tracker, &tables, 1, start);
+    let partial = CleanupProgress {
+        remaining: Some(CleanupStage::Analyze),
+        failure: Some(("later".into(), true)),
+        next_xid: 300,
+        end_lsn: 5,
+        ..CleanupProgress::default()
     };
-    memory.worked(&first, half, LOOK, begin);
-    assert_eq!(memory.cleaned_at(), 5);
-    let then = job(&memory, &seen, 1, begin);
-    assert_eq!(then.stage, CleaningStage::Statistics);
-    assert!(!then.rewrites() && then.is_brief() && then.failures == 1);
+    tracker.record_progress(&first, partial, POLL_INTERVAL, start);
+    assert_eq!(tracker.cleaned_lsn(), 5);
+    let retry = pending_job(&tracker, &tables, 1, start);
+    assert_eq!(retry.stage, CleanupStage::Analyze);
+    assert!(!retry.is_rewrite() && retry.is_brief() && retry.failures == 1);
 }
 
 #[test]
-fn who_is_erased_while_a_view_is_refreshed_is_not_forgotten() {
-    let begin = Instant::now();
-    let seen = [DescribedTable {
-        kind: TableKind::View,
-        unique: true,
+fn refreshes_view_again_after_concurrent_erasure() {
+    let start = Instant::now();
+    let tables = [TableInfo {
+        kind: TableKind::MaterializedView,
+        has_unique_index: true,
         ..table(9, 0)
     }];
-    let mut memory = CleaningMemory::default();
-    memory.note(&seen, 0, 100, begin);
-    let refresh = job(&memory, &seen, 9, begin);
-    assert!(refresh.stage == CleaningStage::Refresh && !refresh.is_brief());
-    let half = |next| CleaningProgress {
-        left: Some(CleaningStage::Rows),
-        next,
-        ..CleaningProgress::default()
+    let mut tracker = CleanupTracker::default();
+    tracker.observe(&tables, 0, 100, start);
+    let refresh = pending_job(&tracker, &tables, 9, start);
+    assert!(refresh.stage == CleanupStage::Refresh && !refresh.is_brief());
+    let partial = |next_xid| CleanupProgress {
+        remaining: Some(CleanupStage::Vacuum),
+        next_xid,
+        ..CleanupProgress::default()
     };
-    memory.note(&seen, 1, 200, begin);
-    memory.worked(&refresh, half(250), LOOK, begin);
-    let again = job(&memory, &seen, 9, begin);
-    assert_eq!((again.stage, again.before), (CleaningStage::Refresh, 200));
-    memory.worked(&again, half(300), LOOK, begin);
-    let rows = job(&memory, &seen, 9, begin);
-    assert_eq!((rows.stage, rows.before), (CleaningStage::Rows, 300));
-    assert!(rows.rewrites());
+    tracker.observe(&tables, 1, 200, start);
+    tracker.record_progress(&refresh, partial(250), POLL_INTERVAL, start);
+    let second_refresh = pending_job(&tracker, &tables, 9, start);
+    assert_eq!((second_refresh.stage, second_refresh.xid_horizon), (CleanupStage::Refresh, 200));
+    tracker.record_progress(&second_refresh, partial(300), POLL_INTERVAL, start);
+    let vacuum = pending_job(&tracker, &tables, 9, start);
+    assert_eq!((vacuum.stage, vacuum.xid_horizon), (CleanupStage::Vacuum, 300));
+    assert!(vacuum.is_rewrite());
     // An erasure step waits for the view, so a failing refresh is reported early.
-    memory.note(&seen, 2, 400, begin);
-    for times in 1..=2 {
-        let refresh = job(&memory, &seen, 9, begin);
-        memory.worked(&refresh, CleaningProgress::lost(&refresh), LOOK, begin);
-        assert_eq!(memory.late(|_| false).len(), times - 1);
+    tracker.observe(&tables, 2, 400, start);
+    for attempt in 1..=2 {
+        let refresh = pending_job(&tracker, &tables, 9, start);
+        tracker.record_progress(&refresh, CleanupProgress::connection_lost(&refresh), POLL_INTERVAL, start);
+        assert_eq!(tracker.overdue_messages(|_| false).len(), attempt - 1);
     }
 }

@@ -7,26 +7,26 @@
 
 use tracing::warn;
 
-use super::way::run_beside;
-use crate::postgres::session::{Link, without_words};
-use crate::workflows::{PostgresSocket, WantedRights};
+use super::way::run_yielding;
+use crate::postgres::session::{LocalConnection, redact_error};
+use crate::workflows::{PostgresSocket, DesiredAccess};
 use domicile_api::names::rights::database;
 
 /// Number of poll intervals between two vacuum runs.
-pub const EVERY: u32 = 480;
+pub const VACUUM_EVERY_POLLS: u32 = 480;
 
 /// The same vacuum cost limits as on the ledger's tables, so that requests take priority.
-const OPTIONS: &str =
+const SESSION_OPTIONS: &str =
     "-c client_connection_check_interval=1s -c vacuum_cost_delay=10ms -c vacuum_cost_limit=200";
 
-const DIRTY: &str = "SELECT format('VACUUM (INDEX_CLEANUP ON) %I.%I', schemaname, relname) FROM pg_stat_user_tables \
+const LIST_VACUUM_COMMANDS_SQL: &str = "SELECT format('VACUUM (INDEX_CLEANUP ON) %I.%I', schemaname, relname) FROM pg_stat_user_tables \
     WHERE n_dead_tup > 0 ORDER BY n_dead_tup";
 
 /// Vacuums the tables with dead rows in every ledger. Failures are logged, and retried in the next
 /// run.
-pub async fn vacuum(wanted: WantedRights, socket: PostgresSocket) {
-    for workflow in wanted.workflows.iter().filter(|w| w.ledger) {
-        if let Err(e) = vacuum_one(&socket, &database(&workflow.workflow)).await {
+pub async fn vacuum_all(desired: DesiredAccess, socket: PostgresSocket) {
+    for workflow in desired.workflows.iter().filter(|w| w.ledger) {
+        if let Err(e) = vacuum_database(&socket, &database(&workflow.workflow)).await {
             let workflow = &workflow.workflow;
             warn!(
                 workflow,
@@ -37,13 +37,13 @@ pub async fn vacuum(wanted: WantedRights, socket: PostgresSocket) {
     }
 }
 
-async fn vacuum_one(socket: &PostgresSocket, database: &str) -> anyhow::Result<()> {
-    let link = Link::connect(&socket.run, socket.port, database, OPTIONS, super::CONNECT).await?;
-    let dirty = link.client.query(DIRTY, &[]).await;
-    for row in dirty.map_err(|e| without_words(&e))? {
+async fn vacuum_database(socket: &PostgresSocket, database: &str) -> anyhow::Result<()> {
+    let connection = LocalConnection::connect(&socket.run_dir, socket.port, database, SESSION_OPTIONS, super::CONNECT_TIMEOUT).await?;
+    let commands = connection.client.query(LIST_VACUUM_COMMANDS_SQL, &[]).await;
+    for row in commands.map_err(|e| redact_error(&e))? {
         let sql: String = row.try_get(0)?;
-        let ended = run_beside(&link.client, socket, &sql).await?;
-        ended.done.map_err(|e| without_words(&e))?;
+        let outcome = run_yielding(&connection.client, socket, &sql).await?;
+        outcome.result.map_err(|e| redact_error(&e))?;
     }
     Ok(())
 }

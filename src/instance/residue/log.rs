@@ -13,68 +13,68 @@ use std::time::Duration;
 use tokio_postgres::Client;
 
 use super::connect;
-use crate::postgres::session::without_words;
+use crate::postgres::session::redact_error;
 use crate::postgres::settings;
 use crate::workflows::PostgresSocket;
 
 /// Size of one padding message.
-const PIECE: i32 = 256 << 10;
+const PADDING_MESSAGE_BYTES: i32 = 256 << 10;
 /// Padding messages per poll interval. This limits the write rate to 5 MiB/s at the default
 /// interval of 30 seconds.
-const PAUSES: u32 = 600;
+const MESSAGES_PER_POLL: u32 = 600;
 /// If other sessions have written more WAL than this since the last checkpoint, wait for
 /// PostgreSQL's own checkpoint instead of forcing one.
-const CHEAP: u64 = 128 << 20;
+const MAX_FORCED_CHECKPOINT_BYTES: u64 = 128 << 20;
 /// Number of poll intervals to wait for that checkpoint.
-const PATIENCE: u32 = 30;
+const CHECKPOINT_WAIT_POLLS: u32 = 30;
 /// Rounds of padding and checkpoint: one for the slots to advance, one to pass `wal_keep_size`, and
 /// one for a lagging standby.
-const TIMES: u32 = 3;
+const ROTATION_ROUNDS: u32 = 3;
 
 /// The WAL is not rotated while `wal_keep_size` exceeds this, because it would take as much
 /// padding.
-const KEPT_MAX: u64 = settings::KEPT_WHERE_ERASED << 20;
+const MAX_WAL_KEEP_BYTES: u64 = settings::ERASURE_WAL_KEEP_MIB << 20;
 
 /// The result of [`rotate`].
 #[derive(Debug, PartialEq, Eq)]
-pub enum OldLog {
+pub enum RotationOutcome {
     /// The old segments have been removed.
-    Gone {
+    Removed {
         /// Bytes of padding written.
         written: u64,
     },
     /// The old segments are still needed, for the given reason.
-    Held(String),
+    Retained(String),
 }
 
 /// The current extent of the WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct LogPositions {
-    end: u64,
+struct WalPositions {
+    insert_lsn: u64,
     /// The redo point of the last checkpoint.
-    redo: u64,
-    file: u64,
+    redo_lsn: u64,
+    segment_bytes: u64,
     /// `wal_keep_size`, in bytes.
-    kept: u64,
+    keep_bytes: u64,
     /// The start LSN of the oldest segment.
-    oldest: u64,
+    oldest_segment: u64,
     /// The start LSN of the newest segment, which may be a recycled one with old content.
-    newest: u64,
+    newest_segment: u64,
 }
 
-impl LogPositions {
+impl WalPositions {
     /// Returns the LSN from which a checkpoint removes the WAL before `cutoff_lsn`.
-    fn enough(&self, upto: u64) -> u64 {
-        upto + self.kept + 2 * self.file
+    fn removal_lsn(&self, cutoff_lsn: u64) -> u64 {
+        cutoff_lsn + self.keep_bytes + 2 * self.segment_bytes
     }
 
     /// Returns whether all segments start after `cutoff_lsn`.
-    fn is_gone(&self, upto: u64) -> bool {
-        self.oldest > upto
+    fn is_removed(&self, cutoff_lsn: u64) -> bool {
+        self.oldest_segment > cutoff_lsn
     }
 }
 
-const POSITIONS: &str = "SELECT pg_wal_lsn_diff(pg_current_wal_insert_lsn(), '0/0')::bigint, \
+const WAL_POSITIONS_SQL: &str = "SELECT pg_wal_lsn_diff(pg_current_wal_insert_lsn(), '0/0')::bigint, \
       pg_wal_lsn_diff(c.redo_lsn, '0/0')::bigint, f.size, \
       (SELECT setting::bigint << 20 FROM pg_settings WHERE name = 'wal_keep_size'), min(f.place), max(f.place) \
     FROM pg_control_checkpoint() c, (SELECT s.size, \
@@ -84,7 +84,7 @@ const POSITIONS: &str = "SELECT pg_wal_lsn_diff(pg_current_wal_insert_lsn(), '0/
 
 /// Describes the oldest slot that retains WAL at or before `$1`. Active slots and the archive slot
 /// normally advance by themselves, so they are included only if `$2` is true.
-const SLOTS: &str = "SELECT format(CASE WHEN slot_name = 'domicile_archive' THEN 'replication slot %s retains the WAL until it \
+const RETAINING_SLOT_SQL: &str = "SELECT format(CASE WHEN slot_name = 'domicile_archive' THEN 'replication slot %s retains the WAL until it \
         is archived; check the store''s BackedUp condition' \
       WHEN active THEN 'replication slot %s retains the WAL because its consumer is connected but not advancing; \
         fix the consumer or drop the slot' \
@@ -92,40 +92,40 @@ const SLOTS: &str = "SELECT format(CASE WHEN slot_name = 'domicile_archive' THEN
     FROM pg_replication_slots WHERE ($2 OR NOT active AND slot_name <> 'domicile_archive') AND wal_status <> 'lost' \
       AND pg_wal_lsn_diff(restart_lsn, '0/0') <= $1::bigint ORDER BY restart_lsn LIMIT 1";
 
-fn unsigned(number: i64) -> u64 {
+fn to_unsigned(number: i64) -> u64 {
     u64::try_from(number).unwrap_or(0)
 }
 
 /// Returns the current WAL insert position.
-pub async fn end(client: &Client) -> anyhow::Result<u64> {
+pub async fn current_insert_lsn(client: &Client) -> anyhow::Result<u64> {
     let sql = "SELECT pg_wal_lsn_diff(pg_current_wal_insert_lsn(), '0/0')::bigint";
     let row = client
         .query_one(sql, &[])
         .await
-        .map_err(|e| without_words(&e))?;
-    Ok(unsigned(row.try_get(0)?))
+        .map_err(|e| redact_error(&e))?;
+    Ok(to_unsigned(row.try_get(0)?))
 }
 
-async fn positions(client: &Client) -> anyhow::Result<LogPositions> {
+async fn read_positions(client: &Client) -> anyhow::Result<WalPositions> {
     let row = client
-        .query_one(POSITIONS, &[])
+        .query_one(WAL_POSITIONS_SQL, &[])
         .await
-        .map_err(|e| without_words(&e))?;
-    let number = |i: usize| row.try_get(i).map(unsigned);
-    Ok(LogPositions {
-        end: number(0)?,
-        redo: number(1)?,
-        file: number(2)?,
-        kept: number(3)?,
-        oldest: number(4)?,
-        newest: number(5)?,
+        .map_err(|e| redact_error(&e))?;
+    let column = |i: usize| row.try_get(i).map(to_unsigned);
+    Ok(WalPositions {
+        insert_lsn: column(0)?,
+        redo_lsn: column(1)?,
+        segment_bytes: column(2)?,
+        keep_bytes: column(3)?,
+        oldest_segment: column(4)?,
+        newest_segment: column(5)?,
     })
 }
 
-async fn held(client: &Client, upto: u64, in_use: bool) -> anyhow::Result<Option<String>> {
-    let upto = i64::try_from(upto)?;
-    let row = client.query_opt(SLOTS, &[&upto, &in_use]).await;
-    let row = row.map_err(|e| without_words(&e))?;
+async fn find_retaining_slot(client: &Client, cutoff_lsn: u64, include_active: bool) -> anyhow::Result<Option<String>> {
+    let cutoff_lsn = i64::try_from(cutoff_lsn)?;
+    let row = client.query_opt(RETAINING_SLOT_SQL, &[&cutoff_lsn, &include_active]).await;
+    let row = row.map_err(|e| redact_error(&e))?;
     Ok(row.map(|r| r.try_get(0)).transpose()?)
 }
 
@@ -133,91 +133,91 @@ async fn held(client: &Client, upto: u64, in_use: bool) -> anyhow::Result<Option
 ///
 /// If the previous attempt found the WAL retained (`was_retained`), no padding is written until the
 /// slot has advanced. Fails if no checkpoint completes in time.
-pub async fn turn_over(
+pub async fn rotate(
     socket: PostgresSocket,
-    upto: u64,
-    again: bool,
-    look: Duration,
-) -> anyhow::Result<OldLog> {
-    let link = connect(&socket, "postgres").await?;
-    let client = &link.client;
+    cutoff_lsn: u64,
+    was_retained: bool,
+    poll_interval: Duration,
+) -> anyhow::Result<RotationOutcome> {
+    let connection = connect(&socket, "postgres").await?;
+    let client = &connection.client;
     let mut written = 0;
-    for time in 0..TIMES {
-        let now = positions(client).await?;
-        if now.kept > KEPT_MAX {
-            let by = "the WAL is retained for an instance that was recently unavailable";
-            return Ok(OldLog::Held(by.to_owned()));
+    for round in 0..ROTATION_ROUNDS {
+        let positions = read_positions(client).await?;
+        if positions.keep_bytes > MAX_WAL_KEEP_BYTES {
+            let reason = "the WAL is retained for an instance that was recently unavailable";
+            return Ok(RotationOutcome::Retained(reason.to_owned()));
         }
         // The slots of standbys that stream without a slot advance after a checkpoint. Active slots
         // advance once more WAL has been written.
-        if now.redo > upto
-            && let Some(by) = held(client, upto, again || time > 0).await?
+        if positions.redo_lsn > cutoff_lsn
+            && let Some(reason) = find_retaining_slot(client, cutoff_lsn, was_retained || round > 0).await?
         {
-            return Ok(OldLog::Held(by));
+            return Ok(RotationOutcome::Retained(reason));
         }
-        let mut to = now.end + now.file;
-        if time > 0 {
-            to = to.max(now.enough(upto));
+        let mut target_lsn = positions.insert_lsn + positions.segment_bytes;
+        if round > 0 {
+            target_lsn = target_lsn.max(positions.removal_lsn(cutoff_lsn));
         }
-        written += go_on(client, to, look).await?;
-        checkpoint(client, to - now.file, written, look).await?;
+        written += pad_wal(client, target_lsn, poll_interval).await?;
+        ensure_checkpoint(client, target_lsn - positions.segment_bytes, written, poll_interval).await?;
         // Give the standbys time to create a restartpoint, and their slots time to advance.
-        tokio::time::sleep(look * 2 + look / 2).await;
+        tokio::time::sleep(poll_interval * 2 + poll_interval / 2).await;
     }
-    let now = positions(client).await?;
-    if now.newest > now.end + now.file {
+    let positions = read_positions(client).await?;
+    if positions.newest_segment > positions.insert_lsn + positions.segment_bytes {
         // Segments that were recycled before workflows started to erase here keep their old content
         // until they are overwritten.
-        written += go_on(client, now.newest + 2 * now.file, look).await?;
+        written += pad_wal(client, positions.newest_segment + 2 * positions.segment_bytes, poll_interval).await?;
     }
-    if positions(client).await?.is_gone(upto) {
-        return Ok(OldLog::Gone { written });
+    if read_positions(client).await?.is_removed(cutoff_lsn) {
+        return Ok(RotationOutcome::Removed { written });
     }
-    let by = held(client, upto, true).await?;
-    Ok(OldLog::Held(by.unwrap_or_else(|| {
+    let reason = find_retaining_slot(client, cutoff_lsn, true).await?;
+    Ok(RotationOutcome::Retained(reason.unwrap_or_else(|| {
         "a replication client is lagging far behind".to_owned()
     })))
 }
 
 /// Writes padding messages until the WAL reaches `target_lsn`, including the writes of other
 /// sessions. Returns the bytes of padding written.
-async fn go_on(client: &Client, to: u64, look: Duration) -> anyhow::Result<u64> {
-    let message = client
+async fn pad_wal(client: &Client, target_lsn: u64, poll_interval: Duration) -> anyhow::Result<u64> {
+    let statement = client
         .prepare(
             "SELECT pg_wal_lsn_diff(pg_logical_emit_message(false, 'domicile', repeat(' ', $1)), '0/0')::bigint",
         )
         .await
-        .map_err(|e| without_words(&e))?;
+        .map_err(|e| redact_error(&e))?;
     let mut written = 0;
-    let mut at = end(client).await?;
-    while at < to {
-        let row = client.query_one(&message, &[&PIECE]).await;
-        at = unsigned(row.map_err(|e| without_words(&e))?.try_get(0)?);
-        written += u64::from(PIECE.unsigned_abs());
-        tokio::time::sleep(look / PAUSES).await;
+    let mut lsn = current_insert_lsn(client).await?;
+    while lsn < target_lsn {
+        let row = client.query_one(&statement, &[&PADDING_MESSAGE_BYTES]).await;
+        lsn = to_unsigned(row.map_err(|e| redact_error(&e))?.try_get(0)?);
+        written += u64::from(PADDING_MESSAGE_BYTES.unsigned_abs());
+        tokio::time::sleep(poll_interval / MESSAGES_PER_POLL).await;
     }
     Ok(written)
 }
 
 /// Waits until the redo point has reached `min_redo_lsn`, and forces a checkpoint if that is cheap.
-async fn checkpoint(
+async fn ensure_checkpoint(
     client: &Client,
-    from: u64,
+    min_redo_lsn: u64,
     written: u64,
-    look: Duration,
+    poll_interval: Duration,
 ) -> anyhow::Result<()> {
-    for _ in 0..PATIENCE {
-        let now = positions(client).await?;
-        if now.redo >= from {
+    for _ in 0..CHECKPOINT_WAIT_POLLS {
+        let positions = read_positions(client).await?;
+        if positions.redo_lsn >= min_redo_lsn {
             return Ok(());
         }
-        if now.end.saturating_sub(now.redo).saturating_sub(written) <= CHEAP {
+        if positions.insert_lsn.saturating_sub(positions.redo_lsn).saturating_sub(written) <= MAX_FORCED_CHECKPOINT_BYTES {
             return client
                 .batch_execute("CHECKPOINT")
                 .await
-                .map_err(|e| without_words(&e));
+                .map_err(|e| redact_error(&e));
         }
-        tokio::time::sleep(look).await;
+        tokio::time::sleep(poll_interval).await;
     }
     anyhow::bail!("timed out waiting for PostgreSQL to complete a checkpoint")
 }
@@ -227,14 +227,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_may_hold_what_was_written_before_its_end() {
-        let state = LogPositions {
-            file: 4,
-            kept: 8,
-            oldest: 12,
-            ..LogPositions::default()
+    fn cutoff_is_removed_only_once_oldest_segment_starts_after_it() {
+        let positions = WalPositions {
+            segment_bytes: 4,
+            keep_bytes: 8,
+            oldest_segment: 12,
+            ..WalPositions::default()
         };
-        assert!(state.is_gone(11) && !state.is_gone(12) && !state.is_gone(13));
-        assert_eq!(state.enough(10), 26);
+        assert!(positions.is_removed(11) && !positions.is_removed(12) && !positions.is_removed(13));
+        assert_eq!(positions.removal_lsn(10), 26);
     }
 }

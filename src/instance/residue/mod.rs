@@ -36,48 +36,48 @@ use futures::FutureExt as _;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use super::postgres::session::Link;
-use super::workflows::{PostgresSocket, WantedRights};
+use super::postgres::session::LocalConnection;
+use super::workflows::{PostgresSocket, DesiredAccess};
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{RightsAccess, RightsTrouble};
-use known::{CleaningJob, CleaningMemory, CleaningProgress, CleaningStage};
+use known::{CleanupJob, CleanupTracker, CleanupProgress, CleanupStage};
 
-pub use room::Room;
-pub use standby::RestartpointMaker;
+pub use room::Headroom;
+pub use standby::StandbyCleaner;
 
-const CONNECT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The CRD schema's limit for a status message.
-const MESSAGE_MAX: usize = 512;
+const MAX_MESSAGE_CHARS: usize = 512;
 /// Number of poll intervals after an erasure until remaining residue is reported to its workflow.
-const TOLD_AFTER: u32 = 240;
+const REPORT_AFTER_POLLS: u32 = 240;
 /// Minimum number of poll intervals between two WAL rotations, each of which writes padding.
-const LOG_REST: u32 = 5;
+const ROTATION_COOLDOWN_POLLS: u32 = 5;
 /// Number of poll intervals for which a WAL rotation waits for the statistics cleanup, so that one
 /// rotation covers both.
-const LOG_PATIENCE: u32 = 10;
+const ROTATION_DEFER_POLLS: u32 = 10;
 /// Makes PostgreSQL cancel a statement whose connection was dropped, and throttles the I/O of
 /// `VACUUM`.
-const OPTIONS: &str =
+const SESSION_OPTIONS: &str =
     "-c client_connection_check_interval=1s -c vacuum_cost_delay=2ms -c vacuum_cost_limit=400";
 
 /// Returns whether a workflow erases from this store's tables. If so, WAL segments must not be kept
 /// for recycling.
 #[must_use]
-pub fn matters(store: &PrivacyDataStore) -> bool {
+pub fn is_erasure_target(store: &PrivacyDataStore) -> bool {
     let status = store.status.as_ref();
     let erases = |w: &RightsAccess| !w.drill && !w.tables.is_empty();
     status.is_some_and(|s| s.rights.iter().any(erases))
 }
 
-async fn connect(socket: &PostgresSocket, database: &str) -> anyhow::Result<Link> {
-    Link::connect(&socket.run, socket.port, database, OPTIONS, CONNECT).await
+async fn connect(socket: &PostgresSocket, database: &str) -> anyhow::Result<LocalConnection> {
+    LocalConnection::connect(&socket.run_dir, socket.port, database, SESSION_OPTIONS, CONNECT_TIMEOUT).await
 }
 
 /// A background task that is aborted when its handle is dropped.
-type Working<T> = AbortOnDropHandle<T>;
+type Task<T> = AbortOnDropHandle<T>;
 
-fn begin<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> Working<T> {
-    AbortOnDropHandle::new(tokio::spawn(work))
+fn spawn_task<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> Task<T> {
+    AbortOnDropHandle::new(tokio::spawn(future))
 }
 
 /// Drives the residue cleanup on a primary.
@@ -85,228 +85,228 @@ fn begin<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> W
 /// The state is discarded when PostgreSQL stops. A new primary cannot know what its predecessor has
 /// cleaned, so it cleans every table once.
 #[derive(Debug, Default)]
-pub struct ResidueKeeper {
-    memory: CleaningMemory,
-    looking: Option<Working<(CleaningMemory, anyhow::Result<Vec<CleaningJob>>)>>,
+pub struct ResidueCleaner {
+    tracker: CleanupTracker,
+    poll_task: Option<Task<(CleanupTracker, anyhow::Result<Vec<CleanupJob>>)>>,
     /// Long-running jobs: at most one view refresh and one other job, so that neither waits for the
     /// other.
-    beside: Vec<(CleaningJob, Working<anyhow::Result<CleaningProgress>>)>,
-    ledgers: Option<(Instant, Working<()>)>,
-    looked: Option<Instant>,
+    background_jobs: Vec<(CleanupJob, Task<anyhow::Result<CleanupProgress>>)>,
+    ledger_vacuum: Option<(Instant, Task<()>)>,
+    last_poll: Option<Instant>,
     /// The end of the WAL at the last poll. `lsn_changed_at` is when it last differed.
-    position: String,
-    moved: Option<Instant>,
-    turning: Option<(u64, Working<anyhow::Result<log::OldLog>>)>,
+    last_lsn: String,
+    lsn_changed_at: Option<Instant>,
+    rotation: Option<(u64, Task<anyhow::Result<log::RotationOutcome>>)>,
     /// The WAL up to this LSN has been removed.
-    gone: u64,
+    removed_lsn: u64,
     /// Since when more WAL has been waiting for removal.
-    stale: Option<Instant>,
-    turned: Option<Instant>,
+    rotation_pending_since: Option<Instant>,
+    last_rotation: Option<Instant>,
     /// Why the WAL cannot be removed, and since when.
-    held: Option<(String, Instant)>,
-    complained: String,
-    troubles: Vec<RightsTrouble>,
+    rotation_blocker: Option<(String, Instant)>,
+    last_logged_error: String,
+    problems: Vec<RightsTrouble>,
 }
 
-impl ResidueKeeper {
+impl ResidueCleaner {
     /// Returns the problems to report, by workflow.
     #[must_use]
-    pub fn troubles(&self) -> &[RightsTrouble] {
-        &self.troubles
+    pub fn problems(&self) -> &[RightsTrouble] {
+        &self.problems
     }
 
     /// Collects finished tasks and starts those that are due. `lsn` is the current end of the WAL.
-    pub fn turn(
+    pub fn tick(
         &mut self,
-        wanted: &WantedRights,
+        desired: &DesiredAccess,
         socket: &PostgresSocket,
-        position: &str,
-        room: &Room,
-        look: Duration,
+        lsn: &str,
+        headroom: &Headroom,
+        poll_interval: Duration,
         now: Instant,
     ) {
-        self.collect(wanted, socket, look, now);
+        self.collect_finished(desired, socket, poll_interval, now);
         // The first poll waits a full interval, because other work needs the disk right after a
         // failover.
-        let looked = *self.looked.get_or_insert(now);
-        if self.looking.is_none() && now.saturating_duration_since(looked) >= look {
-            self.looked = Some(now);
-            self.begin_ledgers(wanted, socket, look, now);
+        let last_poll = *self.last_poll.get_or_insert(now);
+        if self.poll_task.is_none() && now.saturating_duration_since(last_poll) >= poll_interval {
+            self.last_poll = Some(now);
+            self.start_ledger_vacuum_if_due(desired, socket, poll_interval, now);
             // Every erasure writes WAL, so an unchanged LSN means no new erasures.
-            if self.position != position {
-                position.clone_into(&mut self.position);
-                self.moved = Some(now);
+            if self.last_lsn != lsn {
+                lsn.clone_into(&mut self.last_lsn);
+                self.lsn_changed_at = Some(now);
             }
-            let late = |at: Instant| now.saturating_duration_since(at) <= known::COUNTS_LATE + look;
-            let memory = &self.memory;
-            if self.moved.is_some_and(late) || memory.has_work() || memory.has_statements() {
-                let mut memory = std::mem::take(&mut self.memory);
-                let (wanted, socket, room) = (wanted.clone(), socket.clone(), room.clone());
-                let busy: BTreeSet<u32> = self.beside.iter().map(|(j, _)| j.table.oid).collect();
-                self.looking = Some(begin(async move {
-                    let done =
-                        tables::clean_erased(&mut memory, &wanted, &socket, &room, &busy, look)
+            let is_recent = |at: Instant| now.saturating_duration_since(at) <= known::STATS_FLUSH_DELAY + poll_interval;
+            let tracker = &self.tracker;
+            if self.lsn_changed_at.is_some_and(is_recent) || tracker.has_pending_work() || tracker.needs_statement_reset() {
+                let mut tracker = std::mem::take(&mut self.tracker);
+                let (desired, socket, headroom) = (desired.clone(), socket.clone(), headroom.clone());
+                let running_oids: BTreeSet<u32> = self.background_jobs.iter().map(|(j, _)| j.table.oid).collect();
+                self.poll_task = Some(spawn_task(async move {
+                    let result =
+                        tables::poll_and_clean(&mut tracker, &desired, &socket, &headroom, &running_oids, poll_interval)
                             .await;
-                    (memory, done)
+                    (tracker, result)
                 }));
             }
         }
-        self.begin_log(socket, room, look, now);
+        self.start_rotation_if_due(socket, headroom, poll_interval, now);
     }
 
-    fn begin_ledgers(
+    fn start_ledger_vacuum_if_due(
         &mut self,
-        wanted: &WantedRights,
+        desired: &DesiredAccess,
         socket: &PostgresSocket,
-        look: Duration,
+        poll_interval: Duration,
         now: Instant,
     ) {
-        let due = self.ledgers.as_ref().is_none_or(|(begun, work)| {
-            work.is_finished() && now.saturating_duration_since(*begun) >= look * ledgers::EVERY
+        let due = self.ledger_vacuum.as_ref().is_none_or(|(started, task)| {
+            task.is_finished() && now.saturating_duration_since(*started) >= poll_interval * ledgers::VACUUM_EVERY_POLLS
         });
         if due {
-            let work = ledgers::vacuum(wanted.clone(), socket.clone());
-            self.ledgers = Some((now, begin(work)));
+            let task = ledgers::vacuum_all(desired.clone(), socket.clone());
+            self.ledger_vacuum = Some((now, spawn_task(task)));
         }
     }
 
-    fn begin_log(&mut self, socket: &PostgresSocket, room: &Room, look: Duration, now: Instant) {
-        let rested = self
-            .turned
-            .is_none_or(|at| now.saturating_duration_since(at) >= look * LOG_REST);
-        let upto = self.memory.cleaned_at();
-        if self.turning.is_some() || self.looking.is_some() || !rested || upto <= self.gone {
+    fn start_rotation_if_due(&mut self, socket: &PostgresSocket, headroom: &Headroom, poll_interval: Duration, now: Instant) {
+        let cooled_down = self
+            .last_rotation
+            .is_none_or(|at| now.saturating_duration_since(at) >= poll_interval * ROTATION_COOLDOWN_POLLS);
+        let cutoff_lsn = self.tracker.cleaned_lsn();
+        if self.rotation.is_some() || self.poll_task.is_some() || !cooled_down || cutoff_lsn <= self.removed_lsn {
             return;
         }
-        let stale = *self.stale.get_or_insert(now);
-        let patient = now.saturating_duration_since(stale) < look * LOG_PATIENCE;
-        if patient && self.memory.statistics.are_near() {
+        let pending_since = *self.rotation_pending_since.get_or_insert(now);
+        let may_defer = now.saturating_duration_since(pending_since) < poll_interval * ROTATION_DEFER_POLLS;
+        if may_defer && self.tracker.statistics.is_imminent() {
             return;
         }
-        if let Some(name) = &room.away {
+        if let Some(name) = &headroom.unavailable {
             // The WAL is retained for the unavailable instance, which will need it.
-            self.hold(format!("instance {name} is unavailable and still needs the WAL; bring the instance back online"), now);
-            self.turned = Some(now);
-            self.tell(look * TOLD_AFTER, now);
+            self.record_rotation_blocker(format!("instance {name} is unavailable and still needs the WAL; bring the instance back online"), now);
+            self.last_rotation = Some(now);
+            self.update_problems(poll_interval * REPORT_AFTER_POLLS, now);
             return;
         }
-        let work = log::turn_over(socket.clone(), upto, self.held.is_some(), look);
-        self.turning = Some((upto, begin(work)));
+        let task = log::rotate(socket.clone(), cutoff_lsn, self.rotation_blocker.is_some(), poll_interval);
+        self.rotation = Some((cutoff_lsn, spawn_task(task)));
     }
 
-    fn hold(&mut self, by: String, now: Instant) {
-        let since = self.held.take().map_or(now, |(_, since)| since);
-        self.held = Some((by, since));
+    fn record_rotation_blocker(&mut self, reason: String, now: Instant) {
+        let since = self.rotation_blocker.take().map_or(now, |(_, since)| since);
+        self.rotation_blocker = Some((reason, since));
     }
 
     /// Starts each job unless one of the same kind is running. The next poll returns skipped jobs
     /// again.
-    fn begin_beside(
+    fn start_background_jobs(
         &mut self,
-        jobs: Vec<CleaningJob>,
-        wanted: &WantedRights,
+        jobs: Vec<CleanupJob>,
+        desired: &DesiredAccess,
         socket: &PostgresSocket,
     ) {
         for job in jobs {
-            let shows = |job: &CleaningJob| job.stage == CleaningStage::Refresh;
-            if self.beside.iter().all(|(j, _)| shows(j) != shows(&job)) {
-                let work =
-                    clean::clean_beside(socket.clone(), wanted.database.clone(), job.clone());
-                self.beside.push((job, begin(work)));
+            let is_refresh = |job: &CleanupJob| job.stage == CleanupStage::Refresh;
+            if self.background_jobs.iter().all(|(j, _)| is_refresh(j) != is_refresh(&job)) {
+                let task =
+                    clean::connect_and_clean_table(socket.clone(), desired.database.clone(), job.clone());
+                self.background_jobs.push((job, spawn_task(task)));
             }
         }
     }
 
-    fn collect(
+    fn collect_finished(
         &mut self,
-        wanted: &WantedRights,
+        desired: &DesiredAccess,
         socket: &PostgresSocket,
-        look: Duration,
+        poll_interval: Duration,
         now: Instant,
     ) {
-        let mut wrong = None;
-        if let Some(work) = self.looking.take_if(|work| work.is_finished()) {
-            match work.now_or_never() {
-                Some(Ok((memory, done))) => {
-                    self.memory = memory;
-                    match done {
+        let mut error = None;
+        if let Some(task) = self.poll_task.take_if(|task| task.is_finished()) {
+            match task.now_or_never() {
+                Some(Ok((tracker, result))) => {
+                    self.tracker = tracker;
+                    match result {
                         Ok(jobs) => {
-                            wrong = Some(None);
-                            self.begin_beside(jobs, wanted, socket);
+                            error = Some(None);
+                            self.start_background_jobs(jobs, desired, socket);
                         }
-                        Err(e) => wrong = Some(Some(e)),
+                        Err(e) => error = Some(Some(e)),
                     }
                 }
                 // The tracker is lost with the task, so every table is cleaned again.
                 _ => {
-                    wrong = Some(Some(anyhow::anyhow!(
+                    error = Some(Some(anyhow::anyhow!(
                         "the cleanup task exited unexpectedly"
                     )));
                 }
             }
         }
         // A running poll task owns the tracker.
-        while self.looking.is_none()
-            && let Some(at) = self.beside.iter().position(|(_, work)| work.is_finished())
+        while self.poll_task.is_none()
+            && let Some(index) = self.background_jobs.iter().position(|(_, task)| task.is_finished())
         {
-            let (job, work) = self.beside.swap_remove(at);
-            let came = match work.now_or_never() {
-                Some(Ok(Ok(came))) => came,
-                _ => CleaningProgress::lost(&job),
+            let (job, task) = self.background_jobs.swap_remove(index);
+            let progress = match task.now_or_never() {
+                Some(Ok(Ok(progress))) => progress,
+                _ => CleanupProgress::connection_lost(&job),
             };
-            self.memory.worked(&job, came, look, now);
+            self.tracker.record_progress(&job, progress, poll_interval, now);
         }
-        if let Some((upto, work)) = self.turning.take_if(|(_, work)| work.is_finished()) {
-            self.turned = Some(now);
-            match work.now_or_never() {
-                Some(Ok(Ok(log::OldLog::Gone { written }))) => {
+        if let Some((cutoff_lsn, task)) = self.rotation.take_if(|(_, task)| task.is_finished()) {
+            self.last_rotation = Some(now);
+            match task.now_or_never() {
+                Some(Ok(Ok(log::RotationOutcome::Removed { written }))) => {
                     info!(
                         megabytes = written >> 20,
                         "rotated out the WAL segments that predate an erasure"
                     );
-                    self.gone = upto;
-                    self.stale = None;
-                    self.held = None;
+                    self.removed_lsn = cutoff_lsn;
+                    self.rotation_pending_since = None;
+                    self.rotation_blocker = None;
                 }
-                Some(Ok(Ok(log::OldLog::Held(by)))) => self.hold(by, now),
-                Some(Ok(Err(e))) => wrong = Some(Some(e)),
+                Some(Ok(Ok(log::RotationOutcome::Retained(reason)))) => self.record_rotation_blocker(reason, now),
+                Some(Ok(Err(e))) => error = Some(Some(e)),
                 _ => {
-                    wrong = Some(Some(anyhow::anyhow!(
+                    error = Some(Some(anyhow::anyhow!(
                         "the cleanup task exited unexpectedly"
                     )));
                 }
             }
-            self.tell(look * TOLD_AFTER, now);
+            self.update_problems(poll_interval * REPORT_AFTER_POLLS, now);
         }
-        let Some(wrong) = wrong else { return };
-        let wrong = wrong.map_or_else(String::new, |e| format!("{e:#}"));
-        if wrong != self.complained && !wrong.is_empty() {
-            warn!(error = %wrong, "failed to remove erased data from the data files or WAL, will retry");
+        let Some(error) = error else { return };
+        let error = error.map_or_else(String::new, |e| format!("{e:#}"));
+        if error != self.last_logged_error && !error.is_empty() {
+            warn!(error = %error, "failed to remove erased data from the data files or WAL, will retry");
         }
-        self.complained = wrong;
-        self.tell(look * TOLD_AFTER, now);
+        self.last_logged_error = error;
+        self.update_problems(poll_interval * REPORT_AFTER_POLLS, now);
     }
 
     /// Rebuilds the list of problems from the cleanups that have been blocked for at least
     /// `report_after`.
-    fn tell(&mut self, patience: Duration, now: Instant) {
-        if self.looking.is_some() {
+    fn update_problems(&mut self, report_after: Duration, now: Instant) {
+        if self.poll_task.is_some() {
             // The poll task owns the tracker. This method is called again when the task finishes.
             return;
         }
-        let late = |since: Instant| now.saturating_duration_since(since) >= patience;
-        let mut troubles = self.memory.late(late);
-        if let Some((by, _)) = self.held.as_ref().filter(|(_, since)| late(*since)) {
-            let words =
-                format!("erased data remains in WAL segments that cannot be removed yet: {by}");
-            let all = self.memory.workflows();
-            troubles.extend(all.map(|w| (w.to_owned(), words.clone())));
+        let is_overdue = |since: Instant| now.saturating_duration_since(since) >= report_after;
+        let mut problems = self.tracker.overdue_messages(is_overdue);
+        if let Some((reason, _)) = self.rotation_blocker.as_ref().filter(|(_, since)| is_overdue(*since)) {
+            let message =
+                format!("erased data remains in WAL segments that cannot be removed yet: {reason}");
+            let workflows = self.tracker.workflows();
+            problems.extend(workflows.map(|w| (w.to_owned(), message.clone())));
         }
-        self.troubles = troubles
+        self.problems = problems
             .into_iter()
-            .map(|(workflow, words)| RightsTrouble {
+            .map(|(workflow, message)| RightsTrouble {
                 workflow,
-                message: words.chars().take(MESSAGE_MAX).collect(),
+                message: message.chars().take(MAX_MESSAGE_CHARS).collect(),
                 blocks: false,
             })
             .collect();

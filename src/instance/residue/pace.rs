@@ -6,34 +6,34 @@
 use std::time::{Duration, Instant};
 
 /// This much concurrent work costs one poll interval of cooldown.
-const BESIDE: Duration = Duration::from_secs(3);
+const CONCURRENT_TIME_PER_POLL: Duration = Duration::from_secs(3);
 /// This much work under an exclusive lock costs one poll interval of cooldown.
-const ALONE: Duration = Duration::from_millis(100);
+const EXCLUSIVE_TIME_PER_POLL: Duration = Duration::from_millis(100);
 /// The shortest cooldown, in poll intervals.
-const REST: u32 = 5;
+const MIN_COOLDOWN_POLLS: u32 = 5;
 /// The longest cooldown, in poll intervals. It ensures that data erased in the meantime is removed
 /// within a day.
-pub const REST_MAX: u32 = 240;
+pub const MAX_COOLDOWN_POLLS: u32 = 240;
 
 /// The time that a cleanup took, by its effect on other sessions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Took {
+pub struct CleanupDurations {
     /// Time during which other sessions could use the table.
-    pub beside: Duration,
+    pub concurrent: Duration,
     /// Time spent holding or waiting for an exclusive lock, which blocks other sessions.
-    pub alone: Duration,
+    pub exclusive: Duration,
 }
 
 /// Tracks when an object may be cleaned again.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct CleaningPace {
+pub struct Cooldown {
     until: Option<Instant>,
     failures: u32,
 }
 
-impl CleaningPace {
+impl Cooldown {
     #[must_use]
-    pub fn rested(&self, now: Instant) -> bool {
+    pub fn has_elapsed(&self, now: Instant) -> bool {
         self.until.is_none_or(|until| now >= until)
     }
 
@@ -44,24 +44,24 @@ impl CleaningPace {
     }
 
     /// Resets the failure count and starts the cooldown.
-    pub fn succeeded(&mut self, took: Took, look: Duration, now: Instant) {
+    pub fn record_success(&mut self, durations: CleanupDurations, poll_interval: Duration, now: Instant) {
         self.failures = 0;
-        self.rest(took, look, now);
+        self.start(durations, poll_interval, now);
     }
 
     /// Starts the cooldown, because a failure disturbs other sessions as much as a success. The
     /// minimum cooldown doubles with each failure.
-    pub fn failed(&mut self, took: Took, look: Duration, now: Instant) {
-        self.rest(took, look, now);
+    pub fn record_failure(&mut self, durations: CleanupDurations, poll_interval: Duration, now: Instant) {
+        self.start(durations, poll_interval, now);
         self.failures = self.failures.saturating_add(1);
     }
 
-    fn rest(&mut self, took: Took, look: Duration, now: Instant) {
-        let price = took.beside.as_millis() / BESIDE.as_millis()
-            + took.alone.as_millis() / ALONE.as_millis();
-        let looks = u32::try_from(price).unwrap_or(REST_MAX);
-        let least = (REST << self.failures.min(6)).min(REST_MAX);
-        self.until = Some(now + look * looks.clamp(least, REST_MAX));
+    fn start(&mut self, durations: CleanupDurations, poll_interval: Duration, now: Instant) {
+        let cost = durations.concurrent.as_millis() / CONCURRENT_TIME_PER_POLL.as_millis()
+            + durations.exclusive.as_millis() / EXCLUSIVE_TIME_PER_POLL.as_millis();
+        let polls = u32::try_from(cost).unwrap_or(MAX_COOLDOWN_POLLS);
+        let min_polls = (MIN_COOLDOWN_POLLS << self.failures.min(6)).min(MAX_COOLDOWN_POLLS);
+        self.until = Some(now + poll_interval * polls.clamp(min_polls, MAX_COOLDOWN_POLLS));
     }
 }
 
@@ -69,29 +69,29 @@ impl CleaningPace {
 mod tests {
     use super::*;
 
-    const LOOK: Duration = Duration::from_secs(30);
+    const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
     #[test]
-    fn failures_rest_as_long_as_successes_and_longer_each_time() {
-        let begin = Instant::now();
-        let took = Took {
-            alone: Duration::from_secs(10),
-            ..Took::default()
+    fn failures_start_cooldown_and_back_off_exponentially() {
+        let start = Instant::now();
+        let durations = CleanupDurations {
+            exclusive: Duration::from_secs(10),
+            ..CleanupDurations::default()
         };
-        let mut pace = CleaningPace::default();
-        assert!(pace.rested(begin));
-        pace.failed(took, LOOK, begin);
-        assert!(!pace.rested(begin + LOOK * 99) && pace.rested(begin + LOOK * 100));
+        let mut cooldown = Cooldown::default();
+        assert!(cooldown.has_elapsed(start));
+        cooldown.record_failure(durations, POLL_INTERVAL, start);
+        assert!(!cooldown.has_elapsed(start + POLL_INTERVAL * 99) && cooldown.has_elapsed(start + POLL_INTERVAL * 100));
         // Failures back off even if they took no time.
-        let mut pace = CleaningPace::default();
-        for looks in [5, 10, 20, 40, 80, 160, 240, 240] {
-            pace.failed(Took::default(), LOOK, begin);
-            assert!(!pace.rested(begin + LOOK * (looks - 1)), "{looks}");
-            assert!(pace.rested(begin + LOOK * looks), "{looks}");
+        let mut cooldown = Cooldown::default();
+        for polls in [5, 10, 20, 40, 80, 160, 240, 240] {
+            cooldown.record_failure(CleanupDurations::default(), POLL_INTERVAL, start);
+            assert!(!cooldown.has_elapsed(start + POLL_INTERVAL * (polls - 1)), "{polls}");
+            assert!(cooldown.has_elapsed(start + POLL_INTERVAL * polls), "{polls}");
         }
-        pace.succeeded(Took::default(), LOOK, begin);
-        assert!(pace.rested(begin + LOOK * 240) && pace.failures() == 0);
-        pace.succeeded(Took::default(), LOOK, begin);
-        assert!(pace.rested(begin + LOOK * 5));
+        cooldown.record_success(CleanupDurations::default(), POLL_INTERVAL, start);
+        assert!(cooldown.has_elapsed(start + POLL_INTERVAL * 240) && cooldown.failures() == 0);
+        cooldown.record_success(CleanupDurations::default(), POLL_INTERVAL, start);
+        assert!(cooldown.has_elapsed(start + POLL_INTERVAL * 5));
     }
 }

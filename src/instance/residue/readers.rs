@@ -5,14 +5,14 @@
 
 use tokio_postgres::Client;
 
-use crate::postgres::session::without_words;
+use crate::postgres::session::redact_error;
 
 /// Describes the oldest holder whose xmin precedes the XID `$1`.
 ///
 /// Every snapshot is as old as the oldest writing transaction in any database. Among equally old
 /// holders, the query therefore prefers a writer, and then the one that started first. `VACUUM`
 /// holds nothing back. If `$2` is true, the `catalog_xmin` of logical slots counts too.
-const READERS: &str = "WITH holder AS ( \
+const XMIN_HOLDER_SQL: &str = "WITH holder AS ( \
       SELECT age(CASE WHEN age(backend_xid) > age(backend_xmin) THEN backend_xid ELSE coalesce(backend_xmin, backend_xid) END) AS age, \
         coalesce(age(backend_xid) >= coalesce(age(backend_xmin), 0), false) AS writes, xact_start AS since, \
         datname IS NULL OR datname = current_database() AS here, \
@@ -32,12 +32,12 @@ const READERS: &str = "WITH holder AS ( \
 
 /// Returns a description of the holder that may still see rows erased before `xid_horizon`, if
 /// there is one. Set `for_catalog` for rows of system catalogs.
-pub async fn reader(
+pub async fn find_xmin_holder(
     client: &Client,
-    before: i64,
-    catalogue: bool,
+    xid_horizon: i64,
+    for_catalog: bool,
 ) -> anyhow::Result<Option<String>> {
-    let row = client.query_opt(READERS, &[&before, &catalogue]).await;
-    let row = row.map_err(|e| without_words(&e))?;
+    let row = client.query_opt(XMIN_HOLDER_SQL, &[&xid_horizon, &for_catalog]).await;
+    let row = row.map_err(|e| redact_error(&e))?;
     Ok(row.map(|r| r.try_get(0)).transpose()?)
 }

@@ -15,65 +15,65 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
 use super::connect;
-use crate::postgres::session::without_words;
+use crate::postgres::session::redact_error;
 use crate::postgres::statements;
 use crate::workflows::PostgresSocket;
 
 /// Returns whether the standby is streaming and has replayed little since the last restartpoint. A
 /// restartpoint does nothing unless the primary has written a new checkpoint.
-const CHEAP: &str = "SELECT EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming') \
+const RESTARTPOINT_IS_CHEAP_SQL: &str = "SELECT EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming') \
     AND pg_wal_lsn_diff(pg_last_wal_replay_lsn(), redo_lsn) BETWEEN 1 AND 268435456 FROM pg_control_checkpoint()";
 
 /// Drives the residue cleanup on a standby.
 #[derive(Debug, Default)]
-pub struct RestartpointMaker {
-    position: String,
-    looked: Option<Instant>,
+pub struct StandbyCleaner {
+    last_lsn: String,
+    last_poll: Option<Instant>,
     /// The primary's reset marker at the time this standby last reset `pg_stat_statements`.
-    forgotten: Option<String>,
-    work: Option<AbortOnDropHandle<anyhow::Result<Option<String>>>>,
+    reset_marker: Option<String>,
+    task: Option<AbortOnDropHandle<anyhow::Result<Option<String>>>>,
 }
 
-impl RestartpointMaker {
+impl StandbyCleaner {
     /// Collects a finished task, and starts a new one if it is due and `lsn`, the replay position,
     /// has changed.
-    pub fn turn(&mut self, socket: &PostgresSocket, position: &str, look: Duration, now: Instant) {
-        if let Some(work) = self.work.take_if(|work| work.is_finished()) {
-            match work.now_or_never() {
-                Some(Ok(Ok(forgotten))) => self.forgotten = forgotten,
+    pub fn tick(&mut self, socket: &PostgresSocket, lsn: &str, poll_interval: Duration, now: Instant) {
+        if let Some(task) = self.task.take_if(|task| task.is_finished()) {
+            match task.now_or_never() {
+                Some(Ok(Ok(reset_marker))) => self.reset_marker = reset_marker,
                 Some(Ok(Err(e))) => {
                     debug!(error = format!("{e:#}"), "failed to create a restartpoint");
                 }
                 _ => {}
             }
         }
-        let looked = *self.looked.get_or_insert(now);
-        let due = now.saturating_duration_since(looked) >= look;
-        if due && self.work.is_none() && self.position != position {
-            self.looked = Some(now);
-            position.clone_into(&mut self.position);
-            let work = follow(socket.clone(), self.forgotten.clone());
-            self.work = Some(AbortOnDropHandle::new(tokio::spawn(work)));
+        let last_poll = *self.last_poll.get_or_insert(now);
+        let due = now.saturating_duration_since(last_poll) >= poll_interval;
+        if due && self.task.is_none() && self.last_lsn != lsn {
+            self.last_poll = Some(now);
+            lsn.clone_into(&mut self.last_lsn);
+            let task = clean_standby(socket.clone(), self.reset_marker.clone());
+            self.task = Some(AbortOnDropHandle::new(tokio::spawn(task)));
         }
     }
 }
 
 /// Resets `pg_stat_statements` if the primary has, and requests a restartpoint if that is cheap.
 /// Returns the current reset marker.
-async fn follow(socket: PostgresSocket, known: Option<String>) -> anyhow::Result<Option<String>> {
-    let link = connect(&socket, "postgres").await?;
-    let forgotten = statements::forget_as_primary(&link.client, known.as_deref()).await;
-    let forgotten = forgotten.unwrap_or_else(|e| {
+async fn clean_standby(socket: PostgresSocket, last_marker: Option<String>) -> anyhow::Result<Option<String>> {
+    let connection = connect(&socket, "postgres").await?;
+    let reset_marker = statements::reset_on_standby(&connection.client, last_marker.as_deref()).await;
+    let reset_marker = reset_marker.unwrap_or_else(|e| {
         warn!(
             error = format!("{e:#}"),
             "failed to reset statement statistics that may contain erased personal data, will retry"
         );
-        known
+        last_marker
     });
-    let row = link.client.query_one(CHEAP, &[]).await;
-    if row.map_err(|e| without_words(&e))?.try_get(0)? {
-        let done = link.client.batch_execute("CHECKPOINT").await;
-        done.map_err(|e| without_words(&e))?;
+    let row = connection.client.query_one(RESTARTPOINT_IS_CHEAP_SQL, &[]).await;
+    if row.map_err(|e| redact_error(&e))?.try_get(0)? {
+        let result = connection.client.batch_execute("CHECKPOINT").await;
+        result.map_err(|e| redact_error(&e))?;
     }
-    Ok(forgotten)
+    Ok(reset_marker)
 }

@@ -5,36 +5,36 @@
 
 use std::time::{Duration, Instant};
 
-use super::pace::{CleaningPace, Took};
+use super::pace::{Cooldown, CleanupDurations};
 
 #[derive(Clone, Debug)]
-struct Waiting {
+struct PendingStatistics {
     /// Only transactions older than this XID can see the dead rows.
-    before: i64,
+    xid_horizon: i64,
     /// The horizon of further dead rows that have appeared since.
-    newer: Option<i64>,
+    next_xid_horizon: Option<i64>,
     since: Instant,
 }
 
 /// The cleanup state of the statistics catalogs.
 #[derive(Clone, Debug, Default)]
-pub struct Statistics {
-    waiting: Option<Waiting>,
-    pace: CleaningPace,
-    only_vacuumed: bool,
-    trouble: Option<String>,
+pub struct StatisticsTracker {
+    pending: Option<PendingStatistics>,
+    cooldown: Cooldown,
+    vacuum_only: bool,
+    blocker: Option<String>,
 }
 
-impl Statistics {
+impl StatisticsTracker {
     /// Records that a table's statistics were rebuilt by a transaction older than `next_xid`.
-    pub fn stir(&mut self, next: i64, now: Instant) {
-        match &mut self.waiting {
+    pub fn record_rebuild(&mut self, next_xid: i64, now: Instant) {
+        match &mut self.pending {
             // Do not postpone the cleanup that is already pending.
-            Some(waiting) => waiting.newer = Some(next),
+            Some(pending) => pending.next_xid_horizon = Some(next_xid),
             None => {
-                self.waiting = Some(Waiting {
-                    before: next,
-                    newer: None,
+                self.pending = Some(PendingStatistics {
+                    xid_horizon: next_xid,
+                    next_xid_horizon: None,
                     since: now,
                 });
             }
@@ -43,56 +43,56 @@ impl Statistics {
 
     /// Returns whether the catalogs contain dead rows to remove.
     #[must_use]
-    pub fn are_waiting(&self) -> bool {
-        self.waiting.is_some()
+    pub fn is_pending(&self) -> bool {
+        self.pending.is_some()
     }
 
     /// Returns whether a cleanup is pending and nothing is known to block it.
     #[must_use]
-    pub fn are_near(&self) -> bool {
-        self.are_waiting() && self.trouble.is_none()
+    pub fn is_imminent(&self) -> bool {
+        self.is_pending() && self.blocker.is_none()
     }
 
     /// If a cleanup is due, returns the XID before which no transaction may still be running.
     #[must_use]
-    pub fn due(&self, now: Instant) -> Option<i64> {
-        let waiting = self.waiting.as_ref()?;
-        self.pace.rested(now).then_some(waiting.before)
+    pub fn due_horizon(&self, now: Instant) -> Option<i64> {
+        let pending = self.pending.as_ref()?;
+        self.cooldown.has_elapsed(now).then_some(pending.xid_horizon)
     }
 
     /// Returns whether the catalogs only get a plain `VACUUM`, because a rewrite has timed out.
     #[must_use]
-    pub fn only_vacuumed(&self) -> bool {
-        self.only_vacuumed
+    pub fn is_vacuum_only(&self) -> bool {
+        self.vacuum_only
     }
 
     /// Records why the cleanup cannot start.
-    pub fn wait(&mut self, by: String) {
-        self.trouble = Some(by);
+    pub fn record_blocker(&mut self, blocker: String) {
+        self.blocker = Some(blocker);
     }
 
     /// Records that the dead rows have been removed.
-    pub fn cleaned(&mut self, took: Took, look: Duration, now: Instant) {
-        let newer = self.waiting.take().and_then(|w| w.newer);
-        self.trouble = None;
-        self.pace.succeeded(took, look, now);
-        if let Some(next) = newer {
-            self.stir(next, now);
+    pub fn record_success(&mut self, durations: CleanupDurations, poll_interval: Duration, now: Instant) {
+        let next_horizon = self.pending.take().and_then(|w| w.next_xid_horizon);
+        self.blocker = None;
+        self.cooldown.record_success(durations, poll_interval, now);
+        if let Some(next_xid) = next_horizon {
+            self.record_rebuild(next_xid, now);
         }
     }
 
     /// Records a failed cleanup. After a timeout, the catalogs are no longer rewritten.
-    pub fn failed(&mut self, why: String, late: bool, took: Took, look: Duration, now: Instant) {
-        self.trouble = Some(why);
-        self.only_vacuumed |= late;
-        self.pace.failed(took, look, now);
+    pub fn record_failure(&mut self, reason: String, timed_out: bool, durations: CleanupDurations, poll_interval: Duration, now: Instant) {
+        self.blocker = Some(reason);
+        self.vacuum_only |= timed_out;
+        self.cooldown.record_failure(durations, poll_interval, now);
     }
 
     /// Returns the blocker if the pending cleanup is overdue.
     #[must_use]
-    pub fn trouble(&self, late: impl Fn(Instant) -> bool) -> Option<&str> {
-        let waits = self.waiting.as_ref().is_some_and(|w| late(w.since));
-        self.trouble.as_deref().filter(|_| waits)
+    pub fn overdue_blocker(&self, is_overdue: impl Fn(Instant) -> bool) -> Option<&str> {
+        let overdue = self.pending.as_ref().is_some_and(|w| is_overdue(w.since));
+        self.blocker.as_deref().filter(|_| overdue)
     }
 }
 
@@ -100,44 +100,44 @@ impl Statistics {
 mod tests {
     use super::*;
 
-    const LOOK: Duration = Duration::from_secs(30);
+    const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
     #[test]
-    fn old_rows_wait_for_who_sees_them_and_no_longer() {
-        let begin = Instant::now();
-        let mut all = Statistics::default();
-        assert_eq!(all.due(begin), None);
-        all.stir(100, begin);
-        assert!(all.are_near());
-        all.wait("a slot".into());
-        assert!(!all.are_near());
+    fn later_rebuild_does_not_postpone_pending_cleanup() {
+        let start = Instant::now();
+        let mut tracker = StatisticsTracker::default();
+        assert_eq!(tracker.due_horizon(start), None);
+        tracker.record_rebuild(100, start);
+        assert!(tracker.is_imminent());
+        tracker.record_blocker("a slot".into());
+        assert!(!tracker.is_imminent());
         // Another rebuild in the meantime has a later horizon.
-        all.stir(200, begin);
-        assert_eq!(all.due(begin), Some(100));
-        assert_eq!(all.trouble(|since| since == begin), Some("a slot"));
-        assert_eq!(all.trouble(|_| false), None);
-        all.cleaned(Took::default(), LOOK, begin);
-        assert!(all.are_waiting() && all.trouble(|_| true).is_none());
-        assert_eq!(all.due(begin), None);
-        assert_eq!(all.due(begin + LOOK * 5), Some(200));
-        all.cleaned(Took::default(), LOOK, begin);
-        assert!(!all.are_waiting());
+        tracker.record_rebuild(200, start);
+        assert_eq!(tracker.due_horizon(start), Some(100));
+        assert_eq!(tracker.overdue_blocker(|since| since == start), Some("a slot"));
+        assert_eq!(tracker.overdue_blocker(|_| false), None);
+        tracker.record_success(CleanupDurations::default(), POLL_INTERVAL, start);
+        assert!(tracker.is_pending() && tracker.overdue_blocker(|_| true).is_none());
+        assert_eq!(tracker.due_horizon(start), None);
+        assert_eq!(tracker.due_horizon(start + POLL_INTERVAL * 5), Some(200));
+        tracker.record_success(CleanupDurations::default(), POLL_INTERVAL, start);
+        assert!(!tracker.is_pending());
     }
 
     #[test]
-    fn who_takes_too_long_once_keeps_nobody_out_again() {
-        let begin = Instant::now();
-        let mut all = Statistics::default();
-        all.stir(100, begin);
-        let took = Took {
-            alone: Duration::from_secs(10),
-            ..Took::default()
+    fn falls_back_to_plain_vacuum_after_timeout() {
+        let start = Instant::now();
+        let mut tracker = StatisticsTracker::default();
+        tracker.record_rebuild(100, start);
+        let durations = CleanupDurations {
+            exclusive: Duration::from_secs(10),
+            ..CleanupDurations::default()
         };
-        all.failed("it is in use".into(), false, Took::default(), LOOK, begin);
-        assert!(!all.only_vacuumed());
-        all.failed("it is in use".into(), true, took, LOOK, begin);
-        assert!(all.only_vacuumed() && all.are_waiting());
-        assert_eq!(all.due(begin + LOOK * 99), None);
-        assert_eq!(all.due(begin + LOOK * 100), Some(100));
+        tracker.record_failure("it is in use".into(), false, CleanupDurations::default(), POLL_INTERVAL, start);
+        assert!(!tracker.is_vacuum_only());
+        tracker.record_failure("it is in use".into(), true, durations, POLL_INTERVAL, start);
+        assert!(tracker.is_vacuum_only() && tracker.is_pending());
+        assert_eq!(tracker.due_horizon(start + POLL_INTERVAL * 99), None);
+        assert_eq!(tracker.due_horizon(start + POLL_INTERVAL * 100), Some(100));
     }
 }

@@ -10,29 +10,29 @@ use std::time::{Duration, Instant};
 use tokio_postgres::Client;
 use tracing::info;
 
-use super::clean::{clean, clean_statistics};
+use super::clean::{clean_table, clean_statistics};
 use super::connect;
 use super::known::{
-    CleaningJob, CleaningMemory, CleaningProgress, CleaningStage, DescribedTable, TableKind,
+    CleanupJob, CleanupTracker, CleanupProgress, CleanupStage, TableInfo, TableKind,
 };
-use super::readers::reader;
-use super::room::Room;
-use crate::postgres::session::without_words;
+use super::readers::find_xmin_holder;
+use super::room::Headroom;
+use crate::postgres::session::redact_error;
 use crate::postgres::statements;
-use crate::workflows::{PostgresSocket, WantedRights, tenants};
+use crate::workflows::{PostgresSocket, DesiredAccess, tenants};
 use domicile_api::names::rights::{Role, role};
 use domicile_api::table_name::split_or;
 
 /// Returns the erasure count and the next XID. The count is the number of calls to
 /// `domicile.replayed`, which a worker calls for each batch of erased data subjects. Function calls
 /// are tracked only for worker roles.
-const ERASURES: &str = "SELECT coalesce(sum(pg_stat_get_function_calls(p.oid)), 0)::bigint, \
+const ERASURE_COUNT_SQL: &str = "SELECT coalesce(sum(pg_stat_get_function_calls(p.oid)), 0)::bigint, \
       pg_snapshot_xmax(pg_current_snapshot())::text::bigint \
     FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname = 'domicile' AND p.proname = 'replayed'";
 
 /// Describes the listed tables and all tables that an erasure reaches from them: partitions,
 /// inheritance children, and tables that foreign key actions delete from or update.
-const TABLES: &str = "WITH RECURSIVE reached(oid, workflow) AS ( \
+const AFFECTED_TABLES_SQL: &str = "WITH RECURSIVE reached(oid, workflow) AS ( \
       SELECT c.oid, w.workflow FROM unnest($1::text[], $2::text[], $3::text[]) AS w(schema, name, workflow) \
       JOIN pg_namespace n ON n.nspname = w.schema::name \
       JOIN pg_class c ON c.relnamespace = n.oid AND c.relname = w.name::name WHERE c.relkind IN ('r', 'p', 'm') \
@@ -52,94 +52,94 @@ const TABLES: &str = "WITH RECURSIVE reached(oid, workflow) AS ( \
 /// jobs, except for tables in `running_oids`.
 ///
 /// After an error, `tracker` still records the work that was done.
-pub async fn clean_erased(
-    memory: &mut CleaningMemory,
-    wanted: &WantedRights,
+pub async fn poll_and_clean(
+    tracker: &mut CleanupTracker,
+    desired: &DesiredAccess,
     socket: &PostgresSocket,
-    room: &Room,
-    busy: &BTreeSet<u32>,
-    look: Duration,
-) -> anyhow::Result<Vec<CleaningJob>> {
-    let mut long = Vec::new();
-    if wanted.workflows.iter().all(|w| w.tables.is_empty()) {
-        return Ok(long);
+    headroom: &Headroom,
+    running_oids: &BTreeSet<u32>,
+    poll_interval: Duration,
+) -> anyhow::Result<Vec<CleanupJob>> {
+    let mut long_jobs = Vec::new();
+    if desired.workflows.iter().all(|w| w.tables.is_empty()) {
+        return Ok(long_jobs);
     }
-    let link = connect(socket, &wanted.database).await?;
-    let client = &link.client;
-    if count_erasures(client, wanted).await? {
+    let connection = connect(socket, &desired.database).await?;
+    let client = &connection.client;
+    if ensure_erasure_counting(client, desired).await? {
         // Earlier erasures were not counted, so clean every table again.
-        *memory = CleaningMemory::default();
+        *tracker = CleanupTracker::default();
     }
     let row = client
-        .query_one(ERASURES, &[])
+        .query_one(ERASURE_COUNT_SQL, &[])
         .await
-        .map_err(|e| without_words(&e))?;
-    let erasures: i64 = row.try_get(0)?;
-    let before: i64 = row.try_get(1)?;
-    let stirred = memory.count(erasures, Instant::now());
+        .map_err(|e| redact_error(&e))?;
+    let erasure_count: i64 = row.try_get(0)?;
+    let xid_horizon: i64 = row.try_get(1)?;
+    let needs_inspection = tracker.record_erasure_count(erasure_count, Instant::now());
     // A failed reset is returned at the end, so that it does not prevent the table cleanup.
-    let forgotten = forget_statements(memory, socket).await;
-    if !stirred {
-        return forgotten.map(|()| long);
+    let reset_result = reset_statements_if_needed(tracker, socket).await;
+    if !needs_inspection {
+        return reset_result.map(|()| long_jobs);
     }
-    let seen = tables(client, wanted).await?;
-    memory.note(&seen, erasures, before, Instant::now());
+    let tables = read_affected_tables(client, desired).await?;
+    tracker.observe(&tables, erasure_count, xid_horizon, Instant::now());
     // Do this before the jobs below rebuild more statistics.
-    clean_statistics(client, socket, memory, look).await?;
-    let mut written = 0;
-    for job in memory.due(&seen, look, Instant::now()) {
-        if busy.contains(&job.table.oid) || Room::exceeds(&job, written) {
+    clean_statistics(client, socket, tracker, poll_interval).await?;
+    let mut rewritten_bytes = 0;
+    for job in tracker.due_jobs(&tables, poll_interval, Instant::now()) {
+        if running_oids.contains(&job.table.oid) || Headroom::exceeds_budget(&job, rewritten_bytes) {
             continue;
         }
-        let mut by = room.refuses(&job, written);
-        if by.is_none() && job.stage == CleaningStage::Rows {
-            by = reader(client, job.before, false).await?;
+        let mut blocker = headroom.find_blocker(&job, rewritten_bytes);
+        if blocker.is_none() && job.stage == CleanupStage::Vacuum {
+            blocker = find_xmin_holder(client, job.xid_horizon, false).await?;
         }
-        if let Some(by) = by {
-            memory.waits(&job.table, by);
+        if let Some(blocker) = blocker {
+            tracker.record_blocker(&job.table, blocker);
         } else if job.is_brief() {
-            if job.rewrites() {
-                written += job.table.bytes;
+            if job.is_rewrite() {
+                rewritten_bytes += job.table.bytes;
             }
-            let came = clean(client, socket, &job).await;
-            let (came, wrong) = match came {
-                Ok(came) => (came, None),
-                Err(e) => (CleaningProgress::lost(&job), Some(e)),
+            let progress = clean_table(client, socket, &job).await;
+            let (progress, error) = match progress {
+                Ok(progress) => (progress, None),
+                Err(e) => (CleanupProgress::connection_lost(&job), Some(e)),
             };
-            memory.worked(&job, came, look, Instant::now());
-            if let Some(e) = wrong {
+            tracker.record_progress(&job, progress, poll_interval, Instant::now());
+            if let Some(e) = error {
                 return Err(e);
             }
         } else {
-            long.push(job);
+            long_jobs.push(job);
         }
     }
-    forgotten.map(|()| long)
+    reset_result.map(|()| long_jobs)
 }
 
 /// Resets `pg_stat_statements` once for all erasures since the last poll.
-async fn forget_statements(
-    memory: &mut CleaningMemory,
+async fn reset_statements_if_needed(
+    tracker: &mut CleanupTracker,
     socket: &PostgresSocket,
 ) -> anyhow::Result<()> {
-    if memory.has_statements() {
-        let link = connect(socket, "postgres").await?;
-        statements::forget(&link.client).await?;
-        memory.forgot_statements();
+    if tracker.needs_statement_reset() {
+        let connection = connect(socket, "postgres").await?;
+        statements::reset_on_primary(&connection.client).await?;
+        tracker.record_statement_reset();
     }
     Ok(())
 }
 
 /// Enables function call statistics for worker roles that an older version created without them. Open sessions keep their old
 /// setting, so they are terminated once all of them are idle, and the worker reconnects. Returns true if counting starts only now.
-async fn count_erasures(client: &Client, wanted: &WantedRights) -> anyhow::Result<bool> {
-    let workers: Vec<String> = wanted
+async fn ensure_erasure_counting(client: &Client, desired: &DesiredAccess) -> anyhow::Result<bool> {
+    let workers: Vec<String> = desired
         .workflows
         .iter()
         .filter(|w| !w.tables.is_empty())
         .map(|w| role(&w.workflow, Role::Worker))
         .collect();
-    let new = client
+    let untracked_roles = client
         .query(
             "SELECT format('ALTER ROLE %I SET track_functions = ''all''', r.rolname), r.rolname::text FROM pg_roles r \
              WHERE r.rolname = ANY ($1::text[]) AND NOT 'track_functions=all' = ANY (coalesce(r.rolconfig, '{}')) \
@@ -148,29 +148,29 @@ async fn count_erasures(client: &Client, wanted: &WantedRights) -> anyhow::Resul
             &[&workers],
         )
         .await
-        .map_err(|e| without_words(&e))?;
-    let begins = !new.is_empty();
-    for row in new {
+        .map_err(|e| redact_error(&e))?;
+    let newly_enabled = !untracked_roles.is_empty();
+    for row in untracked_roles {
         let (sql, name): (String, String) = (row.try_get(0)?, row.try_get(1)?);
         client
             .batch_execute(&sql)
             .await
-            .map_err(|e| without_words(&e))?;
-        let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+            .map_err(|e| redact_error(&e))?;
+        let terminate_sql = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
                    WHERE usename = $1::text::name AND datname = current_database()";
-        let ended = client.query(end, &[&name]).await;
-        ended.map_err(|e| without_words(&e))?;
+        let result = client.query(terminate_sql, &[&name]).await;
+        result.map_err(|e| redact_error(&e))?;
         info!(role = %name, "started tracking this role's erasures, so that the erased data can be removed from the data files");
     }
-    Ok(begins)
+    Ok(newly_enabled)
 }
 
-async fn tables(client: &Client, wanted: &WantedRights) -> anyhow::Result<Vec<DescribedTable>> {
+async fn read_affected_tables(client: &Client, desired: &DesiredAccess) -> anyhow::Result<Vec<TableInfo>> {
     let mut schemas = Vec::new();
     let mut names = Vec::new();
     let mut workflows = Vec::new();
-    for workflow in &wanted.workflows {
-        for table in tenants::expand(client, &workflow.tables).await? {
+    for workflow in &desired.workflows {
+        for table in tenants::expand_patterns(client, &workflow.tables).await? {
             let (schema, name) = split_or("public", &table.table);
             schemas.push(schema);
             names.push(name);
@@ -178,28 +178,28 @@ async fn tables(client: &Client, wanted: &WantedRights) -> anyhow::Result<Vec<De
         }
     }
     let rows = client
-        .query(TABLES, &[&schemas, &names, &workflows])
+        .query(AFFECTED_TABLES_SQL, &[&schemas, &names, &workflows])
         .await
-        .map_err(|e| without_words(&e))?;
+        .map_err(|e| redact_error(&e))?;
     rows.iter()
         .map(|row| {
             let kind: String = row.try_get(2)?;
             let bytes: Option<i64> = row.try_get(3)?;
             let workflows: Vec<String> = row.try_get(5)?;
-            Ok(DescribedTable {
+            Ok(TableInfo {
                 oid: row.try_get(0)?,
                 name: row.try_get(1)?,
                 kind: match kind.as_str() {
-                    "m" => TableKind::View,
-                    "p" => TableKind::Partitions,
-                    _ => TableKind::Rows,
+                    "m" => TableKind::MaterializedView,
+                    "p" => TableKind::Partitioned,
+                    _ => TableKind::Regular,
                 },
-                has_heirs: row.try_get(6)?,
+                has_children: row.try_get(6)?,
                 bytes: bytes.and_then(|b| b.try_into().ok()).unwrap_or(0),
-                changes: row.try_get(4)?,
+                changed_rows: row.try_get(4)?,
                 workflows: workflows.into_iter().collect::<BTreeSet<_>>(),
-                file: row.try_get(7)?,
-                unique: row.try_get(8)?,
+                relfilenode: row.try_get(7)?,
+                has_unique_index: row.try_get(8)?,
             })
         })
         .collect()

@@ -11,21 +11,21 @@ use tokio::time::timeout;
 use tokio_postgres::Client;
 
 use super::connect;
-use crate::postgres::session::without_words;
+use crate::postgres::session::redact_error;
 use crate::workflows::PostgresSocket;
 
 /// Interval between checks for blocked sessions.
-const EVERY: Duration = Duration::from_secs(1);
+const BLOCKING_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Cancels the statement of backend `$1` if it has blocked another session for 200 ms. The
 /// threshold ignores the cleanup's own exclusive lock requests, which time out after 100 ms.
-const GIVE_WAY: &str = "SELECT pg_cancel_backend($1) FROM pg_locks l WHERE NOT l.granted \
+const CANCEL_IF_BLOCKING_SQL: &str = "SELECT pg_cancel_backend($1) FROM pg_locks l WHERE NOT l.granted \
     AND l.waitstart < now() - interval '200 ms' AND $1 = ANY (pg_blocking_pids(l.pid)) LIMIT 1";
 
-pub struct EndedStatement {
-    pub done: Result<(), tokio_postgres::Error>,
+pub struct StatementOutcome {
+    pub result: Result<(), tokio_postgres::Error>,
     /// Whether the statement was canceled because it blocked another session.
-    pub gave_way: bool,
+    pub yielded: bool,
 }
 
 /// Runs `sql`, and cancels it if it blocks another session.
@@ -33,26 +33,26 @@ pub struct EndedStatement {
 /// # Errors
 /// Fails if the check for blocked sessions fails. The caller must then close the connection to end
 /// the statement.
-pub async fn run_beside(
+pub async fn run_yielding(
     client: &Client,
     socket: &PostgresSocket,
     sql: &str,
-) -> anyhow::Result<EndedStatement> {
+) -> anyhow::Result<StatementOutcome> {
     let row = client.query_one("SELECT pg_backend_pid()", &[]).await;
-    let process: i32 = row.map_err(|e| without_words(&e))?.try_get(0)?;
-    let mut work = pin!(client.batch_execute(sql));
-    let mut gave_way = false;
+    let pid: i32 = row.map_err(|e| redact_error(&e))?.try_get(0)?;
+    let mut statement = pin!(client.batch_execute(sql));
+    let mut yielded = false;
     // Most statements finish before the first check is needed.
-    if let Ok(done) = timeout(EVERY, &mut work).await {
-        return Ok(EndedStatement { done, gave_way });
+    if let Ok(result) = timeout(BLOCKING_CHECK_INTERVAL, &mut statement).await {
+        return Ok(StatementOutcome { result, yielded });
     }
-    let watch = connect(socket, "postgres").await?;
+    let monitor = connect(socket, "postgres").await?;
     loop {
         // Await the cancel request, so that it cannot hit the next statement instead.
-        let ended = watch.client.query_opt(GIVE_WAY, &[&process]).await;
-        gave_way |= ended.map_err(|e| without_words(&e))?.is_some();
-        if let Ok(done) = timeout(EVERY, &mut work).await {
-            return Ok(EndedStatement { done, gave_way });
+        let canceled = monitor.client.query_opt(CANCEL_IF_BLOCKING_SQL, &[&pid]).await;
+        yielded |= canceled.map_err(|e| redact_error(&e))?.is_some();
+        if let Ok(result) = timeout(BLOCKING_CHECK_INTERVAL, &mut statement).await {
+            return Ok(StatementOutcome { result, yielded });
         }
     }
 }

@@ -15,42 +15,42 @@ use domicile_shared::files;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{RECORD, choice, fetching, open};
+use super::{RECORD_FILE, choice, fetching, open_lineage};
 use crate::postgres::volume::Volume;
 
 /// Records which restore created the data directory, and its result. The file is in PGDATA, so that
 /// every standby has it too.
-const MADE_BY: &str = "domicile-restored.json";
+const PROVENANCE_FILE: &str = "domicile-restored.json";
 /// Size limit for a lineage's metadata object.
-const SMALL: usize = 64 << 10;
+const MAX_METADATA_BYTES: usize = 64 << 10;
 
 /// The content of [`PROVENANCE_FILE`].
 #[derive(Serialize, Deserialize)]
-struct Made {
+struct Provenance {
     /// The source store and recovery target of the restore.
     by: Restored,
     record: RestoreRecord,
 }
 
 /// Writes [`PROVENANCE_FILE`] to `pgdata`.
-pub fn note(data: &Path, order: &Order, record: &RestoreRecord) -> Result<(), String> {
-    let (by, record) = (order.restored(), record.clone());
-    let made = serde_json::to_vec(&Made { by, record });
-    let written = made.map_err(std::io::Error::other);
-    let written = written.and_then(|made| files::replace(&data.join(MADE_BY), &made, 0o600));
-    written.map_err(|e| format!("failed to write {MADE_BY}: {e}"))
+pub fn write_provenance(pgdata: &Path, request: &Order, record: &RestoreRecord) -> Result<(), String> {
+    let (source, record) = (request.restored(), record.clone());
+    let json = serde_json::to_vec(&Provenance { by: source, record });
+    let result = json.map_err(std::io::Error::other);
+    let result = result.and_then(|json| files::replace(&pgdata.join(PROVENANCE_FILE), &json, 0o600));
+    result.map_err(|e| format!("failed to write {PROVENANCE_FILE}: {e}"))
 }
 
 /// Returns the restore that created `pgdata`. Returns `None` if it was not restored, or was
 /// restored by an earlier release.
 #[must_use]
-pub fn restored(data: &Path) -> Option<Restored> {
-    Some(read(data)?.by)
+pub fn restore_source(pgdata: &Path) -> Option<Restored> {
+    Some(read_provenance(pgdata)?.by)
 }
 
-fn read(data: &Path) -> Option<Made> {
-    let made = files::read_bounded(&data.join(MADE_BY), 64 << 10).ok()??;
-    serde_json::from_slice(&made).ok()
+fn read_provenance(pgdata: &Path) -> Option<Provenance> {
+    let json = files::read_bounded(&pgdata.join(PROVENANCE_FILE), 64 << 10).ok()??;
+    serde_json::from_slice(&json).ok()
 }
 
 /// Returns the record of the restore that created the data on the volume.
@@ -58,16 +58,16 @@ fn read(data: &Path) -> Option<Made> {
 /// # Errors
 /// Fails if `request` did not create that data. It is never overwritten, and must not be mistaken
 /// for the requested restore.
-pub fn record(volume: &Volume, order: &Order) -> Result<RestoreRecord, String> {
-    let this = order.restored();
-    let (by, record) = match read(&volume.data()) {
-        Some(made) => (Some(made.by), Some(made.record)),
-        None => (None, volume.recall(RECORD).map_err(|e| format!("{e:#}"))?),
+pub fn existing_record(volume: &Volume, request: &Order) -> Result<RestoreRecord, String> {
+    let requested = request.restored();
+    let (source, record) = match read_provenance(&volume.pgdata()) {
+        Some(provenance) => (Some(provenance.by), Some(provenance.record)),
+        None => (None, volume.read_state(RECORD_FILE).map_err(|e| format!("{e:#}"))?),
     };
-    if let Some(record) = record.filter(|record| made_by(record, by, &this)) {
+    if let Some(record) = record.filter(|record| is_same_restore(record, source, &requested)) {
         return Ok(record);
     }
-    let name = order.into.as_deref().unwrap_or_default();
+    let name = request.into.as_deref().unwrap_or_default();
     let (namespace, name) = name.split_once('/').unwrap_or_default();
     Err(format!(
         "the volume contains data from a previous store with the same name, and a restore never overwrites existing data. To keep that \
@@ -76,74 +76,74 @@ pub fn record(volume: &Volume, order: &Order) -> Result<RestoreRecord, String> {
     ))
 }
 
-fn made_by(record: &RestoreRecord, by: Option<Restored>, this: &Restored) -> bool {
-    if let Some(by) = by {
-        return by == *this;
+fn is_same_restore(record: &RestoreRecord, source: Option<Restored>, requested: &Restored) -> bool {
+    if let Some(source) = source {
+        return source == *requested;
     }
     // Earlier releases stored only the record, not the recovery target.
-    let later = match this.moment {
-        Moment::Time(at) => record.last_commit.as_ref().is_some_and(|last| last.0 > at),
+    let past_target = match requested.moment {
+        Moment::Time(target_time) => record.last_commit.as_ref().is_some_and(|last| last.0 > target_time),
         Moment::Latest | Moment::Position(_) => false,
     };
-    record.store == this.store && !later
+    record.store == requested.store && !past_target
 }
 
 /// Fails if the same restore has created this store before, and the store has since written backups
 /// that repeating the restore would discard.
-pub async fn refuse(mounted: &Mounted, order: &Order) -> Result<(), String> {
-    let Some(into) = &order.into else {
+pub async fn ensure_no_newer_backups(mounted: &Mounted, request: &Order) -> Result<(), String> {
+    let Some(target_store) = &request.into else {
         return Ok(());
     };
-    let same = *into == order.store;
+    let same_store = *target_store == request.store;
     // Restoring the store's own latest commit includes everything that it has written since.
-    if same && order.moment == Moment::Latest {
+    if same_store && request.moment == Moment::Latest {
         return Ok(());
     }
-    let old = format!("{}/", order.store);
-    let Some(prefix) = mounted.place.folder.strip_suffix(&old) else {
+    let source_suffix = format!("{}/", request.store);
+    let Some(prefix) = mounted.place.folder.strip_suffix(&source_suffix) else {
         return Ok(());
     };
-    let mut own = mounted.clone();
-    own.place.folder = format!("{prefix}{into}/");
-    let Some(last) = gone_on(&own, &order.restored()).await? else {
+    let mut own_location = mounted.clone();
+    own_location.place.folder = format!("{prefix}{target_store}/");
+    let Some(last_archived) = last_archive_time(&own_location, &request.restored()).await? else {
         return Ok(());
     };
-    let name = into.rsplit('/').next().unwrap_or_default();
-    let back = match same {
+    let name = target_store.rsplit('/').next().unwrap_or_default();
+    let remedy = match same_store {
         true => "omit spec.restore.to".to_owned(),
         false => format!("set spec.restore.store to {name} and omit spec.restore.to"),
     };
     Err(format!(
-        "store {into} was restored with the same spec.restore before, and then wrote its own backups until {}. To restore \
-         those newer backups, {back}. To restore the backup of {} again, give the new store a different name",
-        last.strftime("%Y-%m-%d %H:%M UTC"),
-        order.store
+        "store {target_store} was restored with the same spec.restore before, and then wrote its own backups until {}. To restore \
+         those newer backups, {remedy}. To restore the backup of {} again, give the new store a different name",
+        last_archived.strftime("%Y-%m-%d %H:%M UTC"),
+        request.store
     ))
 }
 
 /// Returns when the store that `requested` created last archived WAL, or `None` if it has no
 /// completed backups.
-async fn gone_on(own: &Mounted, this: &Restored) -> Result<Option<Timestamp>, String> {
-    let unread = |e| format!("failed to read this store's own backups: {e}");
-    let mut last = None;
-    for folder in open(own, "")?.folders("").await.map_err(unread)? {
-        if layout::line_term(&folder, None).is_none() {
+async fn last_archive_time(own_location: &Mounted, requested: &Restored) -> Result<Option<Timestamp>, String> {
+    let read_error = |e| format!("failed to read this store's own backups: {e}");
+    let mut last_archived = None;
+    for lineage_dir in open_lineage(own_location, "")?.folders("").await.map_err(read_error)? {
+        if layout::line_term(&lineage_dir, None).is_none() {
             continue;
         }
-        let bucket = open(own, &folder)?;
-        let line = fetching::look_for(&bucket, LINE, SMALL).await?;
-        let line = line.and_then(|line| serde_json::from_slice::<Line>(&line).ok());
-        if line.is_none_or(|line| line.restored.as_ref() != Some(this)) {
+        let bucket = open_lineage(own_location, &lineage_dir)?;
+        let lineage = fetching::fetch_optional(&bucket, LINE, MAX_METADATA_BYTES).await?;
+        let lineage = lineage.and_then(|lineage| serde_json::from_slice::<Line>(&lineage).ok());
+        if lineage.is_none_or(|lineage| lineage.restored.as_ref() != Some(requested)) {
             continue;
         }
-        let finished = choice::finished(&bucket).await?;
-        if finished.is_empty() {
+        let backups = choice::list_completed_backups(&bucket).await?;
+        if backups.is_empty() {
             continue;
         }
-        let log = bucket.list("wal/", "").await.map_err(unread)?;
-        last = log.iter().map(|object| object.written).max().max(last);
+        let wal_objects = bucket.list("wal/", "").await.map_err(read_error)?;
+        last_archived = wal_objects.iter().map(|object| object.written).max().max(last_archived);
     }
-    Ok(last)
+    Ok(last_archived)
 }
 
 #[cfg(test)]
@@ -151,29 +151,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_is_known_by_the_restore_that_made_it() {
+    fn identifies_data_by_restore_source_and_target() {
         let record: RestoreRecord = serde_json::from_str(
             r#"{"store": "n/old", "backup": "b", "lsn": "1/28", "lastCommit": "2026-11-22T09:41:00Z", "listed": 0, "erased": 0, "left": 0,
                 "fetchSeconds": 1, "replaySeconds": 1, "eraseSeconds": 1, "finishedAt": "2026-11-23T00:00:00Z"}"#,
         )
         .unwrap();
-        let of = |store: &str, moment| Restored {
+        let source = |store: &str, target| Restored {
             store: store.into(),
-            moment,
+            moment: target,
         };
         let at = |text: &str| Moment::Time(text.parse().unwrap());
-        let latest = of("n/old", Moment::Latest);
-        assert!(made_by(&record, Some(latest.clone()), &latest));
-        let earlier = of("n/old", at("2026-11-22T08:00:00Z"));
-        assert!(!made_by(&record, Some(latest.clone()), &earlier));
+        let latest = source("n/old", Moment::Latest);
+        assert!(is_same_restore(&record, Some(latest.clone()), &latest));
+        let earlier = source("n/old", at("2026-11-22T08:00:00Z"));
+        assert!(!is_same_restore(&record, Some(latest.clone()), &earlier));
         // A record from an earlier release.
-        assert!(made_by(&record, None, &latest));
-        assert!(made_by(
+        assert!(is_same_restore(&record, None, &latest));
+        assert!(is_same_restore(
             &record,
             None,
-            &of("n/old", at("2026-11-22T10:00:00Z"))
+            &source("n/old", at("2026-11-22T10:00:00Z"))
         ));
-        assert!(!made_by(&record, None, &earlier));
-        assert!(!made_by(&record, None, &of("n/other", Moment::Latest)));
+        assert!(!is_same_restore(&record, None, &earlier));
+        assert!(!is_same_restore(&record, None, &source("n/other", Moment::Latest)));
     }
 }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::{StreamExt as _, TryStreamExt as _};
 use jiff::{SignedDuration, Timestamp};
 
-use super::open;
+use super::open_lineage;
 use domicile_backup::backups::{self, Done, Moment};
 use domicile_backup::bucket::Bucket;
 use domicile_backup::layout::{self, LINE, Line, Lsn, key_end};
@@ -20,55 +20,55 @@ use domicile_backup::log::Log;
 use domicile_backup::place::Mounted;
 use domicile_shared::sealing::Keys;
 
-const SMALL: usize = 64 << 10;
+const MAX_METADATA_BYTES: usize = 64 << 10;
 /// The tolerated difference between the bucket's clock and the instances' clocks.
-pub const CLOCKS: SignedDuration = SignedDuration::from_hours(1);
+pub const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
 /// Number of metadata objects fetched concurrently.
-const AT_ONCE: usize = 8;
+const FETCH_CONCURRENCY: usize = 8;
 
 /// The lineage and base backup that a restore starts from.
-pub struct Choice {
+pub struct SelectedBackup {
     /// The lineage's directory in the bucket.
-    pub folder: String,
+    pub lineage_dir: String,
     /// The lineage's metadata.
-    pub line: Line,
+    pub lineage: Line,
     /// The lineage's archived WAL.
-    pub log: Log,
+    pub wal: Log,
     /// The first gap in the WAL after the start of the base backup.
     pub gap: Option<(Lsn, Lsn)>,
-    pub done: Done,
+    pub base_backup: Done,
     /// The directories of the other lineages of the same database cluster.
-    pub relatives: Vec<String>,
+    pub related_dirs: Vec<String>,
     /// When the next lineage of the same database cluster started, if that was not after the
     /// recovery target.
-    pub followed_at: Option<Timestamp>,
+    pub superseded_at: Option<Timestamp>,
 }
 
 /// A lineage with its archived WAL and base backups.
-struct History {
-    folder: String,
-    line: Line,
-    log: Log,
+struct LineageContents {
+    dir: String,
+    metadata: Line,
+    wal: Log,
     /// The usable base backups.
     backups: Vec<Done>,
 }
 
-impl History {
+impl LineageContents {
     /// Returns when the lineage started. Earlier releases did not record this, so fall back to the
     /// object timestamps, unless the bucket is a copy.
-    fn began(&self, copied: bool) -> Option<Timestamp> {
-        let written = || self.log.begun_at().filter(|_| !copied);
-        self.line.begun_at.or_else(written)
+    fn started_at(&self, copied: bool) -> Option<Timestamp> {
+        let first_wal_time = || self.wal.begun_at().filter(|_| !copied);
+        self.metadata.begun_at.or_else(first_wal_time)
     }
 
     /// Returns whether the object timestamps come from copying the bucket. In the original, WAL is
     /// archived before a base backup that needs it completes.
     fn is_copied(&self) -> bool {
-        let first = self.backups.iter().map(|done| done.finished_at).min();
-        let log = self.log.begun_at();
-        first
-            .zip(log)
-            .is_some_and(|(first, log)| first.checked_add(CLOCKS).is_ok_and(|latest| log > latest))
+        let first_backup = self.backups.iter().map(|backup| backup.finished_at).min();
+        let first_wal = self.wal.begun_at();
+        first_backup
+            .zip(first_wal)
+            .is_some_and(|(first_backup, first_wal)| first_backup.checked_add(MAX_CLOCK_SKEW).is_ok_and(|latest| first_wal > latest))
     }
 }
 
@@ -78,102 +78,102 @@ impl History {
 /// # Errors
 /// Fails if the bucket cannot be read, if no backup reaches the target, or if the backups belong to
 /// several stores and the choice is ambiguous.
-pub async fn find(
+pub async fn select_backup(
     mounted: &Mounted,
     keys: &Keys,
-    moment: Moment,
-    of: Option<&str>,
-) -> Result<Choice, String> {
-    let unread = |e| format!("failed to read the backups: {e}");
-    let ends: BTreeSet<String> = keys.public().map(|key| key_end(&key).to_owned()).collect();
+    target: Moment,
+    system_identifier: Option<&str>,
+) -> Result<SelectedBackup, String> {
+    let read_error = |e| format!("failed to read the backups: {e}");
+    let key_ids: BTreeSet<String> = keys.public().map(|key| key_end(&key).to_owned()).collect();
     // Earlier releases did not record the key.
-    let opens = |done: &Done| done.key.as_ref().is_none_or(|key| ends.contains(key));
-    let mut locked = 0;
-    let store = open(mounted, "")?;
-    let mut all = Vec::new();
-    for folder in store.folders("").await.map_err(unread)? {
-        if layout::line_term(&folder, None).is_none() {
+    let is_decryptable = |backup: &Done| backup.key.as_ref().is_none_or(|key| key_ids.contains(key));
+    let mut undecryptable = 0;
+    let store_bucket = open_lineage(mounted, "")?;
+    let mut lineages = Vec::new();
+    for dir in store_bucket.folders("").await.map_err(read_error)? {
+        if layout::line_term(&dir, None).is_none() {
             continue;
         }
-        let bucket = open(mounted, &folder)?;
-        let Some(line) = bucket.get(LINE, SMALL).await.map_err(unread)? else {
+        let bucket = open_lineage(mounted, &dir)?;
+        let Some(metadata) = bucket.get(LINE, MAX_METADATA_BYTES).await.map_err(read_error)? else {
             continue;
         };
-        let line: Line = serde_json::from_slice(&line)
-            .map_err(|e| format!("failed to parse {folder}{LINE}: {e}"))?;
-        if of.is_some_and(|identifier| identifier != line.system_identifier) {
+        let metadata: Line = serde_json::from_slice(&metadata)
+            .map_err(|e| format!("failed to parse {dir}{LINE}: {e}"))?;
+        if system_identifier.is_some_and(|identifier| identifier != metadata.system_identifier) {
             continue;
         }
-        let log = bucket.list("wal/", "").await.map_err(unread)?;
-        let log = Log::new(&log, line.segment_bytes);
-        let mut backups = finished(&bucket).await?;
-        backups.retain(|done| usable(done, &log));
-        let there = backups.len();
-        backups.retain(opens);
-        locked += there - backups.len();
-        all.push(History {
-            folder,
-            line,
-            log,
+        let wal = bucket.list("wal/", "").await.map_err(read_error)?;
+        let wal = Log::new(&wal, metadata.segment_bytes);
+        let mut backups = list_completed_backups(&bucket).await?;
+        backups.retain(|backup| has_required_wal(backup, &wal));
+        let usable_count = backups.len();
+        backups.retain(is_decryptable);
+        undecryptable += usable_count - backups.len();
+        lineages.push(LineageContents {
+            dir,
+            metadata,
+            wal,
             backups,
         });
     }
-    if moment == Moment::Latest
-        && let Some(words) = ambiguous(&all)
+    if target == Moment::Latest
+        && let Some(message) = describe_ambiguity(&lineages)
     {
-        return Err(words);
+        return Err(message);
     }
-    let Some((at, done)) = choose(&all, moment) else {
-        let first = all.iter().flat_map(|history| &history.backups);
-        let first = first.map(|done| done.finished_at).min();
-        let why = match first {
-            None if locked > 0 => "no base backup can be decrypted".to_owned(),
+    let Some((index, backup)) = choose_lineage(&lineages, target) else {
+        let earliest = lineages.iter().flat_map(|lineage| &lineage.backups);
+        let earliest = earliest.map(|backup| backup.finished_at).min();
+        let reason = match earliest {
+            None if undecryptable > 0 => "no base backup can be decrypted".to_owned(),
             None => format!(
                 "no completed base backup was found in {}; check spec.restore.store and spec.restore.locationRef",
                 mounted.place.folder
             ),
-            Some(first) => format!(
-                "no base backup completed before the recovery target; the earliest restorable time is {first}"
+            Some(earliest) => format!(
+                "no base backup completed before the recovery target; the earliest restorable time is {earliest}"
             ),
         };
-        return Err(match locked {
-            0 => why,
+        return Err(match undecryptable {
+            0 => reason,
             _ => format!(
-                "{why}. {locked} base backup(s) in {} are encrypted with keys that were not provided; restore with all keys of the \
+                "{reason}. {undecryptable} base backup(s) in {} are encrypted with keys that were not provided; restore with all keys of the \
                  source store's Secret STORE-backup-keys",
                 mounted.place.folder
             ),
         });
     };
-    let done = done.clone();
-    let history = all.swap_remove(at);
-    let same = |other: &History| other.line.system_identifier == history.line.system_identifier;
-    all.retain(same);
-    let followed_at = followed_at(&history, &all, moment);
-    Ok(Choice {
-        relatives: all.into_iter().map(|other| other.folder).collect(),
-        followed_at,
-        folder: history.folder,
-        gap: history.log.gap(done.start),
-        line: history.line,
-        log: history.log,
-        done,
+    let backup = backup.clone();
+    let lineage = lineages.swap_remove(index);
+    let same_cluster = |other: &LineageContents| other.metadata.system_identifier == lineage.metadata.system_identifier;
+    lineages.retain(same_cluster);
+    let superseded_at = next_lineage_start(&lineage, &lineages, target);
+    Ok(SelectedBackup {
+        related_dirs: lineages.into_iter().map(|other| other.dir).collect(),
+        superseded_at,
+        lineage_dir: lineage.dir,
+        gap: lineage.wal.gap(backup.start),
+        lineage: lineage.metadata,
+        wal: lineage.wal,
+        base_backup: backup,
     })
 }
 
 /// Returns an error message if the bucket holds backups of several stores that used the same name
 /// in succession. The most recent store is often empty, so it is not a safe default. A store that
 /// was restored from another is the same database cluster, and does not count.
-fn ambiguous(all: &[History]) -> Option<String> {
+fn describe_ambiguity(lineages: &[LineageContents]) -> Option<String> {
     // For each store: when its first base backup started, and when its last WAL was archived.
     let mut stores: BTreeMap<&str, (Timestamp, Timestamp)> = BTreeMap::new();
-    for history in all {
-        let begun = history.backups.iter().map(|done| done.begun_at).min();
-        if let Some((begun, (_, written))) = begun.zip(history.log.end()) {
+    for lineage in lineages {
+        let started = lineage.backups.iter().map(|backup| backup.begun_at).min();
+        if let Some((started, (_, last_archived))) = started.zip(lineage.wal.end()) {
             let store = stores
-                .entry(&history.line.system_identifier)
-                .or_insert((begun, written));
-            *store = (begun.min(store.0), written.max(store.1));
+                .entry(&lineage.metadata.system_identifier)
+                .or_insert((started, last_archived));
+            *store = (started.min(store.0), last_archived.max(store.1));
         }
     }
     if stores.len() < 2 {
@@ -183,74 +183,74 @@ fn ambiguous(all: &[History]) -> Option<String> {
     stores.sort_unstable();
     // In a copied bucket, the timestamps are those of the copy. Assume that each store ended when
     // the next one started.
-    let copied = all.iter().any(History::is_copied);
-    let next = stores.iter().skip(1).map(|(begun, _)| Some(*begun));
-    let next = next.chain([None]);
-    let ends = stores.iter().zip(next);
-    let ends = ends.map(|((_, written), next)| next.filter(|_| copied).unwrap_or(*written));
-    let mut ends: Vec<Timestamp> = ends.collect();
-    ends.sort_unstable();
-    let ends = ends.iter().map(|end| end.strftime("%Y-%m-%dT%H:%M:%SZ"));
-    let ends: Vec<String> = ends.map(|end| end.to_string()).collect();
+    let copied = lineages.iter().any(LineageContents::is_copied);
+    let next_start = stores.iter().skip(1).map(|(started, _)| Some(*started));
+    let next_start = next_start.chain([None]);
+    let end_times = stores.iter().zip(next_start);
+    let end_times = end_times.map(|((_, last_archived), next_start)| next_start.filter(|_| copied).unwrap_or(*last_archived));
+    let mut end_times: Vec<Timestamp> = end_times.collect();
+    end_times.sort_unstable();
+    let end_times = end_times.iter().map(|end| end.strftime("%Y-%m-%dT%H:%M:%SZ"));
+    let end_times: Vec<String> = end_times.map(|end| end.to_string()).collect();
     Some(format!(
         "the bucket contains backups of {} different stores that used this name, with last commits at {}; to select one of these \
          stores, set spec.restore.to.time to a time at which it was running",
-        ends.len(),
-        ends.join(" and ")
+        end_times.len(),
+        end_times.join(" and ")
     ))
 }
 
 /// Returns when the lineage after `chosen` started, if that was not after `target`. Only that
 /// lineage's own base backups could reach the target, and it had none yet.
-fn followed_at(chosen: &History, others: &[History], moment: Moment) -> Option<Timestamp> {
-    let moment = match moment {
+fn next_lineage_start(chosen: &LineageContents, others: &[LineageContents], target: Moment) -> Option<Timestamp> {
+    let target = match target {
         Moment::Latest => Timestamp::MAX,
         Moment::Time(at) => at,
         Moment::Position(_) => return None,
     };
-    let copied = chosen.is_copied() || others.iter().any(History::is_copied);
-    let first = chosen.began(copied)?;
-    let began = others.iter().filter_map(|other| other.began(copied));
-    began.filter(|at| *at > first && *at <= moment).min()
+    let copied = chosen.is_copied() || others.iter().any(LineageContents::is_copied);
+    let chosen_start = chosen.started_at(copied)?;
+    let start_times = others.iter().filter_map(|other| other.started_at(copied));
+    start_times.filter(|at| *at > chosen_start && *at <= target).min()
 }
 
 /// Returns the completed base backups of a lineage.
-pub async fn finished(bucket: &Bucket) -> Result<Vec<Done>, String> {
+pub async fn list_completed_backups(bucket: &Bucket) -> Result<Vec<Done>, String> {
     let objects = bucket.list("base/", "").await;
     let objects = objects.map_err(|e| format!("failed to read the backups: {e}"))?;
-    let ends = objects
+    let marker_names = objects
         .into_iter()
         .map(|object| object.name)
         .filter(|name| name.ends_with(&format!("/{}", layout::DONE)));
-    let read = futures::stream::iter(ends).map(|name| async move {
-        let bytes = super::fetching::fetch(bucket, &name, SMALL).await?;
+    let fetches = futures::stream::iter(marker_names).map(|name| async move {
+        let bytes = super::fetching::fetch(bucket, &name, MAX_METADATA_BYTES).await?;
         serde_json::from_slice(&bytes).map_err(|e| format!("failed to parse {name}: {e}"))
     });
-    read.buffered(AT_ONCE).try_collect().await
+    fetches.buffered(FETCH_CONCURRENCY).try_collect().await
 }
 
 /// Returns whether the archive has all WAL that `backup` needs to become consistent.
-fn usable(done: &Done, log: &Log) -> bool {
-    let reached = log.end().is_some_and(|(end, _)| end >= done.end);
-    reached && log.gap(done.start).is_none_or(|(from, _)| from >= done.end)
+fn has_required_wal(backup: &Done, wal: &Log) -> bool {
+    let reached = wal.end().is_some_and(|(end, _)| end >= backup.end);
+    reached && wal.gap(backup.start).is_none_or(|(from, _)| from >= backup.end)
 }
 
 /// Returns the index of the lineage that reaches `target`, and the base backup to use in it.
-fn choose(all: &[History], moment: Moment) -> Option<(usize, &Done)> {
-    let candidates = all.iter().enumerate().filter_map(|(at, history)| {
-        let done = backups::choose(&history.backups, moment)?;
-        let (end, _) = history.log.end()?;
-        let reaches = match moment {
+fn choose_lineage(lineages: &[LineageContents], target: Moment) -> Option<(usize, &Done)> {
+    let candidates = lineages.iter().enumerate().filter_map(|(index, lineage)| {
+        let backup = backups::choose(&lineage.backups, target)?;
+        let (end, _) = lineage.wal.end()?;
+        let reaches = match target {
             Moment::Latest | Moment::Time(_) => true,
-            Moment::Position(wanted) => end >= wanted,
+            Moment::Position(target_lsn) => end >= target_lsn,
         };
         // Lineages are consecutive, so prefer the latest that had started by then. Do not rank by
         // object timestamps, which change when the bucket is copied.
-        let rank = (reaches, done.finished_at);
-        Some((rank, at, done))
+        let rank = (reaches, backup.finished_at);
+        Some((rank, index, backup))
     });
     let best = candidates.max_by_key(|(rank, _, _)| *rank);
-    best.map(|(_, at, done)| (at, done))
+    best.map(|(_, index, backup)| (index, backup))
 }
 
 #[cfg(test)]
@@ -259,7 +259,7 @@ mod tests {
     use domicile_backup::bucket::BucketObject;
     use domicile_backup::layout::{LogObject, segment_name};
 
-    const BYTES: u64 = 1 << 20;
+    const SEGMENT_BYTES: u64 = 1 << 20;
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()
@@ -267,35 +267,35 @@ mod tests {
 
     /// Builds an archive of `segments`, with the timestamp that `written` returns for each segment
     /// number.
-    fn log(files: std::ops::Range<u64>, written: impl Fn(i64) -> Timestamp) -> Log {
-        let objects = files.map(|number| BucketObject {
+    fn wal_archive(segments: std::ops::Range<u64>, written: impl Fn(i64) -> Timestamp) -> Log {
+        let objects = segments.map(|number| BucketObject {
             name: LogObject {
                 term: 1,
-                file: segment_name(1, number, BYTES),
+                file: segment_name(1, number, SEGMENT_BYTES),
                 upto: None,
             }
             .name(),
             bytes: 1,
             written: written(i64::try_from(number).unwrap()),
         });
-        Log::new(&objects.collect::<Vec<_>>(), BYTES)
+        Log::new(&objects.collect::<Vec<_>>(), SEGMENT_BYTES)
     }
 
     /// Builds a lineage whose segments have their number as timestamp, with one base backup in the
     /// first segment.
-    fn history(files: std::ops::Range<u64>) -> History {
-        let (start, end) = (files.start * BYTES, files.start * BYTES + 100);
-        let first = at(i64::try_from(files.start).unwrap());
-        History {
-            folder: String::new(),
-            line: Line {
+    fn test_lineage(segments: std::ops::Range<u64>) -> LineageContents {
+        let (start, end) = (segments.start * SEGMENT_BYTES, segments.start * SEGMENT_BYTES + 100);
+        let first = at(i64::try_from(segments.start).unwrap());
+        LineageContents {
+            dir: String::new(),
+            metadata: Line {
                 system_identifier: "7".into(),
-                segment_bytes: BYTES,
+                segment_bytes: SEGMENT_BYTES,
                 postgres: 17,
                 database: "app".into(),
                 ..Line::default()
             },
-            log: log(files, at),
+            wal: wal_archive(segments, at),
             backups: vec![Done {
                 id: first.to_string(),
                 begun_at: first,
@@ -312,68 +312,68 @@ mod tests {
     }
 
     #[test]
-    fn each_moment_has_its_history() {
+    fn selects_lineage_for_each_recovery_target() {
         // The second lineage starts at an earlier LSN, as after a point-in-time recovery.
-        let mut second = history(5..40);
+        let mut second = test_lineage(5..40);
         second.backups[0].finished_at = at(30);
-        let all = [history(1..20), second];
-        let chosen = |moment| choose(&all, moment).map(|(at, _)| at);
+        let lineages = [test_lineage(1..20), second];
+        let chosen = |target| choose_lineage(&lineages, target).map(|(index, _)| index);
         assert_eq!(chosen(Moment::Latest), Some(1));
         assert_eq!(chosen(Moment::Time(at(29))), Some(0));
         assert_eq!(chosen(Moment::Time(at(31))), Some(1));
         assert_eq!(chosen(Moment::Time(at(0))), None);
-        assert_eq!(chosen(Moment::Position(3 * BYTES)), Some(0));
-        assert_eq!(chosen(Moment::Position(30 * BYTES)), Some(1));
+        assert_eq!(chosen(Moment::Position(3 * SEGMENT_BYTES)), Some(0));
+        assert_eq!(chosen(Moment::Position(30 * SEGMENT_BYTES)), Some(1));
     }
 
     #[test]
-    fn a_store_of_the_same_name_is_not_taken_for_the_one_before() {
-        let (old, mut new) = (history(1..20), history(30..40));
-        assert_eq!(ambiguous(&[history(1..20), history(30..40)]), None);
-        new.line.system_identifier = "8".into();
-        let words = ambiguous(&[old, new]).unwrap();
+    fn reports_ambiguity_between_stores_with_same_name() {
+        let (old, mut new) = (test_lineage(1..20), test_lineage(30..40));
+        assert_eq!(describe_ambiguity(&[test_lineage(1..20), test_lineage(30..40)]), None);
+        new.metadata.system_identifier = "8".into();
+        let message = describe_ambiguity(&[old, new]).unwrap();
         assert!(
-            words.contains("1970-01-01T00:00:19Z and 1970-01-01T00:00:39Z"),
-            "{words}"
+            message.contains("1970-01-01T00:00:19Z and 1970-01-01T00:00:39Z"),
+            "{message}"
         );
     }
 
     #[test]
-    fn a_copy_of_the_bucket_has_the_same_latest_history() {
+    fn selects_same_lineage_in_copied_bucket() {
         // The newer lineage was copied first.
-        let copied = |files: std::ops::Range<u64>, day: i64| {
-            let mut history = history(files.clone());
-            history.log = log(files, |_| at(day * 86_400));
-            history.line.begun_at = Some(history.backups[0].begun_at);
-            history
+        let copied = |segments: std::ops::Range<u64>, day: i64| {
+            let mut lineage = test_lineage(segments.clone());
+            lineage.wal = wal_archive(segments, |_| at(day * 86_400));
+            lineage.metadata.begun_at = Some(lineage.backups[0].begun_at);
+            lineage
         };
-        let all = [copied(1..20, 9), copied(30..40, 8)];
-        let chosen = choose(&all, Moment::Latest).map(|(at, _)| at);
+        let lineages = [copied(1..20, 9), copied(30..40, 8)];
+        let chosen = choose_lineage(&lineages, Moment::Latest).map(|(at, _)| at);
         assert_eq!(chosen, Some(1));
-        let followed = |second| followed_at(&all[0], &all[1..], Moment::Time(at(second)));
-        assert_eq!((followed(25), followed(35)), (None, Some(at(30))));
-        let [old, mut new] = all;
-        new.line.system_identifier = "8".into();
-        let words = ambiguous(&[old, new]).unwrap();
-        assert!(words.contains("1970-01-01T00:00:30Z and "), "{words}");
+        let superseded = |second| next_lineage_start(&lineages[0], &lineages[1..], Moment::Time(at(second)));
+        assert_eq!((superseded(25), superseded(35)), (None, Some(at(30))));
+        let [old, mut new] = lineages;
+        new.metadata.system_identifier = "8".into();
+        let message = describe_ambiguity(&[old, new]).unwrap();
+        assert!(message.contains("1970-01-01T00:00:30Z and "), "{message}");
     }
 
     #[test]
-    fn a_moment_of_the_next_history_is_not_the_end_of_this_one() {
-        let (old, next) = (history(1..20), [history(30..40)]);
-        let followed = |second| followed_at(&old, &next, Moment::Time(at(second)));
-        assert_eq!(followed(25), None, "nothing was committed since");
-        assert_eq!(followed(35), Some(at(30)));
-        let latest = followed_at(&old, &next, Moment::Latest);
+    fn detects_target_in_next_lineage() {
+        let (old, next) = (test_lineage(1..20), [test_lineage(30..40)]);
+        let superseded = |second| next_lineage_start(&old, &next, Moment::Time(at(second)));
+        assert_eq!(superseded(25), None, "nothing was committed since");
+        assert_eq!(superseded(35), Some(at(30)));
+        let latest = next_lineage_start(&old, &next, Moment::Latest);
         assert_eq!(latest, Some(at(30)));
     }
 
     #[test]
-    fn a_backup_without_its_log_is_none() {
-        let whole = history(1..9);
-        assert!(usable(&whole.backups[0], &whole.log));
-        let later = history(3..9);
-        assert!(!usable(&whole.backups[0], &later.log));
-        assert!(!usable(&later.backups[0], &Log::default()));
+    fn rejects_backup_without_required_wal() {
+        let complete = test_lineage(1..9);
+        assert!(has_required_wal(&complete.backups[0], &complete.wal));
+        let later = test_lineage(3..9);
+        assert!(!has_required_wal(&complete.backups[0], &later.wal));
+        assert!(!has_required_wal(&later.backups[0], &Log::default()));
     }
 }

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use domicile_backup::bucket::Bucket;
 
-const PAUSE: Duration = Duration::from_millis(250);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
 /// The backoff doubles until it exceeds this. The restore attempt then fails, and the next attempt
 /// starts over.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Like [`fetch_optional`], but fails if the object does not exist.
-pub async fn fetch(bucket: &Bucket, name: &str, most: usize) -> Result<Vec<u8>, String> {
-    let found = look_for(bucket, name, most).await?;
-    found.ok_or_else(|| {
+pub async fn fetch(bucket: &Bucket, name: &str, max_bytes: usize) -> Result<Vec<u8>, String> {
+    let content = fetch_optional(bucket, name, max_bytes).await?;
+    content.ok_or_else(|| {
         format!(
             "object {name} is missing from the bucket; restore it from an object version or a copy of the bucket"
         )
@@ -23,16 +23,16 @@ pub async fn fetch(bucket: &Bucket, name: &str, most: usize) -> Result<Vec<u8>, 
 
 /// Downloads an object, or returns `None` if it does not exist. Fails once the retries are
 /// exhausted.
-pub async fn look_for(bucket: &Bucket, name: &str, most: usize) -> Result<Option<Vec<u8>>, String> {
-    let mut pause = PAUSE;
+pub async fn fetch_optional(bucket: &Bucket, name: &str, max_bytes: usize) -> Result<Option<Vec<u8>>, String> {
+    let mut backoff = INITIAL_BACKOFF;
     loop {
-        match bucket.get(name, most).await {
-            Ok(found) => return Ok(found),
-            Err(failure) if pause > PAUSE_MAX => {
-                return Err(format!("failed to read {name} from the bucket: {failure}"));
+        match bucket.get(name, max_bytes).await {
+            Ok(content) => return Ok(content),
+            Err(error) if backoff > MAX_BACKOFF => {
+                return Err(format!("failed to read {name} from the bucket: {error}"));
             }
-            Err(_) => tokio::time::sleep(pause).await,
+            Err(_) => tokio::time::sleep(backoff).await,
         }
-        pause *= 2;
+        backoff *= 2;
     }
 }

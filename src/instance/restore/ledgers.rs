@@ -10,13 +10,13 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 use tracing::info;
 
-use super::choice::{self, Choice};
+use super::choice::{self, SelectedBackup};
 use super::recovery::RecoveredPostgres;
-use super::{Copying, STATEMENT, open};
-use crate::postgres::jobs::{Tools, supervise};
+use super::{RestoreContext, SQL_TIMEOUT, open_lineage};
+use crate::postgres::jobs::{JobContext, run_tool};
 use crate::postgres::programs;
-use crate::postgres::session::{Link, without_words};
-use crate::postgres::volume::OLD;
+use crate::postgres::session::{LocalConnection, redact_error};
+use crate::postgres::volume::OLD_DATA_DIR;
 use domicile_api::names::{POSTGRES_PORT, SUPERUSER, rights};
 use domicile_backup::backups::Moment;
 use domicile_backup::layout::WORKFLOWS;
@@ -24,14 +24,14 @@ use domicile_backup::place::Mounted;
 use domicile_ledger::record::note_restore;
 use domicile_ledger::roles;
 
-const LEDGERS: &str =
+const LIST_LEDGERS_SQL: &str =
     "SELECT datname::text FROM pg_database WHERE datname LIKE 'rights-%' ORDER BY 1";
 
 /// Returns whether the source store ever had ledgers, even if only after the recovery target.
-pub async fn were_there(mounted: &Mounted, choice: &Choice) -> Result<bool, String> {
-    for folder in std::iter::once(&choice.folder).chain(&choice.relatives) {
-        let said = open(mounted, folder)?.get(WORKFLOWS, 1 << 10).await;
-        if said
+pub async fn source_had_ledgers(mounted: &Mounted, selected: &SelectedBackup) -> Result<bool, String> {
+    for dir in std::iter::once(&selected.lineage_dir).chain(&selected.related_dirs) {
+        let marker = open_lineage(mounted, dir)?.get(WORKFLOWS, 1 << 10).await;
+        if marker
             .map_err(|e| format!("failed to read the backups: {e}"))?
             .is_some()
         {
@@ -41,11 +41,11 @@ pub async fn were_there(mounted: &Mounted, choice: &Choice) -> Result<bool, Stri
     Ok(false)
 }
 
-async fn workflows(server: &RecoveredPostgres) -> Result<Vec<String>, String> {
-    let link = connect(server, "postgres").await?;
-    let rows = link.client.query(LEDGERS, &[]).await;
+async fn list_workflows(server: &RecoveredPostgres) -> Result<Vec<String>, String> {
+    let connection = connect(server, "postgres").await?;
+    let rows = connection.client.query(LIST_LEDGERS_SQL, &[]).await;
     let rows =
-        rows.map_err(|e| format!("failed to list the ledger databases: {}", without_words(&e)))?;
+        rows.map_err(|e| format!("failed to list the ledger databases: {}", redact_error(&e)))?;
     let names = rows
         .iter()
         .filter_map(|row| row.try_get::<_, String>(0).ok());
@@ -55,15 +55,15 @@ async fn workflows(server: &RecoveredPostgres) -> Result<Vec<String>, String> {
         .collect())
 }
 
-async fn connect(server: &RecoveredPostgres, database: &str) -> Result<Link, String> {
-    let link = Link::connect(&server.run, POSTGRES_PORT, database, "", STATEMENT).await;
-    link.map_err(|e| format!("failed to connect to the restored PostgreSQL server: {e:#}"))
+async fn connect(server: &RecoveredPostgres, database: &str) -> Result<LocalConnection, String> {
+    let connection = LocalConnection::connect(&server.run_dir, POSTGRES_PORT, database, "", SQL_TIMEOUT).await;
+    connection.map_err(|e| format!("failed to connect to the restored PostgreSQL server: {e:#}"))
 }
 
 /// Replaces the ledgers on the `restored` server with their latest archived state.
-pub async fn replace(
-    copy: &Copying<'_>,
-    choice: &Choice,
+pub async fn replace_with_latest(
+    context: &RestoreContext<'_>,
+    selected: &SelectedBackup,
     restored: &RecoveredPostgres,
 ) -> Result<(), String> {
     info!(
@@ -71,71 +71,71 @@ pub async fn replace(
          after the recovery target"
     );
     // Ignore the lineages of a later store with the same name.
-    let own = Some(choice.line.system_identifier.as_str());
-    let latest = choice::find(copy.mounted, copy.keys, Moment::Latest, own).await?;
-    let folder = copy.volume.root().join(OLD);
-    let second = copy.make(&latest, Moment::Latest, &folder, "ledgers").await;
-    let (mut second, _) = second.map_err(|why| {
+    let system_identifier = Some(selected.lineage.system_identifier.as_str());
+    let latest = choice::select_backup(context.mounted, context.keys, Moment::Latest, system_identifier).await?;
+    let dir = context.volume.root().join(OLD_DATA_DIR);
+    let temporary = context.restore_into(&latest, Moment::Latest, &dir, "ledgers").await;
+    let (mut temporary, _) = temporary.map_err(|reason| {
         format!("failed to restore the temporary second copy of the database, from which the latest state of privacy requests is \
-            recovered: {why}")
+            recovered: {reason}")
     })?;
-    let all = workflows(&second).await?;
-    for workflow in &all {
-        let file = folder.join("ledger.dump");
-        dump(copy.tools, &second, workflow, &file).await?;
-        exchange(copy.tools, restored, workflow, &file).await?;
+    let workflows = list_workflows(&temporary).await?;
+    for workflow in &workflows {
+        let file = dir.join("ledger.dump");
+        dump_ledger(context.tools, &temporary, workflow, &file).await?;
+        restore_ledger(context.tools, restored, workflow, &file).await?;
         info!(
             workflow,
             "restored the workflow's ledger (its database of privacy requests) to the latest archived state"
         );
     }
-    second.stop().await?;
-    let removed = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(folder)).await;
-    let removed = removed.map_err(std::io::Error::other).and_then(|done| done);
+    temporary.stop().await?;
+    let removed = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(dir)).await;
+    let removed = removed.map_err(std::io::Error::other).and_then(|result| result);
     removed.map_err(|e| format!("failed to remove the temporary second copy of the database: {e}"))
 }
 
-async fn dump(
-    tools: &Tools,
-    from: &RecoveredPostgres,
+async fn dump_ledger(
+    tools: &JobContext,
+    source: &RecoveredPostgres,
     workflow: &str,
     file: &Path,
 ) -> Result<(), String> {
-    let mut command = programs::command(&tools.programs.dir, "pg_dump");
+    let mut command = programs::command(&tools.binaries.dir, "pg_dump");
     command.arg("--format=custom").arg("--file").arg(file);
-    at(&mut command, from, &rights::database(workflow));
-    supervise(command, "pg_dump", tools, None, Duration::MAX).await
+    add_connection_args(&mut command, source, &rights::database(workflow));
+    run_tool(command, "pg_dump", tools, None, Duration::MAX).await
 }
 
-async fn exchange(
-    tools: &Tools,
-    to: &RecoveredPostgres,
+async fn restore_ledger(
+    tools: &JobContext,
+    target: &RecoveredPostgres,
     workflow: &str,
     file: &Path,
 ) -> Result<(), String> {
-    let link = connect(to, "postgres").await?;
-    let failed =
+    let connection = connect(target, "postgres").await?;
+    let restore_error =
         |e: anyhow::Error| format!("failed to restore the ledger of workflow {workflow}: {e:#}");
     // The workflow's roles may have been created after the recovery target.
-    roles::prepare(&link.client, workflow)
+    roles::prepare(&connection.client, workflow)
         .await
-        .map_err(failed)?;
+        .map_err(restore_error)?;
     let name = escape_identifier(&rights::database(workflow));
-    let drop = format!("DROP DATABASE IF EXISTS {name} WITH (FORCE)");
-    let dropped = link.client.batch_execute(&drop).await;
-    dropped.map_err(|e| failed(without_words(&e)))?;
-    let mut command = programs::command(&tools.programs.dir, "pg_restore");
+    let drop_sql = format!("DROP DATABASE IF EXISTS {name} WITH (FORCE)");
+    let dropped = connection.client.batch_execute(&drop_sql).await;
+    dropped.map_err(|e| restore_error(redact_error(&e)))?;
+    let mut command = programs::command(&tools.binaries.dir, "pg_restore");
     command.args(["--create", "--exit-on-error"]);
-    at(&mut command, to, "postgres");
+    add_connection_args(&mut command, target, "postgres");
     command.arg(file);
-    supervise(command, "pg_restore", tools, None, Duration::MAX).await?;
-    let link = connect(to, &rights::database(workflow)).await?;
-    note_restore(&link.client).await.map_err(failed)
+    run_tool(command, "pg_restore", tools, None, Duration::MAX).await?;
+    let connection = connect(target, &rights::database(workflow)).await?;
+    note_restore(&connection.client).await.map_err(restore_error)
 }
 
-fn at(command: &mut tokio::process::Command, server: &RecoveredPostgres, database: &str) {
+fn add_connection_args(command: &mut tokio::process::Command, server: &RecoveredPostgres, database: &str) {
     command
-        .arg(format!("--host={}", server.run.display()))
+        .arg(format!("--host={}", server.run_dir.display()))
         .arg(format!("--port={POSTGRES_PORT}"))
         .arg(format!("--username={SUPERUSER}"))
         .arg(format!("--dbname={database}"))

@@ -37,11 +37,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-use self::choice::Choice;
-use self::gate::Gate;
+use self::choice::SelectedBackup;
+use self::gate::ErasureReplay;
 use self::recovery::RecoveredPostgres;
-use crate::postgres::jobs::{self, Tools};
-use crate::postgres::session::{Link, without_words};
+use crate::postgres::jobs::{self, JobContext};
+use crate::postgres::session::{LocalConnection, redact_error};
 use crate::postgres::volume::{self, Volume};
 use crate::postgres::{programs, reaper};
 use domicile_api::names::{POSTGRES_PORT, paths};
@@ -56,7 +56,7 @@ use domicile_shared::sealing::Keys;
 
 /// Restores a store's data directory from a backup. Runs as an init container of the first primary.
 #[derive(clap::Args, Clone, Debug)]
-pub struct Args {
+pub struct RestoreArgs {
     /// Mount path of the data volume.
     #[arg(long, default_value = paths::VOLUME)]
     pub volume: PathBuf,
@@ -81,55 +81,55 @@ pub struct Args {
 }
 
 /// The state file with the restore record, so that a restarted container reports the same result.
-const RECORD: &str = "restored.json";
+const RECORD_FILE: &str = "restored.json";
 /// How long to wait for in-flight uploads to close a gap in the WAL archive.
-const ON_THEIR_WAY: Duration = Duration::from_secs(10);
-const LOOK_AGAIN: Duration = Duration::from_secs(2);
+const WAL_GAP_GRACE_PERIOD: Duration = Duration::from_secs(10);
+const WAL_GAP_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Limits the error message in the report file.
-const WORDS: usize = 1000;
+const MAX_ERROR_CHARS: usize = 1000;
 /// The record travels in the container's termination message, which holds 4 KiB.
 const MAX_REPORTED_RULES: usize = 8;
 /// Timeout for connections and short statements.
-const STATEMENT: Duration = Duration::from_secs(60);
+const SQL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the restore, and writes its record or error message to the report file. After a failure,
 /// the next attempt starts over.
-pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
-    let children = reaper::Children::default();
+pub async fn run(args: RestoreArgs, stop: CancellationToken) -> anyhow::Result<()> {
+    let children = reaper::ChildRegistry::default();
     if std::process::id() == 1 {
         tokio::spawn(reaper::run(children.clone()));
     }
-    let work = Box::pin(restore(&args, &children));
-    let done = tokio::select! {
-        done = work => done,
+    let restoring = Box::pin(restore(&args, &children));
+    let result = tokio::select! {
+        result = restoring => result,
         () = stop.cancelled() => Err("the restore was interrupted by a shutdown signal and will start over".to_owned()),
     };
-    let report = match &done {
+    let report = match &result {
         Ok(record) => serde_json::to_string(record)?,
-        Err(why) => why.chars().take(WORDS).collect(),
+        Err(message) => message.chars().take(MAX_ERROR_CHARS).collect(),
     };
     std::fs::write(&args.report, report)
         .with_context(|| format!("failed to write {}", args.report.display()))?;
-    done.map(|_| ()).map_err(anyhow::Error::msg)
+    result.map(|_| ()).map_err(anyhow::Error::msg)
 }
 
-async fn restore(args: &Args, children: &reaper::Children) -> Result<RestoreRecord, String> {
-    let words = |e: anyhow::Error| format!("{e:#}");
-    let volume = Volume::open(&args.volume).map_err(words)?;
-    let (mounted, order) = read_order(&args.restore)?;
-    if volume.data().exists() {
+async fn restore(args: &RestoreArgs, children: &reaper::ChildRegistry) -> Result<RestoreRecord, String> {
+    let format_error = |e: anyhow::Error| format!("{e:#}");
+    let volume = Volume::open(&args.volume).map_err(format_error)?;
+    let (mounted, request) = read_request(&args.restore)?;
+    if volume.pgdata().exists() {
         info!("skipping the restore: the volume already contains data");
-        return again::record(&volume, &order);
+        return again::existing_record(&volume, &request);
     }
     // Read these now: erasures from this point on are also applied to this store.
-    let unwritten = gate::read_unwritten(&args.restore)?;
+    let unarchived = gate::read_unarchived_entries(&args.restore)?;
     let keys = Arc::new(read_keys(&args.keys)?);
-    jobs::clear(&args.volume).await?;
-    let begun = Instant::now();
-    again::refuse(&mounted, &order).await?;
-    let choice = find(&mounted, &keys, order.moment).await?;
-    of_database(&choice.line, &order)?;
-    let major = choice.line.postgres;
+    jobs::remove_leftovers(&args.volume).await?;
+    let started = Instant::now();
+    again::ensure_no_newer_backups(&mounted, &request).await?;
+    let selected = select_restorable_backup(&mounted, &keys, request.moment).await?;
+    check_database_matches(&selected.lineage, &request)?;
+    let major = selected.lineage.postgres;
     let programs = programs::find(args.bin.as_deref(), Some(major), children).await?;
     if programs.major != major {
         return Err(format!(
@@ -138,77 +138,77 @@ async fn restore(args: &Args, children: &reaper::Children) -> Result<RestoreReco
             programs.major
         ));
     }
-    let tools = Tools {
-        programs,
-        root: args.volume.clone(),
-        run: args.run_dir.clone(),
+    let tools = JobContext {
+        binaries: programs,
+        volume_root: args.volume.clone(),
+        run_dir: args.run_dir.clone(),
         children: children.clone(),
     };
-    info!(backup = choice.done.id, "restoring base backup");
-    let copy = Copying {
+    info!(backup = selected.base_backup.id, "restoring base backup");
+    let context = RestoreContext {
         tools: &tools,
         volume: &volume,
         mounted: &mounted,
         keys: &keys,
     };
-    let (mut server, fetched) = copy
-        .make(&choice, order.moment, &volume.fresh(), "restore")
+    let (mut server, fetch_time) = context
+        .restore_into(&selected, request.moment, &volume.staging_dir(), "restore")
         .await?;
-    let replayed = begun.elapsed();
-    has_owner(&server, &order).await?;
-    subscriptions::rest(&server).await?;
-    let gate = Gate {
+    let recovery_time = started.elapsed();
+    check_owner_exists(&server, &request).await?;
+    subscriptions::disable_all(&server).await?;
+    let replay = ErasureReplay {
         server: &server,
-        database: &order.database,
+        database: &request.database,
         keys: &keys,
-        order: &order,
-        drill: args.drill,
+        request: &request,
+        is_restore_test: args.drill,
     };
-    let mut lists = gate::read_lists(&mounted, &choice).await?;
-    lists.extend(unwritten);
-    let outcome = gate.pass(lists).await?;
+    let mut journals = gate::read_journals(&mounted, &selected).await?;
+    journals.extend(unarchived);
+    let summary = replay.run(journals).await?;
     info!(
-        listed = outcome.listed,
-        erased = outcome.erased,
-        skipped_rules = outcome.skipped_rules.len(),
+        listed = summary.listed,
+        erased = summary.erased,
+        skipped_rules = summary.skipped_rules.len(),
         "replayed the erasures made since the backup"
     );
-    let whole = order.moment == Moment::Latest;
-    if !whole && !args.drill && ledgers::were_there(&mounted, &choice).await? {
-        ledgers::replace(&copy, &choice, &server).await?;
+    let is_latest = request.moment == Moment::Latest;
+    if !is_latest && !args.drill && ledgers::source_had_ledgers(&mounted, &selected).await? {
+        ledgers::replace_with_latest(&context, &selected, &server).await?;
     }
-    gate::check(&server, &order.database, &order.checks).await?;
-    gate::dismiss(&server, &order.database).await?;
+    gate::run_checks(&server, &request.database, &request.checks).await?;
+    gate::drop_role(&server, &request.database).await?;
     server.stop().await?;
     let seconds = |time: Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
     let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
     let record = RestoreRecord {
-        store: order.store.clone(),
-        backup: choice.done.id.clone(),
+        store: request.store.clone(),
+        backup: selected.base_backup.id.clone(),
         last_commit: server.last_commit.map(MicroTime),
         lsn: server.lsn.clone(),
-        listed: count(outcome.listed),
-        erased: count(outcome.erased),
+        listed: count(summary.listed),
+        erased: count(summary.erased),
         left: 0,
-        skipped_rules: outcome
+        skipped_rules: summary
             .skipped_rules
             .into_iter()
             .take(MAX_REPORTED_RULES)
             .collect(),
-        fetch_seconds: seconds(fetched),
-        replay_seconds: seconds(replayed.saturating_sub(fetched)),
-        erase_seconds: seconds(begun.elapsed().saturating_sub(replayed)),
+        fetch_seconds: seconds(fetch_time),
+        replay_seconds: seconds(recovery_time.saturating_sub(fetch_time)),
+        erase_seconds: seconds(started.elapsed().saturating_sub(recovery_time)),
         finished_at: MicroTime(Timestamp::now()),
     };
     if !args.drill {
-        again::note(&volume.fresh(), &order, &record)?;
-        volume.remember(RECORD, &record).map_err(words)?;
+        again::write_provenance(&volume.staging_dir(), &request, &record)?;
+        volume.write_state(RECORD_FILE, &record).map_err(format_error)?;
         let root = args.volume.clone();
-        let finished = tokio::task::spawn_blocking(move || finish(&root)).await;
-        let finished = finished
+        let published = tokio::task::spawn_blocking(move || sync_and_publish(&root)).await;
+        let published = published
             .map_err(std::io::Error::other)
-            .and_then(|done| done);
-        finished.map_err(|e| format!("failed to finalize the restored data directory: {e}"))?;
+            .and_then(|result| result);
+        published.map_err(|e| format!("failed to finalize the restored data directory: {e}"))?;
     }
     Ok(record)
 }
@@ -217,12 +217,12 @@ async fn restore(args: &Args, children: &reaper::Children) -> Result<RestoreReco
 ///
 /// A restore to the latest commit fails if the WAL archive has a gap or a newer lineage has no base
 /// backup, because it would silently lose the later commits.
-async fn find(mounted: &Mounted, keys: &Keys, moment: Moment) -> Result<Choice, String> {
-    let begun = Instant::now();
+async fn select_restorable_backup(mounted: &Mounted, keys: &Keys, target: Moment) -> Result<SelectedBackup, String> {
+    let started = Instant::now();
     loop {
-        let choice = choice::find(mounted, keys, moment, None).await?;
-        if moment == Moment::Latest
-            && let Some(at) = choice.followed_at
+        let selected = choice::select_backup(mounted, keys, target, None).await?;
+        if target == Moment::Latest
+            && let Some(at) = selected.superseded_at
         {
             return Err(format!(
                 "the source store began a new backup lineage (a separate series of backups) at {at}. That lineage has no completed \
@@ -230,69 +230,69 @@ async fn find(mounted: &Mounted, keys: &Keys, moment: Moment) -> Result<Choice, 
                  time before {at}"
             ));
         }
-        let Some((from, to)) = choice.gap.filter(|_| moment == Moment::Latest) else {
-            return Ok(choice);
+        let Some((from, to)) = selected.gap.filter(|_| target == Moment::Latest) else {
+            return Ok(selected);
         };
         // A running store uploads several segments concurrently, so the gap may be temporary.
-        if begun.elapsed() < ON_THEIR_WAY {
-            tokio::time::sleep(LOOK_AGAIN).await;
+        if started.elapsed() < WAL_GAP_GRACE_PERIOD {
+            tokio::time::sleep(WAL_GAP_POLL_INTERVAL).await;
             continue;
         }
-        let upto = choice.log.written_before(from);
-        let upto = upto.map(|at| at.strftime(" (approximately %Y-%m-%d %H:%M:%S UTC)"));
-        let upto = upto.map_or_else(String::new, |upto| upto.to_string());
+        let gap_time = selected.wal.written_before(from);
+        let gap_time = gap_time.map(|at| at.strftime(" (approximately %Y-%m-%d %H:%M:%S UTC)"));
+        let gap_time = gap_time.map_or_else(String::new, |gap_time| gap_time.to_string());
         let (from, to) = (show_lsn(from), show_lsn(to));
         return Err(format!(
             "the WAL archive has a gap from {from} to {to}, so commits after the start of the gap cannot be recovered; restore the \
              missing objects from object versions or a copy of the bucket. To discard those commits instead, set spec.restore.to to \
-             {{type: LSN, lsn: {from}}}{upto}"
+             {{type: LSN, lsn: {from}}}{gap_time}"
         ));
     }
 }
 
 /// Verifies that the new store's database name and owner match the backup's metadata.
-fn of_database(line: &Line, order: &Order) -> Result<(), String> {
-    let owners = line.owner.as_ref().zip(order.owner.as_ref());
-    if line.database == order.database && owners.is_none_or(|(of, ours)| of == ours) {
+fn check_database_matches(lineage: &Line, request: &Order) -> Result<(), String> {
+    let owners = lineage.owner.as_ref().zip(request.owner.as_ref());
+    if lineage.database == request.database && owners.is_none_or(|(backup_owner, requested_owner)| backup_owner == requested_owner) {
         return Ok(());
     }
-    let of = line
+    let backup_owner = lineage
         .owner
         .as_ref()
         .map_or_else(String::new, |owner| format!(", owner: {owner}"));
     Err(format!(
-        "spec.database does not match the database in the backup; set it to {{name: {}{of}}} (the field can be changed until the restore \
+        "spec.database does not match the database in the backup; set it to {{name: {}{backup_owner}}} (the field can be changed until the restore \
          completes)",
-        line.database
+        lineage.database
     ))
 }
 
 /// Verifies that the requested owner exists in the restored database cluster, for backups whose
 /// metadata does not record the owner. With a different owner, the tables would not belong to the
 /// application.
-async fn has_owner(server: &RecoveredPostgres, order: &Order) -> Result<(), String> {
-    let Some(owner) = &order.owner else {
+async fn check_owner_exists(server: &RecoveredPostgres, request: &Order) -> Result<(), String> {
+    let Some(owner) = &request.owner else {
         return Ok(());
     };
-    let unread = |e| format!("failed to read the owner of the restored database: {e:#}");
-    let link = Link::connect(&server.run, POSTGRES_PORT, "postgres", "", STATEMENT);
-    let link = link.await.map_err(unread)?;
+    let read_error = |e| format!("failed to read the owner of the restored database: {e:#}");
+    let connection = LocalConnection::connect(&server.run_dir, POSTGRES_PORT, "postgres", "", SQL_TIMEOUT);
+    let connection = connection.await.map_err(read_error)?;
     let sql = "SELECT pg_get_userbyid(datdba)::text, EXISTS (SELECT FROM pg_roles WHERE rolname = $2::text::name) \
         FROM pg_database WHERE datname = $1::text::name";
-    let found = link.client.query_opt(sql, &[&order.database, owner]).await;
-    let found = found.map_err(|e| unread(without_words(&e)))?;
+    let found = connection.client.query_opt(sql, &[&request.database, owner]).await;
+    let found = found.map_err(|e| read_error(redact_error(&e)))?;
     let Some(row) = found else {
         return Err(format!(
             "database {} does not exist in the backup",
-            order.database
+            request.database
         ));
     };
-    let known = row.try_get(1).map_err(|e| unread(without_words(&e)))?;
-    let of: String = row.try_get(0).map_err(|e| unread(without_words(&e)))?;
-    match known {
+    let role_exists = row.try_get(1).map_err(|e| read_error(redact_error(&e)))?;
+    let actual_owner: String = row.try_get(0).map_err(|e| read_error(redact_error(&e)))?;
+    match role_exists {
         true => Ok(()),
         false => Err(format!(
-            "role {owner} does not exist in the backup, where the database is owned by {of}; set spec.database.owner to {of} (the field \
+            "role {owner} does not exist in the backup, where the database is owned by {actual_owner}; set spec.database.owner to {actual_owner} (the field \
              can be changed until the restore completes)"
         )),
     }
@@ -300,45 +300,45 @@ async fn has_owner(server: &RecoveredPostgres, order: &Order) -> Result<(), Stri
 
 /// Syncs the volume, because recovery ran with `fsync` off, and makes the restored directory the
 /// PGDATA.
-fn finish(root: &Path) -> std::io::Result<()> {
+fn sync_and_publish(root: &Path) -> std::io::Result<()> {
     nix::unistd::syncfs(std::fs::File::open(root)?)?;
-    volume::finish(root)
+    volume::publish_staged(root)
 }
 
 /// The resources needed to restore a data directory.
-struct Copying<'a> {
-    tools: &'a Tools,
+struct RestoreContext<'a> {
+    tools: &'a JobContext,
     volume: &'a Volume,
     mounted: &'a Mounted,
     keys: &'a Arc<Keys>,
 }
 
-impl Copying<'_> {
+impl RestoreContext<'_> {
     /// Extracts a base backup into `pgdata`, and recovers it up to `target`. Returns the running
     /// server and the time that the extraction took.
-    async fn make(
+    async fn restore_into(
         &self,
-        choice: &Choice,
-        moment: Moment,
-        into: &Path,
+        selected: &SelectedBackup,
+        target: Moment,
+        pgdata: &Path,
         name: &str,
     ) -> Result<(RecoveredPostgres, Duration), String> {
-        let begun = Instant::now();
-        self.has_room(choice.done.unpacked_bytes)?;
-        let bucket = open(self.mounted, &choice.folder)?;
-        unpacking::unpack(self.tools, &bucket, &choice.done, self.keys, into).await?;
-        let fetched = begun.elapsed();
-        let files = log_files::Source {
+        let started = Instant::now();
+        self.check_free_space(selected.base_backup.unpacked_bytes)?;
+        let bucket = open_lineage(self.mounted, &selected.lineage_dir)?;
+        unpacking::download_and_extract(self.tools, &bucket, &selected.base_backup, self.keys, pgdata).await?;
+        let fetch_time = started.elapsed();
+        let wal_source = log_files::WalSource {
             bucket: Arc::new(bucket),
-            log: choice.log.clone(),
-            segment_bytes: choice.line.segment_bytes,
+            wal: selected.wal.clone(),
+            segment_bytes: selected.lineage.segment_bytes,
             keys: self.keys.clone(),
         };
-        let run = self.tools.run.join(name);
-        let server = recovery::recover(self.tools, into, &run, files, moment).await?;
+        let run_dir = self.tools.run_dir.join(name);
+        let server = recovery::recover(self.tools, pgdata, &run_dir, wal_source, target).await?;
         if server.ended_early
-            && let Some((from, to)) = choice.gap
-            && is_behind(moment, from, server.last_commit)
+            && let Some((from, to)) = selected.gap
+            && is_after_gap(target, from, server.last_commit)
         {
             return Err(format!(
                 "the recovery target cannot be reached, because the WAL archive has a gap from {} to {}; choose the last commit before \
@@ -351,17 +351,17 @@ impl Copying<'_> {
             ));
         }
         if server.ended_early
-            && let Some(at) = choice.followed_at
+            && let Some(at) = selected.superseded_at
         {
             return Err(format!(
                 "the source store began a new backup lineage (a separate series of backups) at {at}. That lineage had no completed \
                  base backup by the recovery target; choose a time before {at} or after the first base backup of the new lineage",
             ));
         }
-        Ok((server, fetched))
+        Ok((server, fetch_time))
     }
 
-    fn has_room(&self, bytes: u64) -> Result<(), String> {
+    fn check_free_space(&self, bytes: u64) -> Result<(), String> {
         let (free, _) = self
             .volume
             .space()
@@ -381,51 +381,51 @@ impl Copying<'_> {
 
 /// Returns whether `target` lies after the start of a gap in the WAL archive. The last commit
 /// before the gap is a valid target.
-fn is_behind(moment: Moment, hole: Lsn, last_commit: Option<Timestamp>) -> bool {
-    match moment {
+fn is_after_gap(target: Moment, gap_start: Lsn, last_commit: Option<Timestamp>) -> bool {
+    match target {
         // The user has already chosen a recovery target, and this copy only provides the ledgers.
         Moment::Latest => false,
         Moment::Time(at) => last_commit.is_none_or(|last| last < at),
-        Moment::Position(at) => at > hole,
+        Moment::Position(at) => at > gap_start,
     }
 }
 
 /// Opens the bucket, scoped to the lineage directory `dir`.
-fn open(mounted: &Mounted, folder: &str) -> Result<Bucket, String> {
+fn open_lineage(mounted: &Mounted, dir: &str) -> Result<Bucket, String> {
     let bucket = Bucket::open(&mounted.place, &mounted.access);
     let bucket = bucket.map_err(|e| format!("failed to open the bucket: {e}"))?;
-    Ok(bucket.within(folder))
+    Ok(bucket.within(dir))
 }
 
-fn read_order(folder: &Path) -> Result<(Mounted, Order), String> {
-    let mounted = Mounted::read(folder)?
+fn read_request(dir: &Path) -> Result<(Mounted, Order), String> {
+    let mounted = Mounted::read(dir)?
         .ok_or("the mounted restore Secret does not specify a backup location")?;
-    let order = read_bounded(&folder.join(ORDER), 1 << 20);
-    let order = order.map_err(|e| format!("failed to read {ORDER}: {e}"))?;
-    let order =
-        order.ok_or_else(|| format!("{ORDER} is missing from the mounted restore Secret"))?;
-    let order =
-        serde_json::from_slice(&order).map_err(|e| format!("failed to parse {ORDER}: {e}"))?;
-    Ok((mounted, order))
+    let request = read_bounded(&dir.join(ORDER), 1 << 20);
+    let request = request.map_err(|e| format!("failed to read {ORDER}: {e}"))?;
+    let request =
+        request.ok_or_else(|| format!("{ORDER} is missing from the mounted restore Secret"))?;
+    let request =
+        serde_json::from_slice(&request).map_err(|e| format!("failed to parse {ORDER}: {e}"))?;
+    Ok((mounted, request))
 }
 
-fn read_keys(folder: &Path) -> Result<Keys, String> {
-    let unread = |e: std::io::Error| format!("failed to read the backup keys: {e}");
-    let mut all = Vec::new();
-    for entry in std::fs::read_dir(folder).map_err(unread)? {
-        let path = entry.map_err(unread)?.path();
+fn read_keys(dir: &Path) -> Result<Keys, String> {
+    let read_error = |e: std::io::Error| format!("failed to read the backup keys: {e}");
+    let mut keys = Vec::new();
+    for entry in std::fs::read_dir(dir).map_err(read_error)? {
+        let path = entry.map_err(read_error)?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         // Skip the kubelet's hidden entries in the Secret volume.
         if name.starts_with('.') || !path.is_file() {
             continue;
         }
-        let text = read_bounded(&path, 64 << 10).map_err(unread)?;
+        let text = read_bounded(&path, 64 << 10).map_err(read_error)?;
         let text = String::from_utf8(text.unwrap_or_default());
-        all.push(text.map_err(|_| format!("backup key {name} is not valid UTF-8"))?);
+        keys.push(text.map_err(|_| format!("backup key {name} is not valid UTF-8"))?);
     }
-    if all.is_empty() {
+    if keys.is_empty() {
         return Err("no backup keys were found; check that the source store's Secret STORE-backup-keys exists, or correct \
              spec.restore.keysSecretRef".to_owned());
     }
-    Keys::new(all)
+    Keys::new(keys)
 }

@@ -7,29 +7,29 @@
 use postgres_protocol::escape::escape_identifier;
 use tracing::info;
 
-use super::STATEMENT;
+use super::SQL_TIMEOUT;
 use super::recovery::RecoveredPostgres;
-use crate::postgres::session::{Link, without_words};
+use crate::postgres::session::{LocalConnection, redact_error};
 use domicile_api::names::POSTGRES_PORT;
 
-const ALL: &str = "SELECT d.datname::text, s.subname::text FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid \
+const ENABLED_SUBSCRIPTIONS_SQL: &str = "SELECT d.datname::text, s.subname::text FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid \
     WHERE s.subenabled ORDER BY 1, 2";
 
 /// Disables all subscriptions in all databases.
-pub async fn rest(server: &RecoveredPostgres) -> Result<(), String> {
-    let failed = |e| format!("failed to disable logical replication subscriptions: {e:#}");
+pub async fn disable_all(server: &RecoveredPostgres) -> Result<(), String> {
+    let disable_error = |e| format!("failed to disable logical replication subscriptions: {e:#}");
     let connect = |database: String| async move {
-        Link::connect(&server.run, POSTGRES_PORT, &database, "", STATEMENT).await
+        LocalConnection::connect(&server.run_dir, POSTGRES_PORT, &database, "", SQL_TIMEOUT).await
     };
-    let link = connect("postgres".to_owned()).await.map_err(failed)?;
-    let all = link.client.query(ALL, &[]).await;
-    for row in all.map_err(|e| failed(without_words(&e)))? {
-        let text = |at: usize| row.try_get(at).map_err(|e| failed(without_words(&e)));
+    let connection = connect("postgres".to_owned()).await.map_err(disable_error)?;
+    let rows = connection.client.query(ENABLED_SUBSCRIPTIONS_SQL, &[]).await;
+    for row in rows.map_err(|e| disable_error(redact_error(&e)))? {
+        let text = |index: usize| row.try_get(index).map_err(|e| disable_error(redact_error(&e)));
         let (database, name): (String, String) = (text(0)?, text(1)?);
-        let link = connect(database.clone()).await.map_err(failed)?;
+        let connection = connect(database.clone()).await.map_err(disable_error)?;
         let sql = format!("ALTER SUBSCRIPTION {} DISABLE", escape_identifier(&name));
-        let done = link.client.batch_execute(&sql).await;
-        done.map_err(|e| failed(without_words(&e)))?;
+        let result = connection.client.batch_execute(&sql).await;
+        result.map_err(|e| disable_error(redact_error(&e)))?;
         info!(
             database,
             name,

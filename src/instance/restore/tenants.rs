@@ -3,14 +3,14 @@
 //! The erasure journal stores rules with their patterns. They are expanded for the backup's tenants, which may include some that were
 //! dropped before the erasure.
 
-use super::schema::Tables;
+use super::schema::RestoredTables;
 use domicile_api::schema_pattern::{SchemaPattern, qualify};
 use domicile_backup::order::Order;
 use domicile_erasure::tenants::SchemaTables;
 
 /// Groups the backup's tables by schema. Views store no rows, so they do not make a schema a
 /// tenant.
-pub fn by_schema(tables: &Tables) -> SchemaTables {
+pub fn group_by_schema(tables: &RestoredTables) -> SchemaTables {
     let mut schemas = SchemaTables::new();
     for ((schema, name), _) in tables.iter().filter(|(_, table)| table.kind != "v") {
         schemas
@@ -22,7 +22,7 @@ pub fn by_schema(tables: &Tables) -> SchemaTables {
 }
 
 /// Adds each tenant's name for the patterns in `absentTables` and `unrelated`.
-pub fn expand_order(order: &Order, schemas: &SchemaTables) -> Order {
+pub fn expand_request(request: &Order, schemas: &SchemaTables) -> Order {
     let expand = |names: &[String]| -> Vec<String> {
         let patterns = names.iter().filter_map(|name| SchemaPattern::split(name));
         let expanded = patterns.flat_map(|(pattern, rest)| {
@@ -32,8 +32,8 @@ pub fn expand_order(order: &Order, schemas: &SchemaTables) -> Order {
         names.iter().cloned().chain(expanded).collect()
     };
     Order {
-        absent_tables: expand(&order.absent_tables),
-        unrelated: expand(&order.unrelated),
-        ..order.clone()
+        absent_tables: expand(&request.absent_tables),
+        unrelated: expand(&request.unrelated),
+        ..request.clone()
     }
 }

@@ -11,7 +11,7 @@ use futures::StreamExt as _;
 use tokio::sync::mpsc;
 
 use super::fetching::fetch;
-use crate::postgres::jobs::{Tools, supervise};
+use crate::postgres::jobs::{JobContext, run_tool};
 use crate::postgres::programs;
 use domicile_backup::backups::Done;
 use domicile_backup::bucket::Bucket;
@@ -19,100 +19,100 @@ use domicile_backup::layout::base_piece;
 use domicile_shared::sealing::Keys;
 use domicile_shared::tls;
 
-const PIECE: usize = 64 << 20;
-const AT_ONCE: usize = 4;
+const MAX_CHUNK_BYTES: usize = 64 << 20;
+const FETCH_CONCURRENCY: usize = 4;
 /// The checksum list that `pg_verifybackup` compares the files with.
-const MANIFEST: &str = "backup_manifest";
+const MANIFEST_FILE: &str = "backup_manifest";
 
 /// Extracts a base backup into the new directory `pgdata`, and verifies it.
 ///
 /// Fails if a chunk is missing or corrupt, or if none of the keys decrypts it.
-pub async fn unpack(
-    tools: &Tools,
+pub async fn download_and_extract(
+    tools: &JobContext,
     bucket: &Bucket,
-    done: &Done,
+    backup: &Done,
     keys: &Arc<Keys>,
-    into: &Path,
+    pgdata: &Path,
 ) -> Result<(), String> {
-    let (to, from) = mpsc::channel(1);
-    let (own, folder) = (keys.clone(), into.to_owned());
+    let (sender, receiver) = mpsc::channel(1);
+    let (task_keys, task_pgdata) = (keys.clone(), pgdata.to_owned());
     let extracting = tokio::task::spawn_blocking(move || {
-        let pieces = Pieces {
-            from,
-            piece: Cursor::default(),
+        let chunks = ChunkReader {
+            receiver,
+            chunk: Cursor::default(),
         };
-        extract(pieces, &own, &folder)
+        extract(chunks, &task_keys, &task_pgdata)
     });
-    let id = done.id.as_str();
-    let pieces = futures::stream::iter(0..done.pieces).map(|number| async move {
+    let id = backup.id.as_str();
+    let chunks = futures::stream::iter(0..backup.pieces).map(|number| async move {
         let name = base_piece(id, number);
-        fetch(bucket, &name, PIECE).await
+        fetch(bucket, &name, MAX_CHUNK_BYTES).await
     });
-    let mut pieces = Box::pin(pieces.buffered(AT_ONCE));
-    while let Some(piece) = pieces.next().await {
+    let mut chunks = Box::pin(chunks.buffered(FETCH_CONCURRENCY));
+    while let Some(chunk) = chunks.next().await {
         // The extraction task has failed, and its error is returned below.
-        if to.send(piece?).await.is_err() {
+        if sender.send(chunk?).await.is_err() {
             break;
         }
     }
-    drop((to, pieces));
+    drop((sender, chunks));
     let extracted = extracting
         .await
         .map_err(|e| e.to_string())
-        .and_then(|done| done);
-    extracted.map_err(|why| format!("base backup {id} {why}"))?;
-    verify(tools, into).await
+        .and_then(|backup| backup);
+    extracted.map_err(|reason| format!("base backup {id} {reason}"))?;
+    verify(tools, pgdata).await
 }
 
 /// Reads the chunks from a channel as one byte stream.
-struct Pieces {
-    from: mpsc::Receiver<Vec<u8>>,
-    piece: Cursor<Vec<u8>>,
+struct ChunkReader {
+    receiver: mpsc::Receiver<Vec<u8>>,
+    chunk: Cursor<Vec<u8>>,
 }
 
-impl Read for Pieces {
+impl Read for ChunkReader {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         loop {
-            let read = self.piece.read(buffer)?;
+            let read = self.chunk.read(buffer)?;
             if read > 0 || buffer.is_empty() {
                 return Ok(read);
             }
-            match self.from.blocking_recv() {
-                Some(piece) => self.piece = Cursor::new(piece),
+            match self.receiver.blocking_recv() {
+                Some(chunk) => self.chunk = Cursor::new(chunk),
                 None => return Ok(0),
             }
         }
     }
 }
 
-fn extract(pieces: Pieces, keys: &Keys, into: &Path) -> Result<(), String> {
-    let unwritten = |e: std::io::Error| format!("could not be extracted: {e}");
-    tls::make_private(into).map_err(unwritten)?;
-    let small = keys.open(pieces)?;
-    let tar = zstd::stream::read::Decoder::new(small).map_err(unwritten)?;
+fn extract(chunks: ChunkReader, keys: &Keys, pgdata: &Path) -> Result<(), String> {
+    let extract_error = |e: std::io::Error| format!("could not be extracted: {e}");
+    tls::make_private(pgdata).map_err(extract_error)?;
+    let compressed = keys.open(chunks)?;
+    let tar = zstd::stream::read::Decoder::new(compressed).map_err(extract_error)?;
     let mut archive = tar::Archive::new(tar);
     archive.set_preserve_permissions(true);
     archive.set_preserve_mtime(false);
-    archive.unpack(into).map_err(unwritten)?;
+    archive.unpack(pgdata).map_err(extract_error)?;
     // Read to the end, because only then is truncation detected.
-    std::io::copy(&mut archive.into_inner(), &mut std::io::sink()).map_err(unwritten)?;
+    std::io::copy(&mut archive.into_inner(), &mut std::io::sink()).map_err(extract_error)?;
     Ok(())
 }
 
 /// Checks all files against the backup manifest, if the image has `pg_verifybackup`.
-async fn verify(tools: &Tools, data: &Path) -> Result<(), String> {
-    let manifest = data.join(MANIFEST);
+async fn verify(tools: &JobContext, pgdata: &Path) -> Result<(), String> {
+    let manifest = pgdata.join(MANIFEST_FILE);
     if !manifest.exists() {
         return Ok(());
     }
-    if tools.programs.dir.join("pg_verifybackup").is_file() {
-        let mut command = programs::command(&tools.programs.dir, "pg_verifybackup");
+    if tools.binaries.dir.join("pg_verifybackup").is_file() {
+        let mut command = programs::command(&tools.binaries.dir, "pg_verifybackup");
         // The WAL is restored later.
         command
             .args(["--exit-on-error", "--no-parse-wal"])
-            .arg(data);
-        supervise(command, "pg_verifybackup", tools, None, Duration::MAX).await?;
+            .arg(pgdata);
+        run_tool(command, "pg_verifybackup", tools, None, Duration::MAX).await?;
     }
     // The manifest does not belong in PGDATA, and would soon be outdated.
-    std::fs::remove_file(&manifest).map_err(|e| format!("failed to remove {MANIFEST}: {e}"))
+    std::fs::remove_file(&manifest).map_err(|e| format!("failed to remove {MANIFEST_FILE}: {e}"))
 }

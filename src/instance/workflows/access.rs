@@ -12,131 +12,131 @@ use tokio_postgres::{Client, Transaction};
 use tracing::info;
 
 use super::privileges::{
-    Right, Table, Tables, changes, describe_missing, needs_rls_bypass, rights, split,
-    without_triggers,
+    Grant, CatalogTable, CatalogTables, grant_changes_sql, describe_missing, needs_rls_bypass, desired_grants, split_name,
+    exclude_trigger_grants,
 };
 use super::related_tables::add_read_privileges;
-use super::{WantedRights, tenants, trouble};
-use crate::postgres::session::without_words;
+use super::{DesiredAccess, tenants, workflow_problem};
+use crate::postgres::session::redact_error;
 use domicile_api::names::REPLICATION_ROLE;
 use domicile_api::names::rights::{Role, role};
 use domicile_api::privacy_data_store::RightsTrouble;
 
 /// The schema for Domicile's objects in the application's database.
-pub(super) const SCHEMA: &str = "domicile";
+pub(super) const DOMICILE_SCHEMA: &str = "domicile";
 /// The function that reports how many standbys have replayed an LSN.
-const FUNCTION: &str = "domicile.replayed(pg_lsn)";
+const REPLAYED_FUNCTION: &str = "domicile.replayed(pg_lsn)";
 /// Creates the erasure journal. `object` is the number of the bucket object that contains the row,
 /// or NULL until it is uploaded. The indexes serve the archiver, which polls for those rows and for
 /// the highest number.
-pub(crate) const LIST: &str = "CREATE TABLE IF NOT EXISTS domicile.erased (id uuid PRIMARY KEY, sealed bytea NOT NULL, \
+pub(crate) const CREATE_JOURNAL_SQL: &str = "CREATE TABLE IF NOT EXISTS domicile.erased (id uuid PRIMARY KEY, sealed bytea NOT NULL, \
      erased_at timestamptz NOT NULL DEFAULT now(), object bigint); \
      CREATE INDEX IF NOT EXISTS erased_new ON domicile.erased (erased_at) WHERE object IS NULL; \
      CREATE INDEX IF NOT EXISTS erased_object ON domicile.erased (object);";
 /// The workers' privileges on the erasure journal.
-const ON_LIST: &str = "SELECT (id, object), INSERT (id, sealed) ON TABLE domicile.erased";
+const JOURNAL_PRIVILEGES: &str = "SELECT (id, object), INSERT (id, sealed) ON TABLE domicile.erased";
 
 /// Reconciles the privileges of the workflow roles in `members` with `desired`. Returns the
 /// problems found, such as missing tables.
 ///
 /// After an error, nothing has been changed.
-pub async fn apply(
+pub async fn reconcile(
     client: &mut Client,
-    wanted: &WantedRights,
+    desired: &DesiredAccess,
     members: &BTreeSet<String>,
 ) -> anyhow::Result<Vec<RightsTrouble>> {
-    let transaction = client.transaction().await.map_err(|e| without_words(&e))?;
-    let mut troubles = Vec::new();
+    let transaction = client.transaction().await.map_err(|e| redact_error(&e))?;
+    let mut problems = Vec::new();
     let mut workers = BTreeMap::new();
-    let mut bypassing = BTreeSet::new();
-    for workflow in wanted.workflows.iter().filter(|w| !w.tables.is_empty()) {
-        let listed = tenants::expand(&transaction, &workflow.tables).await?;
-        let named: Vec<(String, String)> = listed.iter().map(|t| split(&t.table)).collect();
-        let tables = read_tables(&transaction, &named).await?;
-        let (mut rights, missing) = rights(&listed, &tables);
+    let mut rls_bypass_roles = BTreeSet::new();
+    for workflow in desired.workflows.iter().filter(|w| !w.tables.is_empty()) {
+        let listed = tenants::expand_patterns(&transaction, &workflow.tables).await?;
+        let table_names: Vec<(String, String)> = listed.iter().map(|t| split_name(&t.table)).collect();
+        let tables = read_tables(&transaction, &table_names).await?;
+        let (mut grants, missing) = desired_grants(&listed, &tables);
         let referenced = listed.iter().filter(|t| t.referenced);
-        let referenced = referenced.map(|t| split(&t.table)).collect();
-        add_read_privileges(&transaction, &referenced, &mut rights).await?;
+        let referenced = referenced.map(|t| split_name(&t.table)).collect();
+        add_read_privileges(&transaction, &referenced, &mut grants).await?;
         if !missing.is_empty() {
-            let words = describe_missing(&wanted.database, &missing);
-            troubles.push(trouble(&workflow.workflow, false, &words));
+            let message = describe_missing(&desired.database, &missing);
+            problems.push(workflow_problem(&workflow.workflow, false, &message));
         }
         let worker = role(&workflow.workflow, Role::Worker);
         // Includes the unlisted tables that exports read.
-        let granted = rights.iter().map(|r| (r.schema.clone(), r.table.clone()));
+        let granted = grants.iter().map(|r| (r.schema.clone(), r.table.clone()));
         let granted = Vec::from_iter(granted.collect::<BTreeSet<_>>());
         if needs_rls_bypass(&read_tables(&transaction, &granted).await?) {
-            bypassing.insert(worker.clone());
+            rls_bypass_roles.insert(worker.clone());
         }
-        workers.insert(worker, rights);
+        workers.insert(worker, grants);
     }
-    let callable = !workers.is_empty() && make_own(&transaction).await?;
-    if !callable {
-        let words = format!(
-            "erasures in database {} cannot be verified, so no request can complete: Domicile needs the schema name {SCHEMA}, but a \
-             schema that it does not own has that name; rename it with ALTER SCHEMA {SCHEMA} RENAME TO new_name",
-            wanted.database
+    let schema_ready = !workers.is_empty() && ensure_domicile_schema(&transaction).await?;
+    if !schema_ready {
+        let message = format!(
+            "erasures in database {} cannot be verified, so no request can complete: Domicile needs the schema name {DOMICILE_SCHEMA}, but a \
+             schema that it does not own has that name; rename it with ALTER SCHEMA {DOMICILE_SCHEMA} RENAME TO new_name",
+            desired.database
         );
-        let all = wanted.workflows.iter().filter(|w| !w.tables.is_empty());
-        troubles.extend(all.map(|w| trouble(&w.workflow, true, &words)));
+        let affected = desired.workflows.iter().filter(|w| !w.tables.is_empty());
+        problems.extend(affected.map(|w| workflow_problem(&w.workflow, true, &message)));
     }
-    let mut sql = rls_bypass_changes(&transaction, members, &bypassing).await?;
+    let mut sql = rls_bypass_changes(&transaction, members, &rls_bypass_roles).await?;
     for member in members {
-        let rights = workers.get(member);
-        let found = read_rights(&transaction, member).await?;
-        let usages = read_usable_schemas(&transaction, member).await?;
-        let (found, usages) = match rights {
-            Some(wanted) => without_triggers(found, usages, wanted),
-            None => (found, usages),
+        let grants = workers.get(member);
+        let current = read_grants(&transaction, member).await?;
+        let usable_schemas = read_usable_schemas(&transaction, member).await?;
+        let (current, usable_schemas) = match grants {
+            Some(desired) => exclude_trigger_grants(current, usable_schemas, desired),
+            None => (current, usable_schemas),
         };
-        let none = BTreeSet::new();
-        for right in found.difference(rights.unwrap_or(&none)) {
+        let no_grants = BTreeSet::new();
+        for grant in current.difference(grants.unwrap_or(&no_grants)) {
             info!(
                 role = %member,
-                privilege = %right.privilege,
-                schema = %right.schema,
-                table = %right.table,
+                privilege = %grant.privilege,
+                schema = %grant.schema,
+                table = %grant.table,
                 "revoking a privilege that the workflow does not need; if a trigger needs the privilege, declare the trigger function \
                  SECURITY DEFINER"
             );
         }
-        let calls = callable && rights.is_some();
-        sql.push_str(&changes(
+        let erases = schema_ready && grants.is_some();
+        sql.push_str(&grant_changes_sql(
             member,
-            &found,
-            rights.unwrap_or(&none),
-            &usages,
-            calls,
+            &current,
+            grants.unwrap_or(&no_grants),
+            &usable_schemas,
+            erases,
         ));
-        let who = escape_identifier(member);
-        match (may_note(&transaction, member).await?, calls) {
+        let quoted_role = escape_identifier(member);
+        match (has_journal_privileges(&transaction, member).await?, erases) {
             (true, false) => {
-                sql.push_str(&format!("REVOKE ALL ON TABLE domicile.erased FROM {who};"));
+                sql.push_str(&format!("REVOKE ALL ON TABLE domicile.erased FROM {quoted_role};"));
             }
-            (false, true) => sql.push_str(&format!("GRANT {ON_LIST} TO {who};")),
+            (false, true) => sql.push_str(&format!("GRANT {JOURNAL_PRIVILEGES} TO {quoted_role};")),
             _ => {}
         }
-        match (may_call(&transaction, member).await?, calls) {
+        match (has_execute_privilege(&transaction, member).await?, erases) {
             (true, false) => {
-                sql.push_str(&format!("REVOKE ALL ON FUNCTION {FUNCTION} FROM {who};"));
+                sql.push_str(&format!("REVOKE ALL ON FUNCTION {REPLAYED_FUNCTION} FROM {quoted_role};"));
             }
             (false, true) => {
-                sql.push_str(&format!("GRANT EXECUTE ON FUNCTION {FUNCTION} TO {who};"));
+                sql.push_str(&format!("GRANT EXECUTE ON FUNCTION {REPLAYED_FUNCTION} TO {quoted_role};"));
             }
             _ => {}
         }
     }
-    if callable {
-        sql.push_str(&owners_part(&transaction).await?);
+    if schema_ready {
+        sql.push_str(&owner_grants_sql(&transaction).await?);
     }
     if !sql.is_empty() {
         transaction
             .batch_execute(&sql)
             .await
-            .map_err(|e| without_words(&e))?;
+            .map_err(|e| redact_error(&e))?;
     }
-    transaction.commit().await.map_err(|e| without_words(&e))?;
-    Ok(troubles)
+    transaction.commit().await.map_err(|e| redact_error(&e))?;
+    Ok(problems)
 }
 
 /// Returns the statements that give BYPASSRLS to the roles in `bypassing` and revoke it from all
@@ -154,16 +154,16 @@ async fn rls_bypass_changes(
             &[&Vec::from_iter(members), &Vec::from_iter(bypassing)],
         )
         .await
-        .map_err(|e| without_words(&e))?;
-    row.try_get(0).map_err(|e| without_words(&e))
+        .map_err(|e| redact_error(&e))?;
+    row.try_get(0).map_err(|e| redact_error(&e))
 }
 
 /// Reads the catalog entries of those of `table_names` that exist.
 async fn read_tables(
     transaction: &Transaction<'_>,
-    named: &[(String, String)],
-) -> anyhow::Result<Tables> {
-    let (schemas, names): (Vec<&str>, Vec<&str>) = named
+    table_names: &[(String, String)],
+) -> anyhow::Result<CatalogTables> {
+    let (schemas, names): (Vec<&str>, Vec<&str>) = table_names
         .iter()
         .map(|(schema, name)| (schema.as_str(), name.as_str()))
         .unzip();
@@ -178,11 +178,11 @@ async fn read_tables(
             &[&schemas, &names],
         )
         .await
-        .map_err(|e| without_words(&e))?;
+        .map_err(|e| redact_error(&e))?;
     rows.iter()
         .map(|row| {
             let columns: Vec<String> = row.try_get(4)?;
-            let table = Table {
+            let table = CatalogTable {
                 kind: row.try_get(2)?,
                 row_security: row.try_get(3)?,
                 columns: columns.into_iter().collect(),
@@ -190,14 +190,14 @@ async fn read_tables(
             Ok(((row.try_get(0)?, row.try_get(1)?), table))
         })
         .collect::<Result<_, tokio_postgres::Error>>()
-        .map_err(|e| without_words(&e))
+        .map_err(|e| redact_error(&e))
 }
 
 /// Reads a role's privileges on the application's tables and columns, regardless of the grantor.
-async fn read_rights(
+async fn read_grants(
     transaction: &Transaction<'_>,
     member: &str,
-) -> anyhow::Result<BTreeSet<Right>> {
+) -> anyhow::Result<BTreeSet<Grant>> {
     let rows = transaction
         .query(
             "SELECT n.nspname::text, c.relname::text, x.privilege_type, NULL::text \
@@ -210,13 +210,13 @@ async fn read_rights(
              JOIN pg_namespace n ON n.oid = c.relnamespace, aclexplode(a.attacl) x \
              WHERE x.grantee = (SELECT oid FROM pg_roles WHERE rolname = $1::text::name) AND NOT a.attisdropped \
              AND n.nspname <> $2::text::name",
-            &[&member, &SCHEMA],
+            &[&member, &DOMICILE_SCHEMA],
         )
         .await
-        .map_err(|e| without_words(&e))?;
+        .map_err(|e| redact_error(&e))?;
     rows.iter()
         .map(|row| {
-            Ok(Right {
+            Ok(Grant {
                 schema: row.try_get(0)?,
                 table: row.try_get(1)?,
                 privilege: row.try_get(2)?,
@@ -224,7 +224,7 @@ async fn read_rights(
             })
         })
         .collect::<Result<_, tokio_postgres::Error>>()
-        .map_err(|e| without_words(&e))
+        .map_err(|e| redact_error(&e))
 }
 
 /// Reads the schemas on which a role has been granted privileges.
@@ -239,16 +239,16 @@ async fn read_usable_schemas(
             &[&member],
         )
         .await
-        .map_err(|e| without_words(&e))?;
+        .map_err(|e| redact_error(&e))?;
     rows.iter()
         .map(|row| row.try_get(0))
         .collect::<Result<_, tokio_postgres::Error>>()
-        .map_err(|e| without_words(&e))
+        .map_err(|e| redact_error(&e))
 }
 
 /// Returns the body of `domicile.replayed`. It counts only streaming standbys, because the position
 /// of a disconnected one is unknown.
-fn function_body() -> String {
+fn replayed_function_body() -> String {
     format!(
         " SELECT count(*)::integer, (count(*) FILTER (WHERE r.replay_lsn >= $1))::integer \
          FROM pg_catalog.pg_stat_replication r WHERE r.state = 'streaming' AND r.usename = '{REPLICATION_ROLE}' "
@@ -263,7 +263,7 @@ fn function_body() -> String {
 ///    contains only the function and the table, in their expected shape, and nothing depends on
 ///    them.
 /// 4. The journal table exists.
-const STATE: &str = "SELECT (SELECT n.nspowner = (SELECT oid FROM pg_roles WHERE rolname = current_user) \
+const SCHEMA_STATE_SQL: &str = "SELECT (SELECT n.nspowner = (SELECT oid FROM pg_roles WHERE rolname = current_user) \
          FROM pg_namespace n WHERE n.nspname = $1::text::name), \
        EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
          WHERE n.nspname = $1::text::name AND p.proname = 'replayed' AND p.prosecdef AND p.prosrc = $2 \
@@ -291,52 +291,52 @@ const STATE: &str = "SELECT (SELECT n.nspowner = (SELECT oid FROM pg_roles WHERE
 /// `domicile.replayed(position)` returns how many standbys are streaming, and how many of them have
 /// replayed up to `position`. Workers may not read `pg_stat_replication` directly, because it would
 /// show who else is connected.
-async fn make_own(transaction: &Transaction<'_>) -> anyhow::Result<bool> {
+async fn ensure_domicile_schema(transaction: &Transaction<'_>) -> anyhow::Result<bool> {
     let row = transaction
-        .query_one(STATE, &[&SCHEMA, &function_body()])
+        .query_one(SCHEMA_STATE_SQL, &[&DOMICILE_SCHEMA, &replayed_function_body()])
         .await
-        .map_err(|e| without_words(&e))?;
-    let ours: Option<bool> = row.try_get(0).map_err(|e| without_words(&e))?;
-    let there: bool = row.try_get(1).map_err(|e| without_words(&e))?;
-    let restored: bool = row.try_get(2).map_err(|e| without_words(&e))?;
-    let mut listed: bool = row.try_get(3).map_err(|e| without_words(&e))?;
-    if ours == Some(false) {
-        if !restored {
+        .map_err(|e| redact_error(&e))?;
+    let owns_schema: Option<bool> = row.try_get(0).map_err(|e| redact_error(&e))?;
+    let function_current: bool = row.try_get(1).map_err(|e| redact_error(&e))?;
+    let from_dump: bool = row.try_get(2).map_err(|e| redact_error(&e))?;
+    let mut journal_exists: bool = row.try_get(3).map_err(|e| redact_error(&e))?;
+    if owns_schema == Some(false) {
+        if !from_dump {
             return Ok(false);
         }
         info!(
-            schema = SCHEMA,
+            schema = DOMICILE_SCHEMA,
             "recreating a Domicile schema that was restored from a dump"
         );
         // No CASCADE: if an object has been added in the meantime, the statement fails and nothing
         // is lost.
-        let schema = escape_identifier(SCHEMA);
+        let schema = escape_identifier(DOMICILE_SCHEMA);
         transaction
             .batch_execute(&format!(
-                "DROP TABLE IF EXISTS domicile.erased; DROP FUNCTION {FUNCTION}; DROP SCHEMA {schema};"
+                "DROP TABLE IF EXISTS domicile.erased; DROP FUNCTION {REPLAYED_FUNCTION}; DROP SCHEMA {schema};"
             ))
             .await
-            .map_err(|e| without_words(&e))?;
-        listed = false;
+            .map_err(|e| redact_error(&e))?;
+        journal_exists = false;
     }
-    if !there {
-        let schema = escape_identifier(SCHEMA);
+    if !function_current {
+        let schema = escape_identifier(DOMICILE_SCHEMA);
         let sql = format!(
             "CREATE SCHEMA IF NOT EXISTS {schema}; REVOKE ALL ON SCHEMA {schema} FROM PUBLIC; \
              DROP FUNCTION IF EXISTS {schema}.replayed(pg_lsn); \
              CREATE FUNCTION {schema}.replayed(\"position\" pg_lsn) RETURNS TABLE(standbys integer, replayed integer) \
              LANGUAGE sql STABLE STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {}; \
-             REVOKE ALL ON FUNCTION {FUNCTION} FROM PUBLIC;",
-            escape_literal(&function_body())
+             REVOKE ALL ON FUNCTION {REPLAYED_FUNCTION} FROM PUBLIC;",
+            escape_literal(&replayed_function_body())
         );
         transaction
             .batch_execute(&sql)
             .await
-            .map_err(|e| without_words(&e))?;
+            .map_err(|e| redact_error(&e))?;
     }
-    if !listed {
-        let made = transaction.batch_execute(LIST).await;
-        made.map_err(|e| without_words(&e))?;
+    if !journal_exists {
+        let result = transaction.batch_execute(CREATE_JOURNAL_SQL).await;
+        result.map_err(|e| redact_error(&e))?;
     }
     Ok(true)
 }
@@ -345,31 +345,31 @@ async fn make_own(transaction: &Transaction<'_>) -> anyhow::Result<bool> {
 ///
 /// The owner needs `SELECT` because `pg_dump` would fail otherwise, and `INSERT` because a target
 /// can also connect as the owner. The rows are encrypted, so they do not reveal the data subjects.
-async fn owners_part(transaction: &Transaction<'_>) -> anyhow::Result<String> {
-    let lacking = transaction
+async fn owner_grants_sql(transaction: &Transaction<'_>) -> anyhow::Result<String> {
+    let owner_without_access = transaction
         .query_opt(
             "SELECT r.rolname::text FROM pg_database d JOIN pg_roles r ON r.oid = d.datdba \
              WHERE d.datname = current_database() AND NOT (has_schema_privilege(r.oid, $1::text, 'USAGE') \
                AND has_table_privilege(r.oid, 'domicile.erased', 'SELECT') \
                AND has_column_privilege(r.oid, 'domicile.erased', 'sealed', 'INSERT'))",
-            &[&SCHEMA],
+            &[&DOMICILE_SCHEMA],
         )
         .await
-        .map_err(|e| without_words(&e))?;
-    let Some(row) = lacking else {
+        .map_err(|e| redact_error(&e))?;
+    let Some(row) = owner_without_access else {
         return Ok(String::new());
     };
-    let owner: String = row.try_get(0).map_err(|e| without_words(&e))?;
+    let owner: String = row.try_get(0).map_err(|e| redact_error(&e))?;
     let owner = escape_identifier(&owner);
     Ok(format!(
         "GRANT USAGE ON SCHEMA {} TO {owner}; GRANT SELECT, INSERT (id, sealed) ON TABLE domicile.erased TO {owner};",
-        escape_identifier(SCHEMA)
+        escape_identifier(DOMICILE_SCHEMA)
     ))
 }
 
 /// Returns whether a role has the workers' privileges on the journal. Returns false if the table
 /// does not exist.
-async fn may_note(transaction: &Transaction<'_>, member: &str) -> anyhow::Result<bool> {
+async fn has_journal_privileges(transaction: &Transaction<'_>, member: &str) -> anyhow::Result<bool> {
     let row = transaction
         .query_one(
             "SELECT count(*) >= 4 FROM pg_attribute a, aclexplode(a.attacl) x \
@@ -378,20 +378,20 @@ async fn may_note(transaction: &Transaction<'_>, member: &str) -> anyhow::Result
             &[&member],
         )
         .await
-        .map_err(|e| without_words(&e))?;
-    row.try_get(0).map_err(|e| without_words(&e))
+        .map_err(|e| redact_error(&e))?;
+    row.try_get(0).map_err(|e| redact_error(&e))
 }
 
 /// Returns whether a role has been granted `EXECUTE` on `domicile.replayed`.
-async fn may_call(transaction: &Transaction<'_>, member: &str) -> anyhow::Result<bool> {
+async fn has_execute_privilege(transaction: &Transaction<'_>, member: &str) -> anyhow::Result<bool> {
     let row = transaction
         .query_one(
             "SELECT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace, aclexplode(p.proacl) x \
                WHERE n.nspname = $2::text::name AND p.proname = 'replayed' \
                  AND x.grantee = (SELECT oid FROM pg_roles WHERE rolname = $1::text::name))",
-            &[&member, &SCHEMA],
+            &[&member, &DOMICILE_SCHEMA],
         )
         .await
-        .map_err(|e| without_words(&e))?;
-    row.try_get(0).map_err(|e| without_words(&e))
+        .map_err(|e| redact_error(&e))?;
+    row.try_get(0).map_err(|e| redact_error(&e))
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::access::SCHEMA;
+use super::access::DOMICILE_SCHEMA;
 use domicile_api::privacy_data_store::TableAccess;
 use domicile_api::table_name::split_or;
 
@@ -14,13 +14,13 @@ use domicile_api::table_name::split_or;
 const DEFAULT_SCHEMA: &str = "public";
 /// The privilege that the application's triggers may need when a worker erases rows. Domicile never
 /// grants it, so a user did, and it allows no reads.
-const OF_TRIGGERS: &str = "INSERT";
+const TRIGGER_PRIVILEGE: &str = "INSERT";
 /// Maximum number of missing objects that a message names.
-const NAMED: usize = 5;
+const MAX_NAMED_OBJECTS: usize = 5;
 
 /// A privilege on a table, or on one of its columns.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Right {
+pub(super) struct Grant {
     pub(super) schema: String,
     pub(super) table: String,
     pub(super) privilege: String,
@@ -29,43 +29,43 @@ pub(super) struct Right {
 
 /// A relation's entry in the catalog.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Table {
+pub(super) struct CatalogTable {
     /// `pg_class.relkind`.
     pub(super) kind: String,
     pub(super) row_security: bool,
     pub(super) columns: BTreeSet<String>,
 }
 
-pub(super) type Tables = BTreeMap<(String, String), Table>;
+pub(super) type CatalogTables = BTreeMap<(String, String), CatalogTable>;
 
 /// Removes the privileges that triggers may need, and the schemas used only for them, from a
 /// worker's current grants, so that they are not revoked.
-pub(super) fn without_triggers(
-    found: BTreeSet<Right>,
-    mut usages: BTreeSet<String>,
-    wanted: &BTreeSet<Right>,
-) -> (BTreeSet<Right>, BTreeSet<String>) {
-    let (of_triggers, found): (BTreeSet<Right>, BTreeSet<Right>) = found
+pub(super) fn exclude_trigger_grants(
+    current: BTreeSet<Grant>,
+    mut usable_schemas: BTreeSet<String>,
+    desired: &BTreeSet<Grant>,
+) -> (BTreeSet<Grant>, BTreeSet<String>) {
+    let (trigger_grants, current): (BTreeSet<Grant>, BTreeSet<Grant>) = current
         .into_iter()
-        .partition(|right| right.privilege == OF_TRIGGERS);
-    let has =
-        |rights: &BTreeSet<Right>, schema: &String| rights.iter().any(|r| r.schema == *schema);
-    usages.retain(|schema| has(wanted, schema) || !has(&of_triggers, schema));
-    (found, usages)
+        .partition(|grant| grant.privilege == TRIGGER_PRIVILEGE);
+    let uses_schema =
+        |grants: &BTreeSet<Grant>, schema: &String| grants.iter().any(|r| r.schema == *schema);
+    usable_schemas.retain(|schema| uses_schema(desired, schema) || !uses_schema(&trigger_grants, schema));
+    (current, usable_schemas)
 }
 
 /// Splits a workflow's table name into schema and name.
-pub(super) fn split(name: &str) -> (String, String) {
+pub(super) fn split_name(name: &str) -> (String, String) {
     split_or(DEFAULT_SCHEMA, name)
 }
 
 /// Returns the grants for the requested tables that exist, and a message for each request that
 /// cannot be met.
-pub(super) fn rights(wanted: &[TableAccess], tables: &Tables) -> (BTreeSet<Right>, Vec<String>) {
-    let mut rights = BTreeSet::new();
+pub(super) fn desired_grants(desired: &[TableAccess], tables: &CatalogTables) -> (BTreeSet<Grant>, Vec<String>) {
+    let mut grants = BTreeSet::new();
     let mut missing = Vec::new();
-    for access in wanted {
-        let (schema, name) = split(&access.table);
+    for access in desired {
+        let (schema, name) = split_name(&access.table);
         let Some(table) = tables.get(&(schema.clone(), name.clone())) else {
             missing.push(format!("table {} does not exist", access.table));
             continue;
@@ -77,7 +77,7 @@ pub(super) fn rights(wanted: &[TableAccess], tables: &Tables) -> (BTreeSet<Right
             continue;
         }
         let mut add = |privilege: &str, column: Option<&String>| {
-            rights.insert(Right {
+            grants.insert(Grant {
                 schema: schema.clone(),
                 table: name.clone(),
                 privilege: privilege.to_owned(),
@@ -103,19 +103,19 @@ pub(super) fn rights(wanted: &[TableAccess], tables: &Tables) -> (BTreeSet<Right
             }
         }
     }
-    (rights, missing)
+    (grants, missing)
 }
 
 /// Returns whether a worker with privileges on these tables needs BYPASSRLS. A dedicated policy
 /// would not be enough, because restrictive policies would still hide rows. The attribute grants no
 /// privilege, so it affects only tables that the worker may access anyway.
-pub(super) fn needs_rls_bypass(granted: &Tables) -> bool {
+pub(super) fn needs_rls_bypass(granted: &CatalogTables) -> bool {
     granted.values().any(|table| table.row_security)
 }
 
 pub(super) fn describe_missing(database: &str, missing: &[String]) -> String {
-    let named = missing.iter().take(NAMED).cloned().collect::<Vec<_>>();
-    let more = match missing.len().saturating_sub(NAMED) {
+    let named = missing.iter().take(MAX_NAMED_OBJECTS).cloned().collect::<Vec<_>>();
+    let more = match missing.len().saturating_sub(MAX_NAMED_OBJECTS) {
         0 => String::new(),
         more => format!(", and {more} more"),
     };
@@ -127,44 +127,44 @@ pub(super) fn describe_missing(database: &str, missing: &[String]) -> String {
 
 /// Returns the statements that change a role's grants from `current` to `desired`. Set
 /// `needs_domicile_schema` if the role also needs `USAGE` on Domicile's schema.
-pub(super) fn changes(
+pub(super) fn grant_changes_sql(
     member: &str,
-    found: &BTreeSet<Right>,
-    wanted: &BTreeSet<Right>,
-    usages: &BTreeSet<String>,
-    calls: bool,
+    current: &BTreeSet<Grant>,
+    desired: &BTreeSet<Grant>,
+    usable_schemas: &BTreeSet<String>,
+    needs_domicile_schema: bool,
 ) -> String {
-    let who = escape_identifier(member);
+    let quoted_role = escape_identifier(member);
     let mut sql = String::new();
-    let on = |right: &Right| {
-        let column = right.column.as_deref();
+    let privilege_clause = |grant: &Grant| {
+        let column = grant.column.as_deref();
         let column = column.map_or_else(String::new, |c| format!(" ({})", escape_identifier(c)));
         format!(
             "{}{column} ON TABLE {}.{}",
-            right.privilege,
-            escape_identifier(&right.schema),
-            escape_identifier(&right.table)
+            grant.privilege,
+            escape_identifier(&grant.schema),
+            escape_identifier(&grant.table)
         )
     };
-    for right in found.difference(wanted) {
-        sql.push_str(&format!("REVOKE {} FROM {who} CASCADE;", on(right)));
+    for grant in current.difference(desired) {
+        sql.push_str(&format!("REVOKE {} FROM {quoted_role} CASCADE;", privilege_clause(grant)));
     }
-    for right in wanted.difference(found) {
-        sql.push_str(&format!("GRANT {} TO {who};", on(right)));
+    for grant in desired.difference(current) {
+        sql.push_str(&format!("GRANT {} TO {quoted_role};", privilege_clause(grant)));
     }
-    let mut schemas: BTreeSet<String> = wanted.iter().map(|r| r.schema.clone()).collect();
-    if calls {
-        schemas.insert(SCHEMA.to_owned());
+    let mut schemas: BTreeSet<String> = desired.iter().map(|r| r.schema.clone()).collect();
+    if needs_domicile_schema {
+        schemas.insert(DOMICILE_SCHEMA.to_owned());
     }
-    for schema in usages.difference(&schemas) {
+    for schema in usable_schemas.difference(&schemas) {
         let schema = escape_identifier(schema);
         sql.push_str(&format!(
-            "REVOKE ALL ON SCHEMA {schema} FROM {who} CASCADE;"
+            "REVOKE ALL ON SCHEMA {schema} FROM {quoted_role} CASCADE;"
         ));
     }
-    for schema in schemas.difference(usages) {
+    for schema in schemas.difference(usable_schemas) {
         let schema = escape_identifier(schema);
-        sql.push_str(&format!("GRANT USAGE ON SCHEMA {schema} TO {who};"));
+        sql.push_str(&format!("GRANT USAGE ON SCHEMA {schema} TO {quoted_role};"));
     }
     sql
 }
@@ -183,23 +183,23 @@ mod tests {
         }
     }
 
-    fn table(kind: &str, row_security: bool, columns: &[&str]) -> Table {
-        Table {
+    fn table(kind: &str, row_security: bool, columns: &[&str]) -> CatalogTable {
+        CatalogTable {
             kind: kind.into(),
             row_security,
             columns: columns.iter().map(|c| (*c).to_owned()).collect(),
         }
     }
 
-    fn there(all: &[(&str, Table)]) -> Tables {
-        all.iter()
-            .map(|(name, table)| (split(name), table.clone()))
+    fn catalog(tables: &[(&str, CatalogTable)]) -> CatalogTables {
+        tables.iter()
+            .map(|(name, table)| (split_name(name), table.clone()))
             .collect()
     }
 
     #[test]
-    fn what_is_asked_for_is_granted_on_what_is_there() {
-        let tables = there(&[
+    fn grants_requested_privileges_on_existing_tables() {
+        let tables = catalog(&[
             ("customer", table("r", false, &["id"])),
             ("shop.orders", table("p", false, &["id", "name"])),
             ("shop.\"eu.orders-2\"", table("r", false, &["e-mail"])),
@@ -207,7 +207,7 @@ mod tests {
             ("seen", table("v", false, &["id"])),
             ("letters", table("m", false, &["id"])),
         ]);
-        let wanted = [
+        let desired = [
             access("customer", true, &[]),
             access("shop.orders", false, &["name", "gone"]),
             access("shop.\"eu.orders-2\"", true, &["e-mail"]),
@@ -216,8 +216,8 @@ mod tests {
             access("letters", true, &[]),
             access("nowhere", true, &[]),
         ];
-        let (rights, missing) = rights(&wanted, &tables);
-        let sql = changes("w", &BTreeSet::new(), &rights, &BTreeSet::new(), true);
+        let (grants, missing) = desired_grants(&desired, &tables);
+        let sql = grant_changes_sql("w", &BTreeSet::new(), &grants, &BTreeSet::new(), true);
         assert_eq!(
             sql.split_terminator(';').collect::<Vec<_>>(),
             [
@@ -244,53 +244,53 @@ mod tests {
     }
 
     #[test]
-    fn what_triggers_need_is_left_as_it_is() {
-        let right = |schema: &str, table: &str, privilege: &str| Right {
+    fn keeps_privileges_that_triggers_need() {
+        let grant = |schema: &str, table: &str, privilege: &str| Grant {
             schema: schema.into(),
             table: table.into(),
             privilege: privilege.into(),
             column: None,
         };
-        let wanted: BTreeSet<Right> = [right("public", "staff", "DELETE")].into();
-        let mut found = wanted.clone();
-        found.insert(right("audit", "log", "INSERT"));
-        found.insert(right("payroll", "pay", "SELECT"));
-        let usages = ["audit", "payroll", "public"].map(str::to_owned).into();
-        let (found, usages) = without_triggers(found, usages, &wanted);
+        let desired: BTreeSet<Grant> = [grant("public", "staff", "DELETE")].into();
+        let mut current = desired.clone();
+        current.insert(grant("audit", "log", "INSERT"));
+        current.insert(grant("payroll", "pay", "SELECT"));
+        let usable_schemas = ["audit", "payroll", "public"].map(str::to_owned).into();
+        let (current, usable_schemas) = exclude_trigger_grants(current, usable_schemas, &desired);
         assert_eq!(
-            changes("w", &found, &wanted, &usages, false),
+            grant_changes_sql("w", &current, &desired, &usable_schemas, false),
             "REVOKE SELECT ON TABLE \"payroll\".\"pay\" FROM \"w\" CASCADE;\
              REVOKE ALL ON SCHEMA \"payroll\" FROM \"w\" CASCADE;"
         );
     }
 
-    fn any_rights() -> impl Strategy<Value = BTreeSet<Right>> {
-        let right = (
+    fn any_grants() -> impl Strategy<Value = BTreeSet<Grant>> {
+        let grant = (
             "[ab]",
             "[tu]",
             "SELECT|DELETE|UPDATE",
             proptest::option::of("[xy]"),
         )
-            .prop_map(|(schema, table, privilege, column)| Right {
+            .prop_map(|(schema, table, privilege, column)| Grant {
                 schema,
                 table,
                 privilege,
                 column,
             });
-        prop::collection::btree_set(right, 0..8)
+        prop::collection::btree_set(grant, 0..8)
     }
 
     proptest! {
         /// Each statement grants a missing desired privilege or revokes an undesired one. Matching
         /// grants need no statement.
         #[test]
-        fn nothing_is_granted_that_is_not_wanted(found in any_rights(), wanted in any_rights()) {
+        fn emits_one_statement_per_differing_grant(current in any_grants(), desired in any_grants()) {
             let none = BTreeSet::new();
-            let sql = changes("w", &found, &wanted, &none, false);
+            let sql = grant_changes_sql("w", &current, &desired, &none, false);
             let on_tables = sql.split_terminator(';').filter(|s| s.contains(" ON TABLE "));
-            prop_assert_eq!(on_tables.count(), found.symmetric_difference(&wanted).count());
-            let schemas: BTreeSet<String> = wanted.iter().map(|r| r.schema.clone()).collect();
-            prop_assert_eq!(changes("w", &wanted, &wanted, &schemas, false), "");
+            prop_assert_eq!(on_tables.count(), current.symmetric_difference(&desired).count());
+            let schemas: BTreeSet<String> = desired.iter().map(|r| r.schema.clone()).collect();
+            prop_assert_eq!(grant_changes_sql("w", &desired, &desired, &schemas, false), "");
         }
     }
 }

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use tokio_postgres::Transaction;
 
-use super::privileges::Right;
-use crate::postgres::session::without_words;
+use super::privileges::Grant;
+use crate::postgres::session::redact_error;
 
 /// `$1`, `$2`: schemas and names of the tables from which rows are deleted. `$3`, `$4`: those of `referencedBy` rules. A foreign
 /// key of a partition counts as its root table's, which is the table that workers query.
@@ -34,9 +34,9 @@ const RELATED_TABLES_SQL: &str = "WITH RECURSIVE foreign_key AS ( \
 pub(super) async fn add_read_privileges(
     transaction: &Transaction<'_>,
     referenced: &BTreeSet<(String, String)>,
-    rights: &mut BTreeSet<Right>,
+    grants: &mut BTreeSet<Grant>,
 ) -> anyhow::Result<()> {
-    let deleted = rights.iter().filter(|right| right.privilege == "DELETE");
+    let deleted = grants.iter().filter(|grant| grant.privilege == "DELETE");
     let (schemas, tables): (Vec<&String>, Vec<&String>) =
         deleted.map(|r| (&r.schema, &r.table)).unzip();
     let (parent_schemas, parents): (Vec<&String>, Vec<&String>) =
@@ -47,16 +47,16 @@ pub(super) async fn add_read_privileges(
             &[&schemas, &tables, &parent_schemas, &parents],
         )
         .await
-        .map_err(|e| without_words(&e))?;
+        .map_err(|e| redact_error(&e))?;
     let related = rows.iter().map(|row| {
-        Ok(Right {
+        Ok(Grant {
             schema: row.try_get(0)?,
             table: row.try_get(1)?,
             privilege: "SELECT".to_owned(),
             column: row.try_get(2)?,
         })
     });
-    let related: Result<Vec<Right>, tokio_postgres::Error> = related.collect();
-    rights.extend(related.map_err(|e| without_words(&e))?);
+    let related: Result<Vec<Grant>, tokio_postgres::Error> = related.collect();
+    grants.extend(related.map_err(|e| redact_error(&e))?);
     Ok(())
 }

@@ -2,8 +2,8 @@
 
 use tokio_postgres::GenericClient;
 
-use super::privileges::split;
-use crate::postgres::session::without_words;
+use super::privileges::split_name;
+use crate::postgres::session::redact_error;
 use domicile_api::privacy_data_store::TableAccess;
 use domicile_api::schema_pattern::{SchemaPattern, qualify};
 
@@ -17,25 +17,25 @@ pub(super) fn has_pattern(access: &TableAccess) -> bool {
 
 /// Replaces each pattern with the tables that match it. A pattern without a match stays, and is
 /// reported as a missing table.
-pub async fn expand(
+pub async fn expand_patterns(
     client: &impl GenericClient,
     tables: &[TableAccess],
 ) -> anyhow::Result<Vec<TableAccess>> {
     let patterns = tables.iter().filter(|access| has_pattern(access));
-    let names: Vec<String> = patterns.map(|access| split(&access.table).1).collect();
+    let names: Vec<String> = patterns.map(|access| split_name(&access.table).1).collect();
     if names.is_empty() {
         return Ok(tables.to_vec());
     }
     let rows = client.query(TABLES_NAMED_SQL, &[&names]).await;
     let mut existing: Vec<(String, String)> = Vec::new();
-    for row in rows.map_err(|e| without_words(&e))? {
+    for row in rows.map_err(|e| redact_error(&e))? {
         existing.push((row.try_get(0)?, row.try_get(1)?));
     }
     let mut expanded = Vec::new();
     for access in tables {
-        let before = expanded.len();
+        let previous_len = expanded.len();
         if let Some((pattern, rest)) = SchemaPattern::split(&access.table) {
-            let (_, name) = split(&access.table);
+            let (_, name) = split_name(&access.table);
             let matching = existing
                 .iter()
                 .filter(|(schema, table)| *table == name && pattern.matches(schema));
@@ -44,7 +44,7 @@ pub async fn expand(
                 ..access.clone()
             }));
         }
-        if expanded.len() == before {
+        if expanded.len() == previous_len {
             expanded.push(access.clone());
         }
     }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use anyhow::ensure;
 use domicile::api::names::WITNESS_KEY;
 use domicile::failover::Register;
-use domicile::instance::apiserver::store_view::Shelf;
+use domicile::instance::apiserver::store_view::WitnessStorage;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -58,7 +58,7 @@ impl Witness {
     }
 }
 
-impl Shelf for Witness {
+impl WitnessStorage for Witness {
     fn read(&self) -> BoxFuture<'_, anyhow::Result<Option<ConfigMap>>> {
         async {
             let mut state = self.0.lock().unwrap();

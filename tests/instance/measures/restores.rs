@@ -123,7 +123,7 @@ pub async fn lost_seconds(runs: usize) -> Figure {
             .args(["-n", "-T", "3600", "-R", "200", "-U", "postgres", "-f"])
             .arg(&script)
             .args(["-p", &PORT.to_string(), "-h"])
-            .arg(&node.config.run)
+            .arg(&node.config.run_dir)
             .arg("app")
             .kill_on_drop(true);
         let mut writer = writer.spawn().unwrap();

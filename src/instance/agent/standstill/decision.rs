@@ -4,44 +4,44 @@
 //! PostgreSQL is never resumed after its lease has expired: the other instances may have elected a
 //! new primary, and the old one would answer its clients again.
 
-use crate::postgres::halt::Motion;
+use crate::postgres::halt::Liveness;
 
 /// Inputs of the decision.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct StandstillSeen {
-    pub(super) processes: Motion,
+pub(super) struct FreezeObservation {
+    pub(super) processes: Liveness,
     /// The freeze has expired or was canceled.
-    pub(super) over: bool,
-    pub(super) lease_over: bool,
+    pub(super) freeze_ended: bool,
+    pub(super) lease_expired: bool,
     /// The drill requires open sessions to hang instead of being closed.
     pub(super) sessions_hang: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StandstillStep {
+pub(super) enum FreezeStep {
     /// Suspend PostgreSQL's processes.
-    Stop,
+    Suspend,
     /// Do nothing.
     Hold,
     /// Resume the processes and rejoin the protocol.
-    GoOn,
+    Resume,
     /// Kill the processes without resuming them.
     Kill,
     /// Rejoin the protocol. PostgreSQL is not running.
-    End,
+    Finish,
 }
 
-pub(super) fn next_step(seen: StandstillSeen) -> StandstillStep {
-    match (seen.processes, seen.over) {
-        (Motion::Gone, true) => StandstillStep::End,
-        (Motion::Gone, false) => StandstillStep::Hold,
+pub(super) fn next_step(observed: FreezeObservation) -> FreezeStep {
+    match (observed.processes, observed.freeze_ended) {
+        (Liveness::Exited, true) => FreezeStep::Finish,
+        (Liveness::Exited, false) => FreezeStep::Hold,
         // A process that is running at this point was not suspended in time, or was resumed
         // externally.
-        (Motion::Moves, _) | (Motion::Stands, true) if seen.lease_over => StandstillStep::Kill,
-        (Motion::Stands, false) if seen.lease_over && !seen.sessions_hang => StandstillStep::Kill,
-        (_, true) => StandstillStep::GoOn,
-        (Motion::Moves, false) => StandstillStep::Stop,
-        (Motion::Stands, false) => StandstillStep::Hold,
+        (Liveness::Running, _) | (Liveness::Frozen, true) if observed.lease_expired => FreezeStep::Kill,
+        (Liveness::Frozen, false) if observed.lease_expired && !observed.sessions_hang => FreezeStep::Kill,
+        (_, true) => FreezeStep::Resume,
+        (Liveness::Running, false) => FreezeStep::Suspend,
+        (Liveness::Frozen, false) => FreezeStep::Hold,
     }
 }
 
@@ -50,35 +50,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_outlived_its_lease_is_killed_and_never_goes_on() {
-        use Motion::{Gone, Moves, Stands};
-        use StandstillStep::{End, GoOn, Hold, Kill, Stop};
-        let of = |processes, over, lease_over, sessions_hang| {
-            next_step(StandstillSeen {
+    fn kills_instead_of_resuming_after_lease_expiry() {
+        use Liveness::{Exited, Running, Frozen};
+        use FreezeStep::{Finish, Resume, Hold, Kill, Suspend};
+        let step_for = |processes, freeze_ended, lease_expired, sessions_hang| {
+            next_step(FreezeObservation {
                 processes,
-                over,
-                lease_over,
+                freeze_ended,
+                lease_expired,
                 sessions_hang,
             })
         };
         for hang in [false, true] {
-            for lease_over in [false, true] {
-                assert_eq!(of(Gone, false, lease_over, hang), Hold);
-                assert_eq!(of(Gone, true, lease_over, hang), End);
+            for lease_expired in [false, true] {
+                assert_eq!(step_for(Exited, false, lease_expired, hang), Hold);
+                assert_eq!(step_for(Exited, true, lease_expired, hang), Finish);
             }
-            assert_eq!(of(Moves, false, false, hang), Stop);
-            assert_eq!(of(Stands, false, false, hang), Hold);
-            assert_eq!(of(Moves, true, false, hang), GoOn);
-            assert_eq!(of(Stands, true, false, hang), GoOn, "freeze ended within the lease");
+            assert_eq!(step_for(Running, false, false, hang), Suspend);
+            assert_eq!(step_for(Frozen, false, false, hang), Hold);
+            assert_eq!(step_for(Running, true, false, hang), Resume);
+            assert_eq!(step_for(Frozen, true, false, hang), Resume, "freeze ended within the lease");
             assert_eq!(
-                of(Moves, false, true, hang),
+                step_for(Running, false, true, hang),
                 Kill,
                 "resumed externally, or never suspended"
             );
-            assert_eq!(of(Moves, true, true, hang), Kill);
-            assert_eq!(of(Stands, true, true, hang), Kill);
+            assert_eq!(step_for(Running, true, true, hang), Kill);
+            assert_eq!(step_for(Frozen, true, true, hang), Kill);
         }
-        assert_eq!(of(Stands, false, true, true), Hold, "its sessions hang");
-        assert_eq!(of(Stands, false, true, false), Kill);
+        assert_eq!(step_for(Frozen, false, true, true), Hold, "its sessions hang");
+        assert_eq!(step_for(Frozen, false, true, false), Kill);
     }
 }

@@ -10,24 +10,24 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::time::timeout;
 
-use super::{Pending, Said, Witness, WitnessBrief};
-use crate::apiserver::store_view::Shelf;
+use super::{PendingRequests, WitnessEvent, WitnessClient, WitnessContext};
+use crate::apiserver::store_view::WitnessStorage;
 use domicile_api::names::WITNESS_KEY;
 use domicile_failover::{Configuration, Durability, Message, Register, Rule, Term};
 
 /// An in-memory witness object with compare-and-swap and fault injection.
 #[derive(Debug, Default)]
-struct Fake {
+struct FakeStorage {
     object: Mutex<Option<ConfigMap>>,
     version: AtomicU32,
     reads: AtomicU32,
     writes: AtomicU32,
-    away: AtomicBool,
+    unavailable: AtomicBool,
     /// Number of upcoming writes that fail with a conflict.
-    contended: AtomicU32,
+    pending_conflicts: AtomicU32,
 }
 
-impl Fake {
+impl FakeStorage {
     fn new(uid: &str) -> Arc<Self> {
         let fake = Self::default();
         fake.put(uid, None);
@@ -37,12 +37,12 @@ impl Fake {
     fn put(&self, uid: &str, text: Option<String>) {
         let mut object = ConfigMap::default();
         object.metadata.uid = Some(uid.to_owned());
-        object.metadata.resource_version = Some(self.next());
+        object.metadata.resource_version = Some(self.next_version());
         object.data = text.map(|t| BTreeMap::from([(WITNESS_KEY.to_owned(), t)]));
         *self.object.lock().unwrap() = Some(object);
     }
 
-    fn next(&self) -> String {
+    fn next_version(&self) -> String {
         (self.version.fetch_add(1, Ordering::SeqCst) + 1).to_string()
     }
 
@@ -53,11 +53,11 @@ impl Fake {
     }
 }
 
-impl Shelf for Fake {
+impl WitnessStorage for FakeStorage {
     fn read(&self) -> BoxFuture<'_, anyhow::Result<Option<ConfigMap>>> {
         async {
             self.reads.fetch_add(1, Ordering::SeqCst);
-            anyhow::ensure!(!self.away.load(Ordering::SeqCst), "away");
+            anyhow::ensure!(!self.unavailable.load(Ordering::SeqCst), "away");
             Ok(self.object.lock().unwrap().clone())
         }
         .boxed()
@@ -65,22 +65,22 @@ impl Shelf for Fake {
 
     fn replace(&self, mut object: ConfigMap) -> BoxFuture<'_, anyhow::Result<bool>> {
         async move {
-            let mut now = self.object.lock().unwrap();
-            let Some(present) = now.as_mut() else {
+            let mut stored = self.object.lock().unwrap();
+            let Some(current) = stored.as_mut() else {
                 return Ok(false);
             };
-            if self.contended.load(Ordering::SeqCst) > 0 {
-                self.contended.fetch_sub(1, Ordering::SeqCst);
-                present.metadata.resource_version = Some(self.next());
+            if self.pending_conflicts.load(Ordering::SeqCst) > 0 {
+                self.pending_conflicts.fetch_sub(1, Ordering::SeqCst);
+                current.metadata.resource_version = Some(self.next_version());
             }
-            if present.metadata.uid != object.metadata.uid
-                || present.metadata.resource_version != object.metadata.resource_version
+            if current.metadata.uid != object.metadata.uid
+                || current.metadata.resource_version != object.metadata.resource_version
             {
                 return Ok(false);
             }
-            object.metadata.resource_version = Some(self.next());
+            object.metadata.resource_version = Some(self.next_version());
             self.writes.fetch_add(1, Ordering::SeqCst);
-            *present = object;
+            *current = object;
             Ok(true)
         }
         .boxed()
@@ -104,7 +104,7 @@ fn configuration(term: Term, primary: &str) -> Configuration<String> {
     }
 }
 
-fn beat(term: Term, seq: u64) -> Message<String> {
+fn heartbeat(term: Term, seq: u64) -> Message<String> {
     Message::Heartbeat {
         configuration: configuration(term, "s-1/a"),
         seq,
@@ -113,7 +113,7 @@ fn beat(term: Term, seq: u64) -> Message<String> {
     }
 }
 
-fn vote(term: Term) -> Message<String> {
+fn vote_request(term: Term) -> Message<String> {
     Message::RequestVote {
         term,
         renewal: None,
@@ -122,19 +122,19 @@ fn vote(term: Term) -> Message<String> {
     }
 }
 
-fn start(fake: &Arc<Fake>, me: &str) -> Witness {
-    let witness = Witness::start(me.to_owned(), fake.clone());
-    witness.brief(WitnessBrief {
+fn start_client(fake: &Arc<FakeStorage>, me: &str) -> WitnessClient {
+    let witness = WitnessClient::start(me.to_owned(), fake.clone());
+    witness.set_context(WitnessContext {
         detection: 200,
-        dead: None,
+        dead_term: None,
     });
     witness
 }
 
-async fn answer(witness: &mut Witness) -> Message<String> {
+async fn next_response(witness: &mut WitnessClient) -> Message<String> {
     loop {
-        let said = timeout(Duration::from_secs(5), witness.said()).await;
-        if let Said::Answer { from, message } = said.unwrap() {
+        let event = timeout(Duration::from_secs(5), witness.next_event()).await;
+        if let WitnessEvent::Response { from, message } = event.unwrap() {
             assert_eq!(from, "witness/u");
             return message;
         }
@@ -142,47 +142,47 @@ async fn answer(witness: &mut Witness) -> Message<String> {
 }
 
 /// Discards events until `expected` arrives.
-async fn until(witness: &mut Witness, wanted: Said) {
-    while timeout(Duration::from_secs(5), witness.said())
+async fn wait_for_event(witness: &mut WitnessClient, expected: WitnessEvent) {
+    while timeout(Duration::from_secs(5), witness.next_event())
         .await
         .unwrap()
-        != wanted
+        != expected
     {}
 }
 
-const W: &str = "witness/u";
+const WITNESS_ID: &str = "witness/u";
 
 #[tokio::test]
-async fn a_heartbeat_is_written_before_it_is_answered() {
-    let fake = Fake::new("u");
-    let mut witness = start(&fake, "s-1/a");
-    witness.ask(W.into(), beat(3, 7));
+async fn persists_heartbeat_before_responding() {
+    let fake = FakeStorage::new("u");
+    let mut witness = start_client(&fake, "s-1/a");
+    witness.send(WITNESS_ID.into(), heartbeat(3, 7));
     let Message::Heard {
         seq: 7, term: 3, ..
-    } = answer(&mut witness).await
+    } = next_response(&mut witness).await
     else {
         panic!("unexpected response");
     };
     let register = fake.register().unwrap();
     assert_eq!((register.beat, register.promised), ((3, 7), 3));
-    assert_eq!(register.me, W);
+    assert_eq!(register.me, WITNESS_ID);
 }
 
 #[tokio::test]
-async fn one_who_was_slower_reads_again_before_it_answers() {
-    let fake = Fake::new("u");
-    fake.contended.store(2, Ordering::SeqCst);
-    let mut witness = start(&fake, "s-1/a");
-    witness.ask(W.into(), beat(3, 7));
-    answer(&mut witness).await;
+async fn rereads_after_write_conflict() {
+    let fake = FakeStorage::new("u");
+    fake.pending_conflicts.store(2, Ordering::SeqCst);
+    let mut witness = start_client(&fake, "s-1/a");
+    witness.send(WITNESS_ID.into(), heartbeat(3, 7));
+    next_response(&mut witness).await;
     assert_eq!(fake.reads.load(Ordering::SeqCst), 3);
     assert_eq!(fake.writes.load(Ordering::SeqCst), 1);
     // The number of attempts is limited.
-    fake.contended.store(100, Ordering::SeqCst);
-    witness.ask(W.into(), beat(3, 8));
-    until(
+    fake.pending_conflicts.store(100, Ordering::SeqCst);
+    witness.send(WITNESS_ID.into(), heartbeat(3, 8));
+    wait_for_event(
         &mut witness,
-        Said::Trouble(Some(
+        WitnessEvent::Error(Some(
             "failed to update the witness object after 4 conflicting writes".into(),
         )),
     )
@@ -190,74 +190,74 @@ async fn one_who_was_slower_reads_again_before_it_answers() {
 }
 
 #[tokio::test]
-async fn a_vote_is_given_only_after_it_was_watched_for_the_detection_time() {
-    let fake = Fake::new("u");
-    let mut first = start(&fake, "s-1/a");
-    first.ask(W.into(), beat(3, 7));
-    answer(&mut first).await;
-    let mut second = start(&fake, "s-2/b");
-    second.ask(W.into(), vote(4));
-    let Message::Refused { .. } = answer(&mut second).await else {
+async fn grants_vote_only_after_detection_time() {
+    let fake = FakeStorage::new("u");
+    let mut first = start_client(&fake, "s-1/a");
+    first.send(WITNESS_ID.into(), heartbeat(3, 7));
+    next_response(&mut first).await;
+    let mut second = start_client(&fake, "s-2/b");
+    second.send(WITNESS_ID.into(), vote_request(4));
+    let Message::Refused { .. } = next_response(&mut second).await else {
         panic!("granted at once");
     };
     tokio::time::sleep(Duration::from_millis(220)).await;
-    second.ask(W.into(), vote(4));
+    second.send(WITNESS_ID.into(), vote_request(4));
     let Message::Vote {
         term: 4,
         copy: None,
         ..
-    } = answer(&mut second).await
+    } = next_response(&mut second).await
     else {
         panic!("refused");
     };
     assert_eq!(fake.register().unwrap().promised, 4);
     // The old primary learns of the new promise.
-    first.ask(W.into(), beat(3, 8));
-    let Message::Heard { promised: 4, .. } = answer(&mut first).await else {
+    first.send(WITNESS_ID.into(), heartbeat(3, 8));
+    let Message::Heard { promised: 4, .. } = next_response(&mut first).await else {
         panic!("unexpected response");
     };
 }
 
 #[tokio::test]
-async fn who_knows_the_primary_dead_need_not_watch() {
-    let fake = Fake::new("u");
-    let mut first = start(&fake, "s-1/a");
-    first.ask(W.into(), beat(3, 7));
-    answer(&mut first).await;
-    let mut second = start(&fake, "s-2/b");
-    second.brief(WitnessBrief {
+async fn skips_detection_time_if_primary_is_known_dead() {
+    let fake = FakeStorage::new("u");
+    let mut first = start_client(&fake, "s-1/a");
+    first.send(WITNESS_ID.into(), heartbeat(3, 7));
+    next_response(&mut first).await;
+    let mut second = start_client(&fake, "s-2/b");
+    second.set_context(WitnessContext {
         detection: 60_000,
-        dead: Some(3),
+        dead_term: Some(3),
     });
-    second.ask(W.into(), Message::PreVote { term: 4 });
-    let Message::PreVoted { granted: true, .. } = answer(&mut second).await else {
+    second.send(WITNESS_ID.into(), Message::PreVote { term: 4 });
+    let Message::PreVoted { granted: true, .. } = next_response(&mut second).await else {
         panic!("refused");
     };
     // Knowledge about another term's primary does not count.
-    second.brief(WitnessBrief {
+    second.set_context(WitnessContext {
         detection: 60_000,
-        dead: Some(2),
+        dead_term: Some(2),
     });
-    second.ask(W.into(), Message::PreVote { term: 4 });
-    let Message::PreVoted { granted: false, .. } = answer(&mut second).await else {
+    second.send(WITNESS_ID.into(), Message::PreVote { term: 4 });
+    let Message::PreVoted { granted: false, .. } = next_response(&mut second).await else {
         panic!("granted");
     };
 }
 
 #[tokio::test]
-async fn an_object_made_anew_is_another_voter() {
-    let fake = Fake::new("u");
-    let mut witness = start(&fake, "s-1/a");
-    witness.ask(W.into(), beat(3, 7));
-    answer(&mut witness).await;
-    let kept = serde_json::to_string(&fake.register().unwrap()).unwrap();
+async fn recreated_object_is_new_voter() {
+    let fake = FakeStorage::new("u");
+    let mut witness = start_client(&fake, "s-1/a");
+    witness.send(WITNESS_ID.into(), heartbeat(3, 7));
+    next_response(&mut witness).await;
+    let old_state = serde_json::to_string(&fake.register().unwrap()).unwrap();
     // Recreate the object with the first object's state.
-    fake.put("v", Some(kept));
-    witness.ask(W.into(), beat(3, 8));
-    until(&mut witness, Said::Seen(Some("witness/v".into()))).await;
-    witness.ask("witness/v".into(), vote(9));
+    fake.put("v", Some(old_state));
+    witness.send(WITNESS_ID.into(), heartbeat(3, 8));
+    wait_for_event(&mut witness, WitnessEvent::Observed(Some("witness/v".into()))).await;
+    witness.send("witness/v".into(), vote_request(9));
     loop {
-        if let Said::Answer { from, message } = witness.said().await {
+        if let WitnessEvent::Response { from, message } = witness.next_event().await {
             // None of the first object's promises or heartbeats carry over.
             assert_eq!(from, "witness/v");
             assert_eq!(
@@ -272,79 +272,79 @@ async fn an_object_made_anew_is_another_voter() {
     }
     *fake.object.lock().unwrap() = None;
     witness.request_read();
-    until(&mut witness, Said::Seen(None)).await;
+    wait_for_event(&mut witness, WitnessEvent::Observed(None)).await;
 }
 
 #[tokio::test]
-async fn one_that_cannot_be_read_or_reached_says_nothing() {
-    let fake = Fake::new("u");
-    fake.away.store(true, Ordering::SeqCst);
-    let mut witness = start(&fake, "s-1/a");
-    witness.ask(W.into(), beat(3, 7));
-    let Said::Trouble(Some(why)) = witness.said().await else {
+async fn unreachable_or_corrupt_witness_does_not_respond() {
+    let fake = FakeStorage::new("u");
+    fake.unavailable.store(true, Ordering::SeqCst);
+    let mut witness = start_client(&fake, "s-1/a");
+    witness.send(WITNESS_ID.into(), heartbeat(3, 7));
+    let WitnessEvent::Error(Some(error)) = witness.next_event().await else {
         panic!("expected an error");
     };
     assert!(
-        why.contains("failed to read the witness object in the API server: away"),
-        "{why}"
+        error.contains("failed to read the witness object in the API server: away"),
+        "{error}"
     );
-    fake.away.store(false, Ordering::SeqCst);
+    fake.unavailable.store(false, Ordering::SeqCst);
     fake.put("u", Some("{".into()));
-    witness.ask(W.into(), beat(3, 8));
-    until(&mut witness, Said::Seen(Some(W.into()))).await;
-    let Said::Trouble(Some(why)) = witness.said().await else {
+    witness.send(WITNESS_ID.into(), heartbeat(3, 8));
+    wait_for_event(&mut witness, WitnessEvent::Observed(Some(WITNESS_ID.into()))).await;
+    let WitnessEvent::Error(Some(error)) = witness.next_event().await else {
         panic!("expected an error");
     };
-    assert!(why.contains("delete the ConfigMap"), "{why}");
+    assert!(error.contains("delete the ConfigMap"), "{error}");
     assert_eq!(fake.writes.load(Ordering::SeqCst), 0);
     fake.put("u", None);
-    witness.ask(W.into(), beat(3, 9));
-    answer(&mut witness).await;
-    until(&mut witness, Said::Trouble(None)).await;
+    witness.send(WITNESS_ID.into(), heartbeat(3, 9));
+    next_response(&mut witness).await;
+    wait_for_event(&mut witness, WitnessEvent::Error(None)).await;
 }
 
 #[test]
-fn of_each_sort_only_the_newest_is_asked() {
-    let mut pending = Pending::default();
+fn keeps_only_newest_message_of_each_kind() {
+    let mut pending = PendingRequests::default();
     for seq in 1..100 {
-        let sort = |m: &Message<String>| matches!(m, Message::Heartbeat { .. });
-        for message in [beat(3, seq), vote(seq)] {
+        let is_heartbeat = |m: &Message<String>| matches!(m, Message::Heartbeat { .. });
+        for message in [heartbeat(3, seq), vote_request(seq)] {
             pending
                 .messages
-                .insert((W.to_owned(), sort(&message)), message);
+                .insert((WITNESS_ID.to_owned(), is_heartbeat(&message)), message);
         }
     }
     assert_eq!(pending.messages.len(), 2);
 }
 
 #[test]
-fn questions_that_change_nothing_are_paced() {
-    let mut pending = Pending {
-        read: true,
-        ..Pending::default()
+fn only_reads_and_pre_votes_are_rate_limited() {
+    let mut pending = PendingRequests {
+        read_requested: true,
+        ..PendingRequests::default()
     };
-    assert!(pending.patient());
+    assert!(pending.is_read_only());
     pending
         .messages
-        .insert((W.to_owned(), false), Message::PreVote { term: 4 });
-    assert!(pending.patient());
-    pending.messages.insert((W.to_owned(), false), vote(4));
-    assert!(!pending.patient());
+        .insert((WITNESS_ID.to_owned(), false), Message::PreVote { term: 4 });
+    assert!(pending.is_read_only());
+    pending.messages.insert((WITNESS_ID.to_owned(), false), vote_request(4));
+    assert!(!pending.is_read_only());
 }
 
 #[tokio::test]
-async fn one_that_was_set_back_says_nothing() {
-    let fake = Fake::new("u");
-    let mut witness = start(&fake, "s-1/a");
-    witness.ask(W.into(), beat(3, 7));
-    answer(&mut witness).await;
+async fn rolled_back_witness_does_not_respond() {
+    let fake = FakeStorage::new("u");
+    let mut witness = start_client(&fake, "s-1/a");
+    witness.send(WITNESS_ID.into(), heartbeat(3, 7));
+    next_response(&mut witness).await;
     fake.put("u", None);
-    witness.ask(W.into(), beat(3, 8));
+    witness.send(WITNESS_ID.into(), heartbeat(3, 8));
     loop {
-        let said = timeout(Duration::from_secs(5), witness.said()).await;
-        match said.unwrap() {
-            Said::Trouble(Some(why)) => break assert!(why.contains("was rolled back"), "{why}"),
-            Said::Answer { message, .. } => panic!("{message:?}"),
+        let event = timeout(Duration::from_secs(5), witness.next_event()).await;
+        match event.unwrap() {
+            WitnessEvent::Error(Some(error)) => break assert!(error.contains("was rolled back"), "{error}"),
+            WitnessEvent::Response { message, .. } => panic!("{message:?}"),
             _ => {}
         }
     }

@@ -3,280 +3,280 @@
 use super::*;
 use proptest::prelude::*;
 
-fn store() -> StoreSeen {
-    StoreSeen {
+fn new_store() -> ObservedStore {
+    ObservedStore {
         freshness: Freshness::Live,
         primary: Some("s-1".into()),
         system_identifier: None,
         any_identifier: false,
-        governed: false,
-        missing: Missing::default(),
+        has_configuration: false,
+        missing_clusters: PendingClusters::default(),
     }
 }
 
-fn known() -> StoreSeen {
-    StoreSeen {
+fn initialized_store() -> ObservedStore {
+    ObservedStore {
         system_identifier: Some("7".into()),
         any_identifier: true,
-        governed: true,
-        ..store()
+        has_configuration: true,
+        ..new_store()
     }
 }
 
 fn cluster(id: &str, standby: bool) -> VolumeContent {
-    VolumeContent::Cluster(Cluster {
+    VolumeContent::Cluster(DatabaseCluster {
         major: 17,
         system_identifier: id.into(),
         standby,
     })
 }
 
-fn remains() -> VolumeContent {
-    VolumeContent::Remains("PG_VERSION and global/pg_control are missing".into())
+fn incomplete_data() -> VolumeContent {
+    VolumeContent::Incomplete("PG_VERSION and global/pg_control are missing".into())
 }
 
-fn seen(me: &str, store: Option<StoreSeen>, content: VolumeContent) -> InstanceSeen {
-    InstanceSeen {
-        me: me.into(),
+fn observed(name: &str, store: Option<ObservedStore>, content: VolumeContent) -> ObservedInstance {
+    ObservedInstance {
+        name: name.into(),
         store,
         content,
-        leftover: false,
-        programs: Programs::Major(17),
-        process: Process::Stopped,
+        has_leftovers: false,
+        image_version: ImageVersion::Major(17),
+        server: ServerState::Stopped,
         job: None,
-        certificate: true,
-        credentials: true,
-        parameters_tried: true,
-        backing_off: None,
-        duty: Duty::Unknown,
-        held: false,
+        has_certificate: true,
+        has_credentials: true,
+        parameters_validated: true,
+        backoff: None,
+        role: AssignedRole::Unknown,
+        had_data: false,
     }
 }
 
-fn with(duty: Duty, mut seen: InstanceSeen) -> InstanceSeen {
-    seen.duty = duty;
-    seen
+fn with_role(role: AssignedRole, mut instance: ObservedInstance) -> ObservedInstance {
+    instance.role = role;
+    instance
 }
 
 fn is_wait(step: &NextStep) -> bool {
     matches!(step, NextStep::Wait(_))
 }
 
-fn failure(step: &NextStep) -> &str {
+fn failure_message(step: &NextStep) -> &str {
     match step {
-        NextStep::Fail(why) => why,
+        NextStep::Fail(message) => message,
         other => panic!("{other:?} is not a failure"),
     }
 }
 
 #[test]
-fn an_empty_volume() {
-    let of = |me, store| next(&seen(me, Some(store), VolumeContent::Empty));
-    assert_eq!(of("s-1", store()), NextStep::InitDb);
-    let ungoverned = StoreSeen {
-        governed: false,
-        ..known()
+fn plans_initdb_or_clone_for_empty_volume() {
+    let plan = |name, store| next_step(&observed(name, Some(store), VolumeContent::Empty));
+    assert_eq!(plan("s-1", new_store()), NextStep::InitDb);
+    let unconfigured = ObservedStore {
+        has_configuration: false,
+        ..initialized_store()
     };
-    assert!(failure(&of("s-1", ungoverned)).contains("volume has lost its data"));
+    assert!(failure_message(&plan("s-1", unconfigured)).contains("volume has lost its data"));
     // A standby has data, although the store's own system identifier is not recorded yet.
-    let reported = StoreSeen {
+    let reported = ObservedStore {
         any_identifier: true,
-        ..store()
+        ..new_store()
     };
-    assert!(failure(&of("s-1", reported)).contains("volume has lost its data"));
-    assert!(is_wait(&of(
+    assert!(failure_message(&plan("s-1", reported)).contains("volume has lost its data"));
+    assert!(is_wait(&plan(
         "s-1",
-        StoreSeen {
-            freshness: Freshness::Remembered,
-            ..store()
+        ObservedStore {
+            freshness: Freshness::Cached,
+            ..new_store()
         }
     )));
-    assert!(is_wait(&of("s-2", store())));
-    assert!(is_wait(&next(&seen("s-1", None, VolumeContent::Empty))));
-    assert!(is_wait(&of(
+    assert!(is_wait(&plan("s-2", new_store())));
+    assert!(is_wait(&next_step(&observed("s-1", None, VolumeContent::Empty))));
+    assert!(is_wait(&plan(
         "s-1",
-        StoreSeen {
+        ObservedStore {
             primary: None,
-            ..store()
+            ..new_store()
         }
     )));
     // Once the instances have agreed on a configuration, any instance with a lost volume is
     // re-cloned, even the bootstrap primary.
-    for me in ["s-1", "s-2"] {
-        let copy = |ready| {
-            let duty = Duty::Copy { ready };
-            next(&with(duty, seen(me, Some(known()), VolumeContent::Empty)))
+    for name in ["s-1", "s-2"] {
+        let rebuild = |ready| {
+            let role = AssignedRole::Rebuild { source_ready: ready };
+            next_step(&with_role(role, observed(name, Some(initialized_store()), VolumeContent::Empty)))
         };
-        assert_eq!(copy(true), NextStep::Clone { replace: false });
-        assert!(is_wait(&copy(false)));
+        assert_eq!(rebuild(true), NextStep::Clone { replace: false });
+        assert!(is_wait(&rebuild(false)));
     }
     // Data loss is reported only for a volume that once held data.
-    for held in [true, false] {
-        let empty = seen("s-2", Some(known()), VolumeContent::Empty);
-        let empty = InstanceSeen { held, ..empty };
-        let NextStep::Wait(why) = next(&with(Duty::Standby, empty)) else {
+    for had_data in [true, false] {
+        let empty = observed("s-2", Some(initialized_store()), VolumeContent::Empty);
+        let empty = ObservedInstance { had_data, ..empty };
+        let NextStep::Wait(message) = next_step(&with_role(AssignedRole::Standby, empty)) else {
             panic!("expected to wait on an empty volume");
         };
-        assert_eq!(why.contains("volume has lost its data"), held, "{why}");
+        assert_eq!(message.contains("volume has lost its data"), had_data, "{message}");
     }
 }
 
 #[test]
-fn a_volume_with_data() {
-    let of = |me, store, content| next(&with(Duty::Standby, seen(me, Some(store), content)));
+fn starts_only_compatible_data_directory_as_standby() {
+    let plan = |name, store, content| next_step(&with_role(AssignedRole::Standby, observed(name, Some(store), content)));
     for standby in [false, true] {
         assert_eq!(
-            of("s-1", known(), cluster("7", standby)),
+            plan("s-1", initialized_store(), cluster("7", standby)),
             NextStep::Start(RunMode::Standby),
             "starts as a standby regardless of its previous role"
         );
     }
     assert!(
-        failure(&of("s-1", known(), cluster("8", false)))
+        failure_message(&plan("s-1", initialized_store(), cluster("8", false)))
             .contains("system identifier on this volume (8) differs")
     );
-    assert!(failure(&of("s-1", known(), VolumeContent::Unusable("no".into()))).contains("no"));
-    let mut other = with(
-        Duty::Standby,
-        seen("s-1", Some(known()), cluster("7", false)),
+    assert!(failure_message(&plan("s-1", initialized_store(), VolumeContent::Unusable("no".into()))).contains("no"));
+    let mut other = with_role(
+        AssignedRole::Standby,
+        observed("s-1", Some(initialized_store()), cluster("7", false)),
     );
-    other.programs = Programs::Major(18);
-    assert!(failure(&next(&other)).contains("PostgreSQL 17, but the image has PostgreSQL 18"));
+    other.image_version = ImageVersion::Major(18);
+    assert!(failure_message(&next_step(&other)).contains("PostgreSQL 17, but the image has PostgreSQL 18"));
     // The instance has lost its voting state and the others have moved on. It must not become the
     // first voter again.
     assert_eq!(
-        next(&seen("s-1", Some(known()), cluster("7", false))),
+        next_step(&observed("s-1", Some(initialized_store()), cluster("7", false))),
         NextStep::Start(RunMode::Standby)
     );
 }
 
 #[test]
-fn without_the_api_server_what_was_serves_again() {
-    let at = |freshness| {
-        let store = StoreSeen {
+fn starts_from_cached_store_when_api_server_is_down() {
+    let plan = |freshness| {
+        let store = ObservedStore {
             freshness,
-            ..known()
+            ..initialized_store()
         };
-        next(&with(
-            Duty::Standby,
-            seen("s-1", Some(store), cluster("7", false)),
+        next_step(&with_role(
+            AssignedRole::Standby,
+            observed("s-1", Some(store), cluster("7", false)),
         ))
     };
-    assert_eq!(at(Freshness::Remembered), NextStep::Start(RunMode::Standby));
+    assert_eq!(plan(Freshness::Cached), NextStep::Start(RunMode::Standby));
     // The API server first gets some time to return the current spec.
-    assert!(is_wait(&at(Freshness::Asking)));
-    let asking = StoreSeen {
-        freshness: Freshness::Asking,
-        ..store()
+    assert!(is_wait(&plan(Freshness::AwaitingApiServer)));
+    let awaiting_api_server = ObservedStore {
+        freshness: Freshness::AwaitingApiServer,
+        ..new_store()
     };
-    assert!(is_wait(&next(&seen(
+    assert!(is_wait(&next_step(&observed(
         "s-1",
-        Some(asking),
+        Some(awaiting_api_server),
         cluster("7", false)
     ))));
 }
 
 #[test]
-fn a_founding_primary_opens_once_the_store_knows_it() {
-    let mut s = seen("s-1", Some(store()), cluster("7", false));
-    s.process = Process::Running(RunMode::Founding);
-    assert_eq!(next(&s), NextStep::Serve(RunMode::Founding));
-    s.store = Some(StoreSeen {
-        governed: false,
-        ..known()
+fn bootstrap_completes_once_status_has_system_identifier() {
+    let mut instance = observed("s-1", Some(new_store()), cluster("7", false));
+    instance.server = ServerState::Running(RunMode::Bootstrap);
+    assert_eq!(next_step(&instance), NextStep::Serve(RunMode::Bootstrap));
+    instance.store = Some(ObservedStore {
+        has_configuration: false,
+        ..initialized_store()
     });
-    assert_eq!(next(&s), NextStep::Found);
-    s.process = Process::Stopped;
+    assert_eq!(next_step(&instance), NextStep::BecomeFirstVoter);
+    instance.server = ServerState::Stopped;
     assert_eq!(
-        next(&s),
-        NextStep::Found,
+        next_step(&instance),
+        NextStep::BecomeFirstVoter,
         "also applies to a store that predates elections"
     );
-    s.duty = Duty::Standby;
-    s.process = Process::Running(RunMode::Founding);
-    assert!(matches!(next(&s), NextStep::Stop(_)));
-    s.process = Process::Stopped;
-    assert_eq!(next(&s), NextStep::Start(RunMode::Standby));
-    s.duty = Duty::Primary;
-    assert!(is_wait(&next(&s)), "never started as a primary");
+    instance.role = AssignedRole::Standby;
+    instance.server = ServerState::Running(RunMode::Bootstrap);
+    assert!(matches!(next_step(&instance), NextStep::Stop(_)));
+    instance.server = ServerState::Stopped;
+    assert_eq!(next_step(&instance), NextStep::Start(RunMode::Standby));
+    instance.role = AssignedRole::Primary;
+    assert!(is_wait(&next_step(&instance)), "never started as a primary");
     for mode in [RunMode::Standby, RunMode::Primary] {
-        s.process = Process::Running(mode);
-        assert_eq!(next(&s), NextStep::Serve(mode));
+        instance.server = ServerState::Running(mode);
+        assert_eq!(next_step(&instance), NextStep::Serve(mode));
     }
 }
 
 #[test]
-fn a_running_server_is_not_taken_down_for_what_only_a_start_needs() {
-    let mut s = with(
-        Duty::Primary,
-        seen("s-1", Some(known()), cluster("7", false)),
+fn keeps_serving_when_start_preconditions_are_unmet() {
+    let mut instance = with_role(
+        AssignedRole::Primary,
+        observed("s-1", Some(initialized_store()), cluster("7", false)),
     );
-    s.process = Process::Running(RunMode::Primary);
-    s.programs = Programs::Major(18);
-    s.certificate = false;
-    assert_eq!(next(&s), NextStep::Serve(RunMode::Primary));
+    instance.server = ServerState::Running(RunMode::Primary);
+    instance.image_version = ImageVersion::Major(18);
+    instance.has_certificate = false;
+    assert_eq!(next_step(&instance), NextStep::Serve(RunMode::Primary));
     assert!(
-        complaint(&s)
+        restart_blocker(&instance)
             .unwrap()
             .contains("the image has PostgreSQL 18")
     );
-    s.store = None;
-    assert_eq!(next(&s), NextStep::Serve(RunMode::Primary));
+    instance.store = None;
+    assert_eq!(next_step(&instance), NextStep::Serve(RunMode::Primary));
 }
 
 #[test]
-fn a_copy_that_does_not_count_is_replaced_when_somebody_serves() {
-    let mut s = with(
-        Duty::Copy { ready: true },
-        seen("s-2", Some(known()), cluster("7", true)),
+fn rebuilds_invalid_data_directory_once_primary_is_available() {
+    let mut instance = with_role(
+        AssignedRole::Rebuild { source_ready: true },
+        observed("s-2", Some(initialized_store()), cluster("7", true)),
     );
-    s.process = Process::Running(RunMode::Standby);
-    assert!(matches!(next(&s), NextStep::Stop(_)));
-    s.process = Process::Stopped;
-    assert_eq!(next(&s), NextStep::Clone { replace: true });
-    s.leftover = true;
-    assert_eq!(next(&s), NextStep::ClearLeftover);
-    s.leftover = false;
-    s.duty = Duty::Copy { ready: false };
-    assert!(is_wait(&next(&s)));
-    s.process = Process::Running(RunMode::Standby);
-    assert_eq!(next(&s), NextStep::Serve(RunMode::Standby));
+    instance.server = ServerState::Running(RunMode::Standby);
+    assert!(matches!(next_step(&instance), NextStep::Stop(_)));
+    instance.server = ServerState::Stopped;
+    assert_eq!(next_step(&instance), NextStep::Clone { replace: true });
+    instance.has_leftovers = true;
+    assert_eq!(next_step(&instance), NextStep::RemoveLeftovers);
+    instance.has_leftovers = false;
+    instance.role = AssignedRole::Rebuild { source_ready: false };
+    assert!(is_wait(&next_step(&instance)));
+    instance.server = ServerState::Running(RunMode::Standby);
+    assert_eq!(next_step(&instance), NextStep::Serve(RunMode::Standby));
 }
 
 #[test]
-fn what_is_left_of_a_copy_is_replaced_when_somebody_serves() {
-    let of = |duty, held| {
-        let mut s = with(duty, seen("s-1", Some(known()), remains()));
-        s.held = held;
-        next(&s)
+fn reclones_incomplete_data_directory_once_primary_is_available() {
+    let plan = |role, had_data| {
+        let mut instance = with_role(role, observed("s-1", Some(initialized_store()), incomplete_data()));
+        instance.had_data = had_data;
+        next_step(&instance)
     };
-    let copy = |ready| Duty::Copy { ready };
-    assert_eq!(of(copy(true), true), NextStep::Clone { replace: true });
-    for duty in [copy(false), Duty::Standby, Duty::Primary] {
-        assert!(failure(&of(duty, true)).contains("as soon as a primary is running"));
+    let rebuild = |ready| AssignedRole::Rebuild { source_ready: ready };
+    assert_eq!(plan(rebuild(true), true), NextStep::Clone { replace: true });
+    for role in [rebuild(false), AssignedRole::Standby, AssignedRole::Primary] {
+        assert!(failure_message(&plan(role, true)).contains("as soon as a primary is running"));
     }
     // The origin of the files is unknown.
-    for duty in [copy(true), copy(false), Duty::Standby, Duty::Unknown] {
-        assert!(failure(&of(duty, false)).contains("the volume was not modified"));
+    for role in [rebuild(true), rebuild(false), AssignedRole::Standby, AssignedRole::Unknown] {
+        assert!(failure_message(&plan(role, false)).contains("the volume was not modified"));
     }
-    assert!(is_wait(&of(Duty::Fenced, true)));
+    assert!(is_wait(&plan(AssignedRole::Fenced, true)));
 }
 
 #[test]
-fn a_fenced_instance_is_stopped() {
-    let mut s = with(Duty::Fenced, seen("s-2", Some(known()), cluster("7", true)));
-    s.process = Process::Running(RunMode::Standby);
-    assert!(matches!(next(&s), NextStep::Stop(_)));
-    s.process = Process::Stopped;
-    assert!(is_wait(&next(&s)));
+fn stops_fenced_instance() {
+    let mut instance = with_role(AssignedRole::Fenced, observed("s-2", Some(initialized_store()), cluster("7", true)));
+    instance.server = ServerState::Running(RunMode::Standby);
+    assert!(matches!(next_step(&instance), NextStep::Stop(_)));
+    instance.server = ServerState::Stopped;
+    assert!(is_wait(&next_step(&instance)));
 }
 
-fn any_store() -> impl Strategy<Value = StoreSeen> {
+fn any_store() -> impl Strategy<Value = ObservedStore> {
     (
         prop_oneof![
             Just(Freshness::Live),
-            Just(Freshness::Remembered),
-            Just(Freshness::Asking)
+            Just(Freshness::Cached),
+            Just(Freshness::AwaitingApiServer)
         ],
         prop_oneof![
             Just(None),
@@ -292,13 +292,13 @@ fn any_store() -> impl Strategy<Value = StoreSeen> {
         any::<bool>(),
     )
         .prop_map(
-            |(freshness, primary, system_identifier, any_identifier, governed)| StoreSeen {
+            |(freshness, primary, system_identifier, any_identifier, has_configuration)| ObservedStore {
                 freshness,
                 primary,
                 any_identifier: any_identifier || system_identifier.is_some(),
                 system_identifier,
-                governed,
-                missing: Missing::default(),
+                has_configuration,
+                missing_clusters: PendingClusters::default(),
             },
         )
 }
@@ -307,9 +307,9 @@ fn any_content() -> impl Strategy<Value = VolumeContent> {
     prop_oneof![
         Just(VolumeContent::Empty),
         Just(VolumeContent::Unusable("x".into())),
-        Just(remains()),
+        Just(incomplete_data()),
         (15u32..=18, "[78]", any::<bool>()).prop_map(|(major, system_identifier, standby)| {
-            VolumeContent::Cluster(Cluster {
+            VolumeContent::Cluster(DatabaseCluster {
                 major,
                 system_identifier,
                 standby,
@@ -321,24 +321,24 @@ fn any_content() -> impl Strategy<Value = VolumeContent> {
 fn any_mode() -> impl Strategy<Value = RunMode> {
     prop_oneof![
         Just(RunMode::Primary),
-        Just(RunMode::Founding),
+        Just(RunMode::Bootstrap),
         Just(RunMode::Standby)
     ]
 }
 
-fn any_seen() -> impl Strategy<Value = InstanceSeen> {
+fn any_observed_instance() -> impl Strategy<Value = ObservedInstance> {
     (
         (
             proptest::option::of(any_store()),
             any_content(),
             any::<bool>(),
             prop_oneof![
-                (15u32..=18).prop_map(Programs::Major),
-                Just(Programs::Missing("x".into()))
+                (15u32..=18).prop_map(ImageVersion::Major),
+                Just(ImageVersion::Missing("x".into()))
             ],
             prop_oneof![
-                Just(Process::Stopped),
-                any_mode().prop_map(Process::Running)
+                Just(ServerState::Stopped),
+                any_mode().prop_map(ServerState::Running)
             ],
         ),
         (
@@ -348,34 +348,34 @@ fn any_seen() -> impl Strategy<Value = InstanceSeen> {
             any::<bool>(),
             proptest::option::of(Just(("x".to_owned(), Duration::from_secs(1)))),
             prop_oneof![
-                Just(Duty::Unknown),
-                Just(Duty::Standby),
-                Just(Duty::Primary),
-                any::<bool>().prop_map(|ready| Duty::Copy { ready }),
-                Just(Duty::Fenced),
-                Just(Duty::StandStill("x".to_owned())),
+                Just(AssignedRole::Unknown),
+                Just(AssignedRole::Standby),
+                Just(AssignedRole::Primary),
+                any::<bool>().prop_map(|ready| AssignedRole::Rebuild { source_ready: ready }),
+                Just(AssignedRole::Fenced),
+                Just(AssignedRole::Frozen("x".to_owned())),
             ],
             any::<bool>(),
         ),
     )
         .prop_map(
             |(
-                (store, content, leftover, programs, process),
-                (job, certificate, credentials, parameters_tried, backing_off, duty, held),
-            )| InstanceSeen {
-                me: "s-1".into(),
+                (store, content, leftover, image_version, process),
+                (job, certificate, credentials, parameters_validated, backoff, role, had_data),
+            )| ObservedInstance {
+                name: "s-1".into(),
                 store,
                 content,
-                leftover,
-                programs,
-                process,
+                has_leftovers: leftover,
+                image_version,
+                server: process,
                 job,
-                certificate,
-                credentials,
-                parameters_tried,
-                backing_off,
-                duty,
-                held,
+                has_certificate: certificate,
+                has_credentials: credentials,
+                parameters_validated,
+                backoff,
+                role,
+                had_data,
             },
         )
 }
@@ -383,55 +383,55 @@ fn any_seen() -> impl Strategy<Value = InstanceSeen> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(4000))]
     #[test]
-    fn whatever_is_seen(s in any_seen()) {
-        let step = next(&s);
-        let store = s.store.as_ref();
+    fn invariants_hold_for_any_observed_state(instance in any_observed_instance()) {
+        let step = next_step(&instance);
+        let store = instance.store.as_ref();
         let identifier = store.and_then(|x| x.system_identifier.as_deref());
-        let foreign = matches!((&s.content, identifier),
+        let foreign = matches!((&instance.content, identifier),
             (VolumeContent::Cluster(c), Some(k)) if c.system_identifier != k);
-        let running = s.process != Process::Stopped;
+        let running = instance.server != ServerState::Stopped;
         let primary = store.and_then(|x| x.primary.as_deref()) == Some("s-1");
 
-        if s.job.is_some() {
+        if instance.job.is_some() {
             prop_assert!(is_wait(&step), "two jobs at once");
         }
-        if matches!(s.duty, Duty::StandStill(_)) {
+        if matches!(instance.role, AssignedRole::Frozen(_)) {
             prop_assert!(is_wait(&step), "a frozen instance must only wait");
         }
         match step {
             NextStep::InitDb => {
                 prop_assert!(store.is_some_and(|x| !x.any_identifier && x.freshness == Freshness::Live));
                 prop_assert!(identifier.is_none() && primary && !running);
-                prop_assert_eq!(s.content, VolumeContent::Empty);
+                prop_assert_eq!(instance.content, VolumeContent::Empty);
             }
             NextStep::Clone { replace } => {
                 prop_assert!(!running && !foreign && identifier.is_some());
-                prop_assert_eq!(s.duty, Duty::Copy { ready: true });
-                prop_assert_eq!(replace, s.content != VolumeContent::Empty);
-                prop_assert!(match s.content {
+                prop_assert_eq!(instance.role, AssignedRole::Rebuild { source_ready: true });
+                prop_assert_eq!(replace, instance.content != VolumeContent::Empty);
+                prop_assert!(match instance.content {
                     VolumeContent::Empty | VolumeContent::Cluster(_) => true,
-                    VolumeContent::Remains(_) => s.held,
+                    VolumeContent::Incomplete(_) => instance.had_data,
                     VolumeContent::Unusable(_) => false,
                 }, "data of unknown origin must not be replaced");
-                prop_assert!(!s.leftover);
+                prop_assert!(!instance.has_leftovers);
             }
             NextStep::Start(mode) => {
-                prop_assert!(!running && !foreign && !s.leftover);
+                prop_assert!(!running && !foreign && !instance.has_leftovers);
                 prop_assert!(mode != RunMode::Primary, "a primary is promoted, never started");
-                prop_assert!(matches!(&s.content, VolumeContent::Cluster(c)
-                    if Programs::Major(c.major) == s.programs));
-                if mode == RunMode::Founding {
+                prop_assert!(matches!(&instance.content, VolumeContent::Cluster(c)
+                    if ImageVersion::Major(c.major) == instance.image_version));
+                if mode == RunMode::Bootstrap {
                     prop_assert!(primary && identifier.is_none());
-                    prop_assert!(s.duty == Duty::Unknown && store.is_some_and(|x| !x.governed));
+                    prop_assert!(instance.role == AssignedRole::Unknown && store.is_some_and(|x| !x.has_configuration));
                 }
             }
-            NextStep::Found => {
+            NextStep::BecomeFirstVoter => {
                 prop_assert!(primary && identifier.is_some() && !foreign);
-                prop_assert!(s.duty == Duty::Unknown && store.is_some_and(|x| !x.governed));
+                prop_assert!(instance.role == AssignedRole::Unknown && store.is_some_and(|x| !x.has_configuration));
             }
-            NextStep::Serve(mode) => prop_assert_eq!(s.process, Process::Running(mode)),
+            NextStep::Serve(mode) => prop_assert_eq!(instance.server, ServerState::Running(mode)),
             NextStep::Stop(_) => prop_assert!(running),
-            NextStep::ClearLeftover => prop_assert!(s.leftover && !running),
+            NextStep::RemoveLeftovers => prop_assert!(instance.has_leftovers && !running),
             NextStep::Wait(_) | NextStep::Fail(_) => {}
         }
     }

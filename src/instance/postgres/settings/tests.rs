@@ -5,56 +5,56 @@ use domicile_api::PrivacyDataStore;
 use kube::CustomResourceExt;
 use proptest::prelude::*;
 
-fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+fn parameter_map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs
         .iter()
         .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
         .collect()
 }
 
-fn rendered(major: u32, user: &BTreeMap<String, String>, floors: &BTreeMap<String, u64>) -> String {
-    rendered_for((false, true), major, user, floors)
+fn render_default(major: u32, user: &BTreeMap<String, String>, minimums: &BTreeMap<String, u64>) -> String {
+    render_with_erasure((false, true), major, user, minimums)
 }
 
-fn rendered_for(
-    (erases, complete): (bool, bool),
+fn render_with_erasure(
+    (is_erasure_target, all_instances_ready): (bool, bool),
     major: u32,
     user: &BTreeMap<String, String>,
-    floors: &BTreeMap<String, u64>,
+    minimums: &BTreeMap<String, u64>,
 ) -> String {
-    rendered_with(false, (erases, complete), major, user, floors)
+    render_with_options(false, (is_erasure_target, all_instances_ready), major, user, minimums)
 }
 
-fn rendered_with(
-    counts_statements: bool,
-    (erases, complete): (bool, bool),
+fn render_with_options(
+    stat_statements_enabled: bool,
+    (is_erasure_target, all_instances_ready): (bool, bool),
     major: u32,
     user: &BTreeMap<String, String>,
-    floors: &BTreeMap<String, u64>,
+    minimums: &BTreeMap<String, u64>,
 ) -> String {
     render(&ConfigurationInput {
-        counts_statements,
+        stat_statements_enabled,
         backups: None,
         standby_slots: None,
         major,
         instance: "s-1",
         listen: "*",
         port: 5432,
-        run: Path::new("/run/domicile"),
+        run_dir: Path::new("/run/domicile"),
         detection_seconds: 3,
-        volume: VolumeRoom {
-            bytes: 10 * 1024 * MEGABYTE,
-            fits: None,
+        wal_budget: WalBudget {
+            volume_bytes: 10 * 1024 * MIB,
+            capacity: None,
         },
-        erases,
-        complete,
-        user,
-        floors,
+        is_erasure_target,
+        all_instances_ready,
+        user_parameters: user,
+        primary_minimums: minimums,
     })
 }
 
 /// Returns the last value of a parameter, which is the one that PostgreSQL uses.
-fn value<'a>(conf: &'a str, name: &str) -> Option<&'a str> {
+fn effective_value<'a>(conf: &'a str, name: &str) -> Option<&'a str> {
     conf.lines()
         .filter_map(|l| l.split_once(" = "))
         .filter(|(k, _)| *k == name)
@@ -63,117 +63,117 @@ fn value<'a>(conf: &'a str, name: &str) -> Option<&'a str> {
 }
 
 #[test]
-fn the_whole_file() {
-    let conf = rendered(17, &map(&[("shared_buffers", "256MB")]), &BTreeMap::new());
+fn matches_golden_file() {
+    let conf = render_default(17, &parameter_map(&[("shared_buffers", "256MB")]), &BTreeMap::new());
     assert_eq!(conf, include_str!("../testdata/postgresql.conf"));
 }
 
 #[test]
-fn statements_are_counted_without_utility_statements_and_kept_in_no_file_of_the_volume() {
-    let own = "pg_stat_statements.save";
-    let asked = map(&[(own, "on"), ("pg_stat_statements.track", "all")]);
-    let (kept, left_out) = split(&asked);
-    assert_eq!(left_out, [own]);
+fn stat_statements_skips_utility_statements_and_is_not_saved() {
+    let managed = "pg_stat_statements.save";
+    let requested = parameter_map(&[(managed, "on"), ("pg_stat_statements.track", "all")]);
+    let (allowed, ignored) = filter_user_parameters(&requested);
+    assert_eq!(ignored, [managed]);
     let none = BTreeMap::new();
-    let conf = |counts| rendered_with(counts, (false, true), 17, &kept, &none);
-    let with = conf(true);
-    for (name, is) in [
+    let conf = |stat_statements| render_with_options(stat_statements, (false, true), 17, &allowed, &none);
+    let enabled = conf(true);
+    for (name, expected) in [
         ("shared_preload_libraries", "pg_stat_statements"),
         ("pg_stat_statements.track_utility", "off"),
-        (own, "off"),
+        (managed, "off"),
         ("pg_stat_statements.track", "all"),
     ] {
-        assert_eq!(value(&with, name), Some(is), "{name}");
+        assert_eq!(effective_value(&enabled, name), Some(expected), "{name}");
     }
-    assert_eq!(value(&conf(false), own), None);
+    assert_eq!(effective_value(&conf(false), managed), None);
 }
 
 #[test]
-fn libraries_are_loaded_in_order_and_those_that_log_statements_are_not() {
-    let asked = map(&[(
+fn preloads_libraries_in_order_except_statement_loggers() {
+    let requested = parameter_map(&[(
         "shared_preload_libraries",
         "pg_cron, auto_explain, pg_stat_statements, citus",
     )]);
     let none = BTreeMap::new();
-    for (counts, loaded) in [
+    for (stat_statements, loaded) in [
         (true, "pg_stat_statements, pg_cron, citus"),
         (false, "pg_cron, citus"),
     ] {
-        let conf = rendered_with(counts, (false, true), 17, &asked, &none);
-        assert_eq!(value(&conf, "shared_preload_libraries"), Some(loaded));
+        let conf = render_with_options(stat_statements, (false, true), 17, &requested, &none);
+        assert_eq!(effective_value(&conf, "shared_preload_libraries"), Some(loaded));
         assert_eq!(conf.matches("shared_preload_libraries").count(), 1);
     }
 }
 
 #[test]
-fn versions_differ_in_what_they_know() {
+fn sets_only_parameters_that_the_version_supports() {
     let none = BTreeMap::new();
-    let floors = BTreeMap::new();
+    let minimums = BTreeMap::new();
     assert_eq!(
-        value(&rendered(15, &none, &floors), "reserved_connections"),
+        effective_value(&render_default(15, &none, &minimums), "reserved_connections"),
         None
     );
     assert_eq!(
-        value(&rendered(16, &none, &floors), "allow_alter_system"),
+        effective_value(&render_default(16, &none, &minimums), "allow_alter_system"),
         None
     );
-    let newest = rendered(18, &none, &floors);
-    assert_eq!(value(&newest, "allow_alter_system"), Some("off"));
-    assert_eq!(value(&newest, "idle_replication_slot_timeout"), Some("0"));
+    let newest = render_default(18, &none, &minimums);
+    assert_eq!(effective_value(&newest, "allow_alter_system"), Some("off"));
+    assert_eq!(effective_value(&newest, "idle_replication_slot_timeout"), Some("0"));
 }
 
 #[test]
-fn places_that_an_application_cannot_take_leave_it_most() {
-    let reserved = |asked: &str, floor: u64| {
-        let floors = [("max_connections".to_owned(), floor)].into();
-        let conf = rendered(17, &map(&[("max_connections", asked)]), &floors);
-        value(&conf, "reserved_connections")
+fn reserved_connections_scale_with_max_connections() {
+    let reserved = |requested: &str, minimum: u64| {
+        let minimums = [("max_connections".to_owned(), minimum)].into();
+        let conf = render_default(17, &parameter_map(&[("max_connections", requested)]), &minimums);
+        effective_value(&conf, "reserved_connections")
             .unwrap()
             .parse::<u64>()
             .unwrap()
     };
     // PostgreSQL starts only if some connections remain after these and the ten for the superuser.
     assert_eq!(
-        ["11", "19", "100", "1000", "many"].map(|asked| reserved(asked, 0)),
+        ["11", "19", "100", "1000", "many"].map(|requested| reserved(requested, 0)),
         [0, 1, 18, 18, 0]
     );
     assert_eq!(reserved("11", 100), 18);
 }
 
 #[test]
-fn a_user_parameter_replaces_a_suggestion() {
-    let conf = rendered(17, &map(&[("tcp_keepalives_idle", "60")]), &BTreeMap::new());
-    assert_eq!(value(&conf, "tcp_keepalives_idle"), Some("60"));
+fn user_parameter_overrides_default() {
+    let conf = render_default(17, &parameter_map(&[("tcp_keepalives_idle", "60")]), &BTreeMap::new());
+    assert_eq!(effective_value(&conf, "tcp_keepalives_idle"), Some("60"));
     assert_eq!(conf.matches("tcp_keepalives_idle").count(), 1);
 }
 
 #[test]
-fn how_large_the_log_is_may_be_said_as_far_as_it_fits() {
-    let own = rendered(17, &map(&[("min_wal_size", "2GB")]), &BTreeMap::new());
-    assert_eq!(own.matches("min_wal_size").count(), 1);
-    assert_eq!(value(&own, "min_wal_size"), Some("2GB"));
-    let much = rendered(17, &map(&[("max_wal_size", "1TB")]), &BTreeMap::new());
-    assert_eq!(value(&much, "max_wal_size"), Some("2560MB"));
+fn caps_user_wal_size_at_volume_limit() {
+    let within_limit = render_default(17, &parameter_map(&[("min_wal_size", "2GB")]), &BTreeMap::new());
+    assert_eq!(within_limit.matches("min_wal_size").count(), 1);
+    assert_eq!(effective_value(&within_limit, "min_wal_size"), Some("2GB"));
+    let too_large = render_default(17, &parameter_map(&[("max_wal_size", "1TB")]), &BTreeMap::new());
+    assert_eq!(effective_value(&too_large, "max_wal_size"), Some("2560MB"));
 }
 
 #[test]
-fn where_people_are_erased_no_file_of_the_log_is_used_again() {
-    let user = map(&[("wal_recycle", "on")]);
-    let conf = rendered_for((true, true), 17, &user, &BTreeMap::new());
-    assert_eq!(value(&conf, "wal_recycle"), Some("off"));
-    assert_eq!(value(&conf, "wal_keep_size"), Some("32MB"));
+fn disables_wal_recycling_for_erasure_targets() {
+    let user = parameter_map(&[("wal_recycle", "on")]);
+    let conf = render_with_erasure((true, true), 17, &user, &BTreeMap::new());
+    assert_eq!(effective_value(&conf, "wal_recycle"), Some("off"));
+    assert_eq!(effective_value(&conf, "wal_keep_size"), Some("32MB"));
     // An unavailable instance needs more WAL after a failover, or it must be re-cloned.
-    let conf = rendered_for((true, false), 17, &user, &BTreeMap::new());
-    assert_eq!(value(&conf, "wal_recycle"), Some("off"));
-    assert_eq!(value(&conf, "wal_keep_size"), Some("204MB"));
-    let elsewhere = rendered(17, &user, &BTreeMap::new());
-    assert_eq!(value(&elsewhere, "wal_recycle"), Some("on"));
-    assert_eq!(value(&elsewhere, "wal_keep_size"), Some("204MB"));
+    let conf = render_with_erasure((true, false), 17, &user, &BTreeMap::new());
+    assert_eq!(effective_value(&conf, "wal_recycle"), Some("off"));
+    assert_eq!(effective_value(&conf, "wal_keep_size"), Some("204MB"));
+    let without_erasure = render_default(17, &user, &BTreeMap::new());
+    assert_eq!(effective_value(&without_erasure, "wal_recycle"), Some("on"));
+    assert_eq!(effective_value(&without_erasure, "wal_keep_size"), Some("204MB"));
 }
 
 #[test]
-fn reserved_parameters_are_left_out_and_named() {
-    let (kept, ignored) = split(&map(&[
+fn ignores_and_reports_reserved_parameters() {
+    let (allowed, ignored) = filter_user_parameters(&parameter_map(&[
         ("fsync", "off"),
         ("auto_explain.log_min_duration", "0"),
         ("include", "/etc/passwd"),
@@ -182,7 +182,7 @@ fn reserved_parameters_are_left_out_and_named() {
         ("bad name", "1"),
         ("jit", "off\nfsync = off"),
     ]));
-    assert_eq!(kept, map(&[("work_mem", "8MB")]));
+    assert_eq!(allowed, parameter_map(&[("work_mem", "8MB")]));
     assert_eq!(
         ignored,
         [
@@ -197,7 +197,7 @@ fn reserved_parameters_are_left_out_and_named() {
 }
 
 #[test]
-fn what_the_schema_refuses_is_reserved_here_too() {
+fn parameters_rejected_by_crd_schema_are_reserved() {
     let crd = serde_json::to_string(&PrivacyDataStore::crd()).unwrap();
     let list = crd
         .split("k in [")
@@ -215,8 +215,8 @@ fn what_the_schema_refuses_is_reserved_here_too() {
 }
 
 #[test]
-fn a_standby_has_at_least_what_its_primary_had() {
-    let floors: BTreeMap<String, u64> = [
+fn raises_parameters_to_primary_minimums() {
+    let minimums: BTreeMap<String, u64> = [
         ("max_connections", 300),
         ("max_prepared_xacts", 10),
         ("max_worker_processes", 8),
@@ -225,30 +225,30 @@ fn a_standby_has_at_least_what_its_primary_had() {
     .into_iter()
     .map(|(k, v)| (k.to_owned(), v))
     .collect();
-    let conf = rendered(17, &map(&[("max_connections", "200")]), &floors);
-    assert_eq!(value(&conf, "max_connections"), Some("300"));
-    assert_eq!(value(&conf, "max_prepared_transactions"), Some("10"));
-    assert_eq!(value(&conf, "max_worker_processes"), None);
-    assert_eq!(value(&conf, "max_wal_senders"), Some("30"));
-    let conf = rendered(17, &map(&[("max_connections", "400")]), &floors);
-    assert_eq!(value(&conf, "max_connections"), Some("400"));
+    let conf = render_default(17, &parameter_map(&[("max_connections", "200")]), &minimums);
+    assert_eq!(effective_value(&conf, "max_connections"), Some("300"));
+    assert_eq!(effective_value(&conf, "max_prepared_transactions"), Some("10"));
+    assert_eq!(effective_value(&conf, "max_worker_processes"), None);
+    assert_eq!(effective_value(&conf, "max_wal_senders"), Some("30"));
+    let conf = render_default(17, &parameter_map(&[("max_connections", "400")]), &minimums);
+    assert_eq!(effective_value(&conf, "max_connections"), Some("400"));
 }
 
 #[test]
-fn the_upstream_file() {
+fn renders_upstream_file() {
     assert_eq!(
-        upstream(None, "s_2"),
+        render_upstream(None, "s_2"),
         "# Written by Domicile; changes are overwritten.\nprimary_conninfo = ''\nprimary_slot_name = ''\n\
          max_standby_streaming_delay = 0\nmax_standby_archive_delay = 0\n"
     );
-    let text = upstream(Some("host='s-1' hostaddr='10.0.0.1'"), "s_2");
+    let text = render_upstream(Some("host='s-1' hostaddr='10.0.0.1'"), "s_2");
     assert!(text.contains("primary_conninfo = 'host=''s-1'' hostaddr=''10.0.0.1''"));
     assert!(text.ends_with("primary_slot_name = 's_2'\n"));
 }
 
 proptest! {
     #[test]
-    fn no_value_leaves_its_line(value in "\\PC{0,30}", extra in "[\n\r'\\\\]{0,4}") {
+    fn quoted_value_stays_on_one_line(value in "\\PC{0,30}", extra in "[\n\r'\\\\]{0,4}") {
         let quoted = quote(&format!("{value}{extra}"));
         prop_assert!(!quoted.contains('\n') && !quoted.contains('\r'));
         // Inside the value, quotes are doubled and no lone backslash escapes the closing quote.
@@ -264,12 +264,12 @@ proptest! {
     }
 
     #[test]
-    fn no_user_parameter_beats_a_fixed_one(name in "[a-z_]{1,12}", which in 0usize..RESERVED.len()) {
-        let user = map(&[(RESERVED[which], "evil"), (name.as_str(), "evil")]);
-        let (kept, _) = split(&user);
-        let conf = rendered(17, &kept, &BTreeMap::new());
+    fn user_parameters_never_override_fixed_settings(name in "[a-z_]{1,12}", index in 0usize..RESERVED.len()) {
+        let user = parameter_map(&[(RESERVED[index], "evil"), (name.as_str(), "evil")]);
+        let (allowed, _) = filter_user_parameters(&user);
+        let conf = render_default(17, &allowed, &BTreeMap::new());
         for reserved in RESERVED {
-            prop_assert_ne!(value(&conf, reserved), Some("evil"));
+            prop_assert_ne!(effective_value(&conf, reserved), Some("evil"));
         }
     }
 }

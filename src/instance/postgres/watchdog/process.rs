@@ -23,48 +23,48 @@ use nix::sys::time::TimeSpec;
 use nix::sys::timer::{Expiration, TimerSetTimeFlags};
 use nix::sys::timerfd::{ClockId, TimerFd, TimerFlags};
 
-use super::RECORD;
-use crate::postgres::kill::Family;
-use crate::postgres::proc::Proc;
+use super::RECORD_SIZE;
+use crate::postgres::kill::ProcessTree;
+use crate::postgres::proc::ProcessId;
 use domicile_shared::clock::boottime_ms;
 
 /// How long one attempt to kill PostgreSQL lasts before its result is reported.
-const ATTEMPT: Duration = Duration::from_secs(5);
+const KILL_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between checks for surviving processes.
-const PAUSE: Duration = Duration::from_millis(1);
+const KILL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Limits the commands read per wakeup, so that a fast writer cannot starve the deadline check.
-const RECORDS: usize = 64;
+const MAX_RECORDS_PER_WAKEUP: usize = 64;
 
 /// A command from the instance manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Word {
-    Serve(Proc, u64),
+enum WatchdogCommand {
+    Serve(ProcessId, u64),
     Release,
 }
 
 /// Pads `text` with spaces to a full record.
 #[must_use]
-pub fn record(text: &str) -> [u8; RECORD] {
-    let mut record = [b' '; RECORD];
-    for (to, from) in record.iter_mut().zip(text.bytes()) {
-        *to = from;
+pub fn encode_record(text: &str) -> [u8; RECORD_SIZE] {
+    let mut record = [b' '; RECORD_SIZE];
+    for (slot, byte) in record.iter_mut().zip(text.bytes()) {
+        *slot = byte;
     }
     record
 }
 
-fn parse(record: &[u8]) -> Option<Word> {
+fn parse_command(record: &[u8]) -> Option<WatchdogCommand> {
     let text = std::str::from_utf8(record).ok()?;
-    let mut words = text.split_ascii_whitespace();
-    let word = match words.next()? {
+    let mut tokens = text.split_ascii_whitespace();
+    let command = match tokens.next()? {
         "serve" => {
-            let pid = words.next()?.parse().ok().filter(|pid| *pid > 1)?;
-            let started = words.next()?.parse().ok()?;
-            Word::Serve(Proc { pid, started }, words.next()?.parse().ok()?)
+            let pid = tokens.next()?.parse().ok().filter(|pid| *pid > 1)?;
+            let started = tokens.next()?.parse().ok()?;
+            WatchdogCommand::Serve(ProcessId { pid, start_time: started }, tokens.next()?.parse().ok()?)
         }
-        "release" => Word::Release,
+        "release" => WatchdogCommand::Release,
         _ => return None,
     };
-    words.next().is_none().then_some(word)
+    tokens.next().is_none().then_some(command)
 }
 
 /// Runs the watchdog until its standard input is closed.
@@ -82,9 +82,9 @@ pub fn main() -> ExitCode {
     }
 }
 
-struct Guarded {
-    family: Family,
-    deadline: u64,
+struct GuardedPrimary {
+    processes: ProcessTree,
+    deadline_ms: u64,
 }
 
 fn run(mut input: impl io::Read + AsFd, output: &mut impl io::Write) -> io::Result<()> {
@@ -94,25 +94,25 @@ fn run(mut input: impl io::Read + AsFd, output: &mut impl io::Write) -> io::Resu
         ClockId::CLOCK_BOOTTIME,
         TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK,
     )?;
-    let mut guarded: Option<Guarded> = None;
+    let mut guarded: Option<GuardedPrimary> = None;
     loop {
-        let said = read_orders(&mut input);
+        let read_result = read_commands(&mut input);
         // Treat unreadable input as if the instance manager had exited.
-        let manager = *said.as_ref().unwrap_or(&Heard::Over(None));
-        if let Heard::On(Some(word)) | Heard::Over(Some(word)) = manager {
-            guarded = obey(word, guarded);
+        let input_state = *read_result.as_ref().unwrap_or(&InputState::Closed(None));
+        if let InputState::Open(Some(command)) | InputState::Closed(Some(command)) = input_state {
+            guarded = apply_command(command, guarded);
         }
-        let over = matches!(manager, Heard::Over(_));
+        let input_closed = matches!(input_state, InputState::Closed(_));
         if let Some(guard) = &mut guarded
-            && (over || boottime_ms() >= guard.deadline)
+            && (input_closed || boottime_ms() >= guard.deadline_ms)
         {
-            let (killed, left) = end(&mut guard.family);
-            let done = left == 0;
+            let (killed, survivors) = kill_all(&mut guard.processes);
+            let done = survivors == 0;
             // The write fails if the instance manager is gone.
             let _ = if done {
                 writeln!(output, "killed {killed}")
             } else {
-                writeln!(output, "left {left}")
+                writeln!(output, "left {survivors}")
             };
             let _ = output.flush();
             if done {
@@ -122,101 +122,101 @@ fn run(mut input: impl io::Read + AsFd, output: &mut impl io::Write) -> io::Resu
                 continue;
             }
         }
-        if over {
-            return said.map(|_| ());
+        if input_closed {
+            return read_result.map(|_| ());
         }
         match &guarded {
             Some(guard) => timer.set(
-                Expiration::OneShot(instant(guard.deadline)),
+                Expiration::OneShot(deadline_timespec(guard.deadline_ms)),
                 TimerSetTimeFlags::TFD_TIMER_ABSTIME,
             )?,
             None => timer.unset()?,
         }
-        let mut wake = [
+        let mut poll_fds = [
             PollFd::new(input.as_fd(), PollFlags::POLLIN),
             PollFd::new(timer.as_fd(), PollFlags::POLLIN),
         ];
-        match poll(&mut wake, PollTimeout::NONE) {
+        match poll(&mut poll_fds, PollTimeout::NONE) {
             Ok(_) | Err(nix::errno::Errno::EINTR) => {}
             Err(e) => return Err(e.into()),
         }
     }
 }
 
-fn instant(ms: u64) -> TimeSpec {
+fn deadline_timespec(ms: u64) -> TimeSpec {
     // Not zero, which would disarm the timer.
     let ms = ms.max(1);
-    let whole = Duration::from_millis(ms.min(i64::MAX as u64 / 1_000_000));
-    TimeSpec::from_duration(whole)
+    let duration = Duration::from_millis(ms.min(i64::MAX as u64 / 1_000_000));
+    TimeSpec::from_duration(duration)
 }
 
 /// Whether the input is still open, and the last command that was read from it.
 #[derive(Clone, Copy, Debug)]
-enum Heard {
-    On(Option<Word>),
-    Over(Option<Word>),
+enum InputState {
+    Open(Option<WatchdogCommand>),
+    Closed(Option<WatchdogCommand>),
 }
 
 /// Reads the pending commands without blocking. Only the last command is returned.
-fn read_orders(input: &mut impl io::Read) -> io::Result<Heard> {
-    let mut word = None;
-    for _ in 0..RECORDS {
-        let mut record = [0; RECORD];
+fn read_commands(input: &mut impl io::Read) -> io::Result<InputState> {
+    let mut command = None;
+    for _ in 0..MAX_RECORDS_PER_WAKEUP {
+        let mut record = [0; RECORD_SIZE];
         let mut filled = 0;
         while let Some(rest) = record.get_mut(filled..).filter(|r| !r.is_empty()) {
             match input.read(rest) {
-                Ok(0) => return Ok(Heard::Over(word)),
+                Ok(0) => return Ok(InputState::Closed(command)),
                 Ok(n) => filled += n,
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock && filled == 0 => {
-                    return Ok(Heard::On(word));
+                    return Ok(InputState::Open(command));
                 }
                 // The instance manager writes records atomically, so a partial record is an error.
                 Err(e) => return Err(e),
             }
         }
-        let said = parse(&record);
-        word = Some(said.ok_or_else(|| {
+        let parsed = parse_command(&record);
+        command = Some(parsed.ok_or_else(|| {
             io::Error::other("failed to parse a message from the instance manager")
         })?);
     }
-    Ok(Heard::On(word))
+    Ok(InputState::Open(command))
 }
 
-fn obey(word: Word, guarded: Option<Guarded>) -> Option<Guarded> {
-    match word {
-        Word::Release => None,
-        Word::Serve(postmaster, deadline) => {
-            let family = guarded
-                .map(|g| g.family)
+fn apply_command(command: WatchdogCommand, guarded: Option<GuardedPrimary>) -> Option<GuardedPrimary> {
+    match command {
+        WatchdogCommand::Release => None,
+        WatchdogCommand::Serve(postmaster, deadline_ms) => {
+            let processes = guarded
+                .map(|g| g.processes)
                 .filter(|f| f.postmaster() == postmaster)
-                .unwrap_or_else(|| Family::of(postmaster));
-            Some(Guarded { family, deadline })
+                .unwrap_or_else(|| ProcessTree::new(postmaster));
+            Some(GuardedPrimary { processes, deadline_ms })
         }
     }
 }
 
 /// Kills the process tree. Returns how many processes were found, and how many are still alive
 /// after [`KILL_ATTEMPT_TIMEOUT`].
-fn end(family: &mut Family) -> (usize, usize) {
-    let begun = Instant::now();
-    let mut seen = std::collections::BTreeSet::new();
+fn kill_all(processes: &mut ProcessTree) -> (usize, usize) {
+    let started = Instant::now();
+    let mut signaled = std::collections::BTreeSet::new();
     loop {
-        let left = match family.strike() {
-            Ok(living) if living.is_empty() => return (seen.len(), 0),
-            Ok(living) => {
-                let left = living.len();
-                seen.extend(living);
-                left
+        let survivors = match processes.kill_round() {
+            Ok(alive) if alive.is_empty() => return (signaled.len(), 0),
+            Ok(alive) => {
+                let survivors = alive.len();
+                signaled.extend(alive);
+                survivors
             }
             // Temporarily out of file descriptors or memory. The processes that were killed are
             // known from earlier rounds.
             Err(_) => 1,
         };
-        if begun.elapsed() >= ATTEMPT {
-            return (seen.len(), left);
+        if started.elapsed() >= KILL_ATTEMPT_TIMEOUT {
+            return (signaled.len(), survivors);
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(KILL_POLL_INTERVAL);
     }
 }
 
@@ -225,14 +225,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_understood_or_refused() {
-        let postmaster = Proc {
+    fn parses_valid_commands_and_rejects_invalid_ones() {
+        let postmaster = ProcessId {
             pid: 42,
-            started: 7,
+            start_time: 7,
         };
-        let of = |text: &str| parse(&record(text));
-        assert_eq!(of("serve 42 7 99"), Some(Word::Serve(postmaster, 99)));
-        assert_eq!(of("release"), Some(Word::Release));
+        let parse = |text: &str| parse_command(&encode_record(text));
+        assert_eq!(parse("serve 42 7 99"), Some(WatchdogCommand::Serve(postmaster, 99)));
+        assert_eq!(parse("release"), Some(WatchdogCommand::Release));
         for bad in [
             "",
             "serve 42 7",
@@ -242,7 +242,7 @@ mod tests {
             "serve 0 7 99",
             "release now",
         ] {
-            assert_eq!(of(bad), None, "{bad}");
+            assert_eq!(parse(bad), None, "{bad}");
         }
     }
 }

@@ -64,74 +64,74 @@ use crate::peers;
 use crate::postgres::conninfo::Upstream;
 use crate::postgres::wal;
 use domicile_shared::tls::{self, Certificate};
-pub use passage::Level;
-use passage::Way;
+pub use passage::LocalWalEnd;
+use passage::RouteState;
 use session::RelaySession;
 
 /// Interval between RTT measurements and session health checks.
-const EVERY: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of RTT samples kept per peer. The minimum counts, because load can only make a peer seem
 /// more distant.
-const MEASUREMENTS: usize = 3;
-const LIMIT: Duration = Duration::from_secs(LIMIT_SECONDS as u64);
-const LIMIT_SECONDS: u32 = 3;
+const RTT_SAMPLES: usize = 3;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(CONNECT_TIMEOUT_SECONDS as u64);
+const CONNECT_TIMEOUT_SECONDS: u32 = 3;
 
 /// Another voter of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Other {
-    pub at: IpAddr,
+pub struct RelayPeer {
+    pub address: IpAddr,
     /// Whether this instance may have to follow the peer next. If so, an idle session is kept open.
     /// Otherwise only the RTT is measured.
-    pub next: bool,
+    pub is_candidate: bool,
 }
 
 /// The static configuration of a [`Relay`].
 pub struct RelayConfig {
     /// This instance's voter name, as it appears in an upstream's `synchronous_standby_names`.
-    pub me: String,
+    pub voter_name: String,
     /// The directory for Unix sockets.
-    pub run: PathBuf,
-    pub data: PathBuf,
+    pub run_dir: PathBuf,
+    pub pgdata: PathBuf,
     /// PostgreSQL's port.
     pub port: u16,
     /// The instance managers' peer port. The RTT is measured against it, so that PostgreSQL does
     /// not have to fork a process.
-    pub peers: u16,
+    pub peer_port: u16,
     /// The RTT from which a peer counts as distant.
-    pub beyond: Duration,
+    pub min_rtt: Duration,
 }
 
 /// Manages the idle sessions and the WAL receiver's route to its upstream. Dropping it closes all
 /// connections.
 pub struct Relay {
-    shared: Arc<Shared>,
-    _keeper: AbortOnDropHandle<()>,
+    shared: Arc<RelayState>,
+    _maintenance_task: AbortOnDropHandle<()>,
 }
 
-struct Shared {
+struct RelayState {
     config: RelayConfig,
     certificate: watch::Receiver<Option<Certificate>>,
-    others: watch::Sender<BTreeMap<String, Other>>,
+    peers: watch::Sender<BTreeMap<String, RelayPeer>>,
     /// The distant peers by name, with the address at which they were measured.
-    far: Mutex<BTreeMap<String, IpAddr>>,
-    ready: Mutex<BTreeMap<String, RelaySession>>,
-    way: Mutex<Option<Open>>,
+    distant: Mutex<BTreeMap<String, IpAddr>>,
+    idle_sessions: Mutex<BTreeMap<String, RelaySession>>,
+    route: Mutex<Option<OpenRoute>>,
     /// Seconds without traffic after which a connection counts as dead, as for direct connections.
-    silence: AtomicU32,
+    timeout_seconds: AtomicU32,
 }
 
 /// An open route and its accept task. Dropping it closes the route.
-struct Open {
-    way: Arc<Way>,
+struct OpenRoute {
+    state: Arc<RouteState>,
     upstream: Upstream,
-    folder: PathBuf,
+    socket_dir: PathBuf,
     _task: AbortOnDropHandle<()>,
 }
 
-impl Drop for Open {
+impl Drop for OpenRoute {
     fn drop(&mut self) {
         // An aborted task keeps running until its next await point.
-        self.way.closed.store(true, Ordering::SeqCst);
+        self.state.closed.store(true, Ordering::SeqCst);
     }
 }
 
@@ -139,7 +139,7 @@ impl Drop for Relay {
     fn drop(&mut self) {
         // Break the reference cycle: the route's task holds the shared state that owns the route.
         self.close();
-        lock(&self.shared.ready).clear();
+        lock(&self.shared.idle_sessions).clear();
     }
 }
 
@@ -148,30 +148,30 @@ impl Relay {
     /// once a certificate is available.
     #[must_use]
     pub fn start(config: RelayConfig, certificate: watch::Receiver<Option<Certificate>>) -> Self {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(RelayState {
             config,
             certificate,
-            others: watch::Sender::default(),
-            far: Mutex::default(),
-            ready: Mutex::default(),
-            way: Mutex::default(),
-            silence: AtomicU32::new(LIMIT_SECONDS),
+            peers: watch::Sender::default(),
+            distant: Mutex::default(),
+            idle_sessions: Mutex::default(),
+            route: Mutex::default(),
+            timeout_seconds: AtomicU32::new(CONNECT_TIMEOUT_SECONDS),
         });
-        let keeper = tokio::spawn(keep(shared.clone()));
+        let task = tokio::spawn(maintain_sessions(shared.clone()));
         Self {
             shared,
-            _keeper: AbortOnDropHandle::new(keeper),
+            _maintenance_task: AbortOnDropHandle::new(task),
         }
     }
 
     /// Sets the other voters, and the seconds without traffic after which a connection counts as
     /// dead.
-    pub fn attend(&self, others: BTreeMap<String, Other>, silence: u32) {
-        self.shared.silence.store(silence, Ordering::Relaxed);
-        self.shared.others.send_if_modified(|now| {
-            let differs = *now != others;
-            *now = others;
-            differs
+    pub fn set_peers(&self, peers: BTreeMap<String, RelayPeer>, timeout_seconds: u32) {
+        self.shared.timeout_seconds.store(timeout_seconds, Ordering::Relaxed);
+        self.shared.peers.send_if_modified(|current| {
+            let changed = *current != peers;
+            *current = peers;
+            changed
         });
     }
 
@@ -180,25 +180,25 @@ impl Relay {
     ///
     /// Returns the socket directory to use as the receiver's `host`. `local_end` is the end of the
     /// local WAL, which must be a prefix of the upstream's WAL.
-    pub fn open(&self, upstream: &Upstream, slot: &str, level: Option<Level>) -> Option<PathBuf> {
-        let awaited = lock(&self.shared.way).as_ref().and_then(|open| {
-            let same = open.upstream == *upstream && open.way.slot == slot;
-            (same && open.way.level.get().is_none()).then(|| open.folder.clone())
+    pub fn open(&self, upstream: &Upstream, slot: &str, local_end: Option<LocalWalEnd>) -> Option<PathBuf> {
+        let prepared_dir = lock(&self.shared.route).as_ref().and_then(|route| {
+            let same = route.upstream == *upstream && route.state.slot == slot;
+            (same && route.state.local_end.get().is_none()).then(|| route.socket_dir.clone())
         });
-        let folder = match awaited {
-            Some(folder) => folder,
-            None => self.expect(upstream, slot, None)?,
+        let socket_dir = match prepared_dir {
+            Some(socket_dir) => socket_dir,
+            None => self.prepare(upstream, slot, None)?,
         };
-        if let Some(open) = &*lock(&self.shared.way) {
-            let _ = open.way.level.set(level);
+        if let Some(route) = &*lock(&self.shared.route) {
+            let _ = route.state.local_end.set(local_end);
         }
         info!(
             upstream = upstream.name,
-            end = level.map(|l| wal::show_lsn(l.at)),
-            begins = level.and_then(|l| l.begins),
+            end = local_end.map(|l| wal::format_lsn(l.lsn)),
+            begins = local_end.and_then(|l| l.next_timeline),
             "this standby is streaming through the replication relay, a local proxy for its connection to a distant upstream"
         );
-        Some(folder)
+        Some(socket_dir)
     }
 
     /// Starts listening for a WAL receiver that will follow `upstream`, if that is distant. Returns
@@ -206,19 +206,19 @@ impl Relay {
     ///
     /// No command is forwarded to the upstream before [`Relay::open`]. `timeline` is the local
     /// timeline.
-    pub fn expect(
+    pub fn prepare(
         &self,
         upstream: &Upstream,
         slot: &str,
         timeline: Option<u32>,
     ) -> Option<PathBuf> {
         self.close();
-        let session = self.shared.take(upstream);
-        if session.is_none() && !self.shared.is_far(upstream) {
+        let session = self.shared.take_session(upstream);
+        if session.is_none() && !self.shared.is_distant(upstream) {
             return None;
         }
         match self.listen(upstream, slot, timeline, session) {
-            Ok(folder) => Some(folder),
+            Ok(socket_dir) => Some(socket_dir),
             Err(e) => {
                 warn!(
                     upstream = upstream.name,
@@ -240,130 +240,130 @@ impl Relay {
         let config = &self.shared.config;
         // PostgreSQL reports its upstream by the configured host, which is this directory, so name
         // it after the upstream.
-        let folder = config.run.join("relay").join(&upstream.name);
-        tls::make_private(&folder)?;
-        let path = folder.join(format!(".s.PGSQL.{}", upstream.port));
+        let socket_dir = config.run_dir.join("relay").join(&upstream.name);
+        tls::make_private(&socket_dir)?;
+        let path = socket_dir.join(format!(".s.PGSQL.{}", upstream.port));
         let _ = std::fs::remove_file(&path);
         let listener = UnixListener::bind(&path)
             .with_context(|| format!("failed to listen on {}", path.display()))?;
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
-        let way = Arc::new(Way {
+        let route_state = Arc::new(RouteState {
             // PostgreSQL uses the newest history file, even if it has no WAL of that timeline, and
             // rejects an upstream on an older timeline.
-            timeline: timeline.max(timeline.and(wal::newest_history(&config.data))),
-            level: SetOnce::new(),
-            spent: AtomicBool::new(false),
+            timeline: timeline.max(timeline.and(wal::latest_timeline(&config.pgdata))),
+            local_end: SetOnce::new(),
+            local_end_used: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             slot: slot.to_owned(),
         });
-        let task = tokio::spawn(accept(
+        let task = tokio::spawn(accept_loop(
             self.shared.clone(),
             listener,
             upstream.clone(),
-            way.clone(),
+            route_state.clone(),
             session,
         ));
-        *lock(&self.shared.way) = Some(Open {
-            way,
+        *lock(&self.shared.route) = Some(OpenRoute {
+            state: route_state,
             upstream: upstream.clone(),
-            folder: folder.clone(),
+            socket_dir: socket_dir.clone(),
             _task: AbortOnDropHandle::new(task),
         });
-        Ok(folder)
+        Ok(socket_dir)
     }
 
     /// Returns the names of the peers with which an idle session is open.
     #[must_use]
-    pub fn ready(&self) -> Vec<String> {
-        lock(&self.shared.ready).keys().cloned().collect()
+    pub fn connected_peers(&self) -> Vec<String> {
+        lock(&self.shared.idle_sessions).keys().cloned().collect()
     }
 
     /// Closes the route. No WAL receiver reaches an upstream through the relay until another route
     /// is opened.
     pub fn close(&self) {
-        *lock(&self.shared.way) = None;
+        *lock(&self.shared.route) = None;
     }
 }
 
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn standing(mut session: RelaySession) -> Option<RelaySession> {
-    (!session.ended()).then_some(session)
+fn keep_if_open(mut session: RelaySession) -> Option<RelaySession> {
+    (!session.is_closed()).then_some(session)
 }
 
-impl Shared {
+impl RelayState {
     /// Takes the idle session with `upstream` if it is still open and has the same address. At
     /// another address, the name may belong to a different volume.
-    fn take(&self, upstream: &Upstream) -> Option<RelaySession> {
-        let session = lock(&self.ready).remove(&upstream.name)?;
-        standing(session).filter(|session| session.address == upstream.address)
+    fn take_session(&self, upstream: &Upstream) -> Option<RelaySession> {
+        let session = lock(&self.idle_sessions).remove(&upstream.name)?;
+        keep_if_open(session).filter(|session| session.address == upstream.address)
     }
 
-    fn is_far(&self, upstream: &Upstream) -> bool {
-        lock(&self.far).get(&upstream.name) == Some(&upstream.address)
+    fn is_distant(&self, upstream: &Upstream) -> bool {
+        lock(&self.distant).get(&upstream.name) == Some(&upstream.address)
     }
 
     /// Returns whether a usable session with `upstream` exists. Drops a session that is closed or
     /// has an outdated address.
-    fn holds(&self, upstream: &Upstream) -> bool {
-        let mut ready = lock(&self.ready);
-        let stands = ready
+    fn check_session(&self, upstream: &Upstream) -> bool {
+        let mut sessions = lock(&self.idle_sessions);
+        let is_usable = sessions
             .get_mut(&upstream.name)
-            .map(|session| session.address == upstream.address && !session.ended());
-        if stands == Some(false) {
-            ready.remove(&upstream.name);
+            .map(|session| session.address == upstream.address && !session.is_closed());
+        if is_usable == Some(false) {
+            sessions.remove(&upstream.name);
         }
-        stands == Some(true)
+        is_usable == Some(true)
     }
 
-    async fn connect(&self, upstream: &Upstream, limit: Duration) -> anyhow::Result<RelaySession> {
+    async fn connect(&self, upstream: &Upstream, connect_timeout: Duration) -> anyhow::Result<RelaySession> {
         let certificate = self.certificate.borrow().clone();
         let certificate = certificate.context("this instance has no certificate yet")?;
-        let tls: ClientConfig = peers::client_of(&certificate)?;
-        let open = RelaySession::open(upstream, &self.config.me, Arc::new(tls), self.silence());
-        timeout(limit, Box::pin(open))
+        let tls: ClientConfig = peers::tls_client_config(&certificate)?;
+        let connecting = RelaySession::open(upstream, &self.config.voter_name, Arc::new(tls), self.connection_timeout());
+        timeout(connect_timeout, Box::pin(connecting))
             .await
-            .with_context(|| format!("timed out after {limit:?}"))?
+            .with_context(|| format!("timed out after {connect_timeout:?}"))?
     }
 
-    fn silence(&self) -> Duration {
-        Duration::from_secs(self.silence.load(Ordering::Relaxed).into())
+    fn connection_timeout(&self) -> Duration {
+        Duration::from_secs(self.timeout_seconds.load(Ordering::Relaxed).into())
     }
 
     /// Measures the RTT to `upstream`, and ensures an idle session with it if it is distant and a
     /// candidate to follow.
-    async fn tend(&self, upstream: Upstream, next: bool, ways: &mut VecDeque<Duration>) {
-        let stands = self.holds(&upstream);
-        let begun = Instant::now();
-        let at = SocketAddr::new(upstream.address, self.config.peers);
-        match timeout(LIMIT, TcpStream::connect(at)).await {
-            Ok(Ok(_)) => ways.push_back(begun.elapsed()),
+    async fn maintain_peer(&self, upstream: Upstream, is_candidate: bool, rtt_samples: &mut VecDeque<Duration>) {
+        let is_usable = self.check_session(&upstream);
+        let started = Instant::now();
+        let peer_address = SocketAddr::new(upstream.address, self.config.peer_port);
+        match timeout(CONNECT_TIMEOUT, TcpStream::connect(peer_address)).await {
+            Ok(Ok(_)) => rtt_samples.push_back(started.elapsed()),
             // The peer is unreachable, so no session can be opened either.
             _ => return,
         }
-        while ways.len() > MEASUREMENTS {
-            ways.pop_front();
+        while rtt_samples.len() > RTT_SAMPLES {
+            rtt_samples.pop_front();
         }
-        let far = ways.len() == MEASUREMENTS && ways.iter().all(|took| *took >= self.config.beyond);
+        let is_distant = rtt_samples.len() == RTT_SAMPLES && rtt_samples.iter().all(|rtt| *rtt >= self.config.min_rtt);
         let name = upstream.name.clone();
-        if far {
-            lock(&self.far).insert(name.clone(), upstream.address);
+        if is_distant {
+            lock(&self.distant).insert(name.clone(), upstream.address);
         } else {
-            lock(&self.far).remove(&name);
-            lock(&self.ready).remove(&name);
+            lock(&self.distant).remove(&name);
+            lock(&self.idle_sessions).remove(&name);
         }
-        if stands || !far || !next {
+        if is_usable || !is_distant || !is_candidate {
             return;
         }
-        match self.connect(&upstream, LIMIT).await {
+        match self.connect(&upstream, CONNECT_TIMEOUT).await {
             Ok(session) => {
                 debug!(
                     upstream = name,
                     "opened an idle replication connection to a distant instance, to resume streaming faster after a failover"
                 );
-                lock(&self.ready).insert(name, session);
+                lock(&self.idle_sessions).insert(name, session);
             }
             Err(e) => debug!(
                 upstream = name,
@@ -375,64 +375,64 @@ impl Shared {
 }
 
 /// Periodically measures the RTT to all peers and maintains the idle sessions.
-async fn keep(shared: Arc<Shared>) {
-    let mut others = shared.others.subscribe();
+async fn maintain_sessions(shared: Arc<RelayState>) {
+    let mut peers_rx = shared.peers.subscribe();
     let mut certificate = shared.certificate.clone();
-    let mut ways: BTreeMap<String, VecDeque<Duration>> = BTreeMap::new();
+    let mut rtt_samples: BTreeMap<String, VecDeque<Duration>> = BTreeMap::new();
     loop {
-        let all = others.borrow_and_update().clone();
-        ways.retain(|name, _| all.contains_key(name));
+        let peers = peers_rx.borrow_and_update().clone();
+        rtt_samples.retain(|name, _| peers.contains_key(name));
         if certificate.has_changed().unwrap_or(false) {
             // Sessions must not outlive the certificate that authenticated them.
             certificate.mark_unchanged();
-            lock(&shared.ready).clear();
+            lock(&shared.idle_sessions).clear();
         }
-        lock(&shared.ready).retain(|name, _| all.get(name).is_some_and(|other| other.next));
-        for name in all.keys() {
-            ways.entry(name.clone()).or_default();
+        lock(&shared.idle_sessions).retain(|name, _| peers.get(name).is_some_and(|peer| peer.is_candidate));
+        for name in peers.keys() {
+            rtt_samples.entry(name.clone()).or_default();
         }
-        let tended = ways.iter_mut().filter_map(|(name, ways)| {
-            let other = all.get(name)?;
+        let checks = rtt_samples.iter_mut().filter_map(|(name, rtt_samples)| {
+            let peer = peers.get(name)?;
             let upstream = Upstream {
                 name: name.clone(),
-                address: other.at,
+                address: peer.address,
                 port: shared.config.port,
             };
-            Some(shared.tend(upstream, other.next, ways))
+            Some(shared.maintain_peer(upstream, peer.is_candidate, rtt_samples))
         });
-        join_all(tended).await;
-        let _ = timeout(EVERY, others.changed()).await;
+        join_all(checks).await;
+        let _ = timeout(PROBE_INTERVAL, peers_rx.changed()).await;
     }
 }
 
 /// Accepts WAL receivers and proxies them to the upstream, one at a time. The first one uses the
 /// idle session, if there is one.
-async fn accept(
-    shared: Arc<Shared>,
+async fn accept_loop(
+    shared: Arc<RelayState>,
     listener: UnixListener,
     upstream: Upstream,
-    way: Arc<Way>,
+    route_state: Arc<RouteState>,
     session: Option<RelaySession>,
 ) {
-    let mut served = JoinSet::new();
-    let bring = |session, receiver: oneshot::Receiver<UnixStream>| {
-        let (shared, way, upstream) = (shared.clone(), way.clone(), upstream.clone());
+    let mut proxy_tasks = JoinSet::new();
+    let proxy = |session, receiver: oneshot::Receiver<UnixStream>| {
+        let (shared, route_state, upstream) = (shared.clone(), route_state.clone(), upstream.clone());
         async move {
             let session = match session {
                 Some(session) => Ok(session),
                 // Use PostgreSQL's own, longer timeout, because many clients connect at once after
                 // a failover.
-                None => shared.connect(&upstream, shared.silence()).await,
+                None => shared.connect(&upstream, shared.connection_timeout()).await,
             };
-            let ended = match session {
+            let result = match session {
                 Ok(session) => {
-                    let comes = async { receiver.await.context("no WAL receiver connected") };
-                    passage::serve(comes, session, &way, &shared.config.data).await
+                    let incoming = async { receiver.await.context("no WAL receiver connected") };
+                    passage::serve(incoming, session, &route_state, &shared.config.pgdata).await
                 }
                 // PostgreSQL will start another WAL receiver.
                 Err(e) => Err(e.context("failed to connect to the upstream")),
             };
-            if let Err(e) = ended {
+            if let Err(e) = result {
                 info!(
                     upstream = upstream.name,
                     error = format!("{e:#}"),
@@ -441,9 +441,9 @@ async fn accept(
             }
         }
     };
-    let (first, comes) = oneshot::channel();
-    served.spawn(bring(session, comes));
-    let mut first = Some(first);
+    let (first_tx, incoming) = oneshot::channel();
+    proxy_tasks.spawn(proxy(session, incoming));
+    let mut first_tx = Some(first_tx);
     let mut _slot_sync = None;
     loop {
         let receiver = match listener.accept().await {
@@ -454,7 +454,7 @@ async fn accept(
                 continue;
             }
         };
-        if way.closed.load(Ordering::SeqCst) {
+        if route_state.closed.load(Ordering::SeqCst) {
             return;
         }
         if slot_sync::is_worker(&receiver) {
@@ -462,8 +462,8 @@ async fn accept(
             _slot_sync = Some(AbortOnDropHandle::new(tokio::spawn(forward)));
             continue;
         }
-        let receiver = match first.take() {
-            Some(first) => match first.send(receiver) {
+        let receiver = match first_tx.take() {
+            Some(first_tx) => match first_tx.send(receiver) {
                 Ok(()) => continue,
                 // The session has ended in the meantime.
                 Err(receiver) => receiver,
@@ -471,16 +471,16 @@ async fn accept(
             None => receiver,
         };
         // PostgreSQL runs only one WAL receiver, so the previous one has exited or is about to.
-        served.shutdown().await;
-        let (next, comes) = oneshot::channel();
-        served.spawn(bring(None, comes));
-        drop(next.send(receiver));
+        proxy_tasks.shutdown().await;
+        let (next_tx, incoming) = oneshot::channel();
+        proxy_tasks.spawn(proxy(None, incoming));
+        drop(next_tx.send(receiver));
     }
 }
 
 /// Returns the upstream's name if `host` is a relay socket directory.
 #[must_use]
-pub fn upstream_of(host: &str) -> Option<&str> {
+pub fn upstream_from_host(host: &str) -> Option<&str> {
     let path = Path::new(host);
     let parent = path.parent()?.file_name()?;
     (path.is_absolute() && parent == "relay").then(|| path.file_name()?.to_str())?
@@ -491,10 +491,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_names_its_upstream() {
-        assert_eq!(upstream_of("/run/domicile/relay/s-1"), Some("s-1"));
-        for other in ["s-1", "relay/s-1", "/run/domicile", "/", ""] {
-            assert_eq!(upstream_of(other), None, "{other}");
+    fn extracts_upstream_name_from_socket_dir() {
+        assert_eq!(upstream_from_host("/run/domicile/relay/s-1"), Some("s-1"));
+        for host in ["s-1", "relay/s-1", "/run/domicile", "/", ""] {
+            assert_eq!(upstream_from_host(host), None, "{host}");
         }
     }
 }

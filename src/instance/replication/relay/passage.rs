@@ -14,53 +14,53 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, sp
 use tokio::sync::{OnceCell, SetOnce};
 
 use super::session::RelaySession;
-use super::wire::{self, Command, Frame};
+use super::wire::{self, ReplicationCommand, Frame};
 use crate::postgres::wal;
 use domicile_failover::{Era, Lsn, held};
 
 /// The end of a standby's local WAL, which is a prefix of its upstream's WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Level {
-    pub at: Lsn,
+pub struct LocalWalEnd {
+    pub lsn: Lsn,
     /// The timeline whose segments hold the WAL before `lsn`, without a gap.
     pub timeline: u32,
     /// The upstream's timeline, if it starts exactly at `lsn`.
-    pub begins: Option<u32>,
+    pub next_timeline: Option<u32>,
 }
 
-impl Level {
+impl LocalWalEnd {
     /// Locates the local WAL end `end` in the upstream's `history`. Returns `None` if it is unknown
     /// which segments are complete up to `end`, or what the upstream will send.
     #[must_use]
-    pub fn of(history: &[Era], end: Lsn) -> Option<Self> {
+    pub fn from_history(history: &[Era], end: Lsn) -> Option<Self> {
         let held = held(history, end);
         let last = held.last().filter(|e| e.start < end && e.timeline > 0)?;
-        let begins = match history.get(held.len()..)? {
-            [next, later @ ..] if next.start == end => {
+        let next_timeline = match history.get(held.len()..)? {
+            [next_era, later @ ..] if next_era.start == end => {
                 // With later eras, the receiver would send more commands than can be pipelined, and
                 // there is no WAL to stream at the very end of a timeline.
-                Some(Some(next.timeline).filter(|t| *t > 0 && later.is_empty())?)
+                Some(Some(next_era.timeline).filter(|t| *t > 0 && later.is_empty())?)
             }
             _ => None,
         };
         Some(Self {
-            at: end,
+            lsn: end,
             timeline: last.timeline,
-            begins,
+            next_timeline,
         })
     }
 }
 
 /// The state that all connections on one route to an upstream share.
-pub struct Way {
+pub struct RouteState {
     /// The timeline on which the receiver starts, if known. A receiver that connects before the
     /// upstream serves gets it as the upstream's timeline, and learns the next timeline later.
     pub timeline: Option<u32>,
     /// The end of the local WAL. Until it is set, nothing is sent to the upstream and the receiver
     /// waits.
-    pub level: SetOnce<Option<Level>>,
+    pub local_end: SetOnce<Option<LocalWalEnd>>,
     /// Whether a connection has already used `local_end`.
-    pub spent: AtomicBool,
+    pub local_end_used: AtomicBool,
     /// Whether the route is closed. Nothing is forwarded afterwards.
     pub closed: AtomicBool,
     /// The receiver's replication slot, or empty if it uses none.
@@ -68,24 +68,24 @@ pub struct Way {
 }
 
 /// The upstream's responses to commands that were pipelined on the receiver's behalf.
-struct Ahead {
+struct PrefetchedResponses {
     timeline: u32,
     /// The raw response to `IDENTIFY_SYSTEM`.
     identity: Vec<u8>,
     /// The raw response to `TIMELINE_HISTORY`.
     history: Vec<u8>,
     /// The parent timeline and LSN at which `timeline` forked.
-    level: Level,
+    local_end: LocalWalEnd,
 }
 
 /// A WAL receiver's connection, paired with its upstream session.
-struct Passage<'a, R, S> {
+struct ProxyConnection<'a, R, S> {
     receiver: R,
-    inbox: BytesMut,
+    receiver_buffer: BytesMut,
     session: RelaySession<S>,
-    way: &'a Way,
-    data: &'a Path,
-    ahead: Option<Ahead>,
+    route: &'a RouteState,
+    pgdata: &'a Path,
+    prefetched: Option<PrefetchedResponses>,
 }
 
 /// Proxies a WAL receiver until either side disconnects.
@@ -96,52 +96,52 @@ struct Passage<'a, R, S> {
 pub async fn serve<R, S>(
     receiver: impl Future<Output = anyhow::Result<R>>,
     mut session: RelaySession<S>,
-    way: &Way,
-    data: &Path,
+    route: &RouteState,
+    pgdata: &Path,
 ) -> anyhow::Result<()>
 where
     R: AsyncRead + AsyncWrite + Unpin,
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let welcome = wire::welcome(&session.parameters);
-    let system = session.system.clone();
+    let startup_response = wire::encode_startup_response(&session.parameters);
+    let system_identifier = session.system_identifier.clone();
     // Both futures below need the decision whether to prefetch, which can be made only once.
-    let decided = OnceCell::new();
-    let begins = || decided.get_or_init(|| begins(way));
-    let greeted = async {
-        let (mut receiver, mut inbox) = (receiver.await?, BytesMut::new());
-        wire::greeting(&mut receiver, &mut inbox).await?;
-        receiver.write_all(&welcome).await?;
-        let asks = introduced(&mut receiver, &mut inbox, way, &system).await?;
-        let asks = match begins().await {
-            Some((level, next)) if ends(&wire::command(&words(&asks)), level) => {
-                ended(&mut receiver, &mut inbox, level.at, *next).await?;
+    let decision = OnceCell::new();
+    let timeline_switch = || decision.get_or_init(|| claim_timeline_switch(route));
+    let handshake = async {
+        let (mut receiver, mut receiver_buffer) = (receiver.await?, BytesMut::new());
+        wire::skip_startup_packet(&mut receiver, &mut receiver_buffer).await?;
+        receiver.write_all(&startup_response).await?;
+        let pending_frame = identify_while_waiting(&mut receiver, &mut receiver_buffer, route, &system_identifier).await?;
+        let pending_frame = match timeline_switch().await {
+            Some((local_end, next_timeline)) if requests_finished_timeline(&wire::parse_command(&query_text(&pending_frame)), local_end) => {
+                send_end_of_timeline(&mut receiver, &mut receiver_buffer, local_end.lsn, *next_timeline).await?;
                 None
             }
-            _ => Some(asks),
+            _ => Some(pending_frame),
         };
-        anyhow::Ok((receiver, inbox, asks))
+        anyhow::Ok((receiver, receiver_buffer, pending_frame))
     };
-    let asked = async {
-        let Some((level, timeline)) = *begins().await else {
+    let prefetch = async {
+        let Some((local_end, timeline)) = *timeline_switch().await else {
             return Ok(None);
         };
-        ask_ahead(&mut session, way, level.at, timeline).await?;
-        read_answers(&mut session, level, timeline).await.map(Some)
+        pipeline_commands(&mut session, route, local_end.lsn, timeline).await?;
+        read_prefetched(&mut session, local_end, timeline).await.map(Some)
     };
-    let ((receiver, inbox, mut asks), ahead) = tokio::try_join!(greeted, asked)?;
-    let mut passage = Passage {
+    let ((receiver, receiver_buffer, mut pending_frame), prefetched) = tokio::try_join!(handshake, prefetch)?;
+    let mut connection = ProxyConnection {
         receiver,
-        inbox,
+        receiver_buffer,
         session,
-        way,
-        data,
-        ahead,
+        route,
+        pgdata,
+        prefetched,
     };
     loop {
-        let frame = match asks.take() {
+        let frame = match pending_frame.take() {
             Some(frame) => frame,
-            None => match wire::next(&mut passage.receiver, &mut passage.inbox).await? {
+            None => match wire::read_frame(&mut connection.receiver, &mut connection.receiver_buffer).await? {
                 Some(frame) => frame,
                 None => return Ok(()),
             },
@@ -152,39 +152,39 @@ where
             // A late message for a stream that has already ended.
             _ => continue,
         }
-        if way.closed.load(Ordering::SeqCst) {
+        if route.closed.load(Ordering::SeqCst) {
             return Ok(());
         }
-        if !passage.answer(&words(&frame)).await? {
+        if !connection.handle_command(&query_text(&frame)).await? {
             return Ok(());
         }
     }
 }
 
 /// Returns the text of a Query message.
-fn words(frame: &Frame) -> String {
+fn query_text(frame: &Frame) -> String {
     let text = String::from_utf8_lossy(frame.body());
     text.trim_end_matches('\0').to_owned()
 }
 
 /// Responds locally to `IDENTIFY_SYSTEM` while the upstream is not serving yet. Returns the first
 /// message that it does not handle.
-async fn introduced<R: AsyncRead + AsyncWrite + Unpin>(
+async fn identify_while_waiting<R: AsyncRead + AsyncWrite + Unpin>(
     receiver: &mut R,
-    inbox: &mut BytesMut,
-    way: &Way,
-    system: &str,
+    receiver_buffer: &mut BytesMut,
+    route: &RouteState,
+    system_identifier: &str,
 ) -> anyhow::Result<Frame> {
     loop {
-        let frame = wire::next(receiver, inbox).await?;
+        let frame = wire::read_frame(receiver, receiver_buffer).await?;
         // A receiver that has disconnected must not use up the prefetched responses.
         let frame = frame.context("the WAL receiver disconnected")?;
-        let early = way.timeline.filter(|_| way.level.get().is_none());
-        match early {
+        let early_timeline = route.timeline.filter(|_| route.local_end.get().is_none());
+        match early_timeline {
             // Only while waiting. Later, both the upstream and the receiver may be on another
             // timeline.
-            Some(timeline) if wire::command(&words(&frame)) == Command::Identify => {
-                let identity = wire::identity(system, timeline, 0);
+            Some(timeline) if wire::parse_command(&query_text(&frame)) == ReplicationCommand::IdentifySystem => {
+                let identity = wire::encode_identify_system(system_identifier, timeline, 0);
                 receiver.write_all(&identity).await?;
             }
             _ => return Ok(frame),
@@ -194,79 +194,79 @@ async fn introduced<R: AsyncRead + AsyncWrite + Unpin>(
 
 /// Returns whether `command` requests the timeline that ended at the local WAL end. There is then
 /// nothing to stream, and no round trip is needed.
-fn ends(command: &Command, known: &Level) -> bool {
-    matches!(command, Command::Start { at, timeline } if *timeline == known.timeline && *at <= known.at)
+fn requests_finished_timeline(command: &ReplicationCommand, local_end: &LocalWalEnd) -> bool {
+    matches!(command, ReplicationCommand::StartReplication { lsn, timeline } if *timeline == local_end.timeline && *lsn <= local_end.lsn)
 }
 
 /// Sends the receiver an empty stream, followed by the next timeline and its start LSN.
-async fn ended<R: AsyncRead + AsyncWrite + Unpin>(
+async fn send_end_of_timeline<R: AsyncRead + AsyncWrite + Unpin>(
     receiver: &mut R,
-    inbox: &mut BytesMut,
-    at: Lsn,
-    next: u32,
+    receiver_buffer: &mut BytesMut,
+    switch_point: Lsn,
+    next_timeline: u32,
 ) -> anyhow::Result<()> {
-    let ends = [wire::copying(), wire::copied()].concat();
-    receiver.write_all(&ends).await?;
-    while wire::next(receiver, inbox)
+    let empty_stream = [wire::encode_copy_both(), wire::encode_copy_done()].concat();
+    receiver.write_all(&empty_stream).await?;
+    while wire::read_frame(receiver, receiver_buffer)
         .await?
         .context("the WAL receiver disconnected")?
         .kind()
         != b'c'
     {}
-    receiver.write_all(&wire::succeeded(next, at)).await?;
+    receiver.write_all(&wire::encode_end_of_timeline(next_timeline, switch_point)).await?;
     Ok(())
 }
 
-impl<R, S> Passage<'_, R, S>
+impl<R, S> ProxyConnection<'_, R, S>
 where
     R: AsyncRead + AsyncWrite + Unpin,
     S: AsyncRead + AsyncWrite + Unpin,
 {
     /// Handles one replication command. Returns false if either side has disconnected.
-    async fn answer(&mut self, text: &str) -> anyhow::Result<bool> {
-        match (wire::command(text), &self.ahead) {
+    async fn handle_command(&mut self, text: &str) -> anyhow::Result<bool> {
+        match (wire::parse_command(text), &self.prefetched) {
             // The receiver sends this before each timeline.
-            (Command::Identify, Some(_)) => self.identified().await,
-            (Command::History(timeline), Some(known)) if timeline == known.timeline => {
-                self.receiver.write_all(&known.history).await?;
+            (ReplicationCommand::IdentifySystem, Some(_)) => self.send_prefetched_identity().await,
+            (ReplicationCommand::TimelineHistory(timeline), Some(prefetched)) if timeline == prefetched.timeline => {
+                self.receiver.write_all(&prefetched.history).await?;
                 Ok(true)
             }
-            (command, Some(known)) if ends(&command, &known.level) => {
-                let (at, next) = (known.level.at, known.timeline);
-                ended(&mut self.receiver, &mut self.inbox, at, next).await?;
+            (command, Some(prefetched)) if requests_finished_timeline(&command, &prefetched.local_end) => {
+                let (lsn, next_timeline) = (prefetched.local_end.lsn, prefetched.timeline);
+                send_end_of_timeline(&mut self.receiver, &mut self.receiver_buffer, lsn, next_timeline).await?;
                 Ok(true)
             }
-            (Command::Start { at, timeline }, Some(known))
-                if timeline == known.timeline && at <= known.level.at =>
+            (ReplicationCommand::StartReplication { lsn, timeline }, Some(prefetched))
+                if timeline == prefetched.timeline && lsn <= prefetched.local_end.lsn =>
             {
-                let level = known.level;
-                self.ahead = None;
-                let file = self.file(at, level).with_context(|| {
-                    let (at, end) = (wal::show_lsn(at), wal::show_lsn(level.at));
-                    format!("the WAL receiver asked to stream from {at}, but the local WAL ends at {end}")
+                let local_end = prefetched.local_end;
+                self.prefetched = None;
+                let segment = self.local_segment_path(lsn, local_end).with_context(|| {
+                    let (lsn, end) = (wal::format_lsn(lsn), wal::format_lsn(local_end.lsn));
+                    format!("the WAL receiver asked to stream from {lsn}, but the local WAL ends at {end}")
                 })?;
-                self.receiver.write_all(&wire::copying()).await?;
-                self.beginning(&file, at, level.at).await?;
-                self.begun().await?;
-                self.stream(timeline).await
+                self.receiver.write_all(&wire::encode_copy_both()).await?;
+                self.send_local_wal(&segment, lsn, local_end.lsn).await?;
+                self.wait_for_stream_start().await?;
+                self.forward_stream(timeline).await
             }
-            (Command::Start { at, timeline }, None) => {
+            (ReplicationCommand::StartReplication { lsn, timeline }, None) => {
                 // Serve the start of the segment locally, and request only the rest from the
                 // upstream.
-                let level = *self.way.level.wait().await;
-                let level = level.filter(|level| level.timeline == timeline && at < level.at);
-                match level.and_then(|level| Some((self.file(at, level)?, level.at))) {
-                    Some((file, end)) if !self.way.spent.swap(true, Ordering::Relaxed) => {
-                        self.session.ask(&[&start(self.way, end, timeline)]).await?;
-                        self.receiver.write_all(&wire::copying()).await?;
-                        self.beginning(&file, at, end).await?;
-                        self.begun().await?;
+                let local_end = *self.route.local_end.wait().await;
+                let local_end = local_end.filter(|local_end| local_end.timeline == timeline && lsn < local_end.lsn);
+                match local_end.and_then(|local_end| Some((self.local_segment_path(lsn, local_end)?, local_end.lsn))) {
+                    Some((segment, end)) if !self.route.local_end_used.swap(true, Ordering::Relaxed) => {
+                        self.session.send_commands(&[&start_replication_command(self.route, end, timeline)]).await?;
+                        self.receiver.write_all(&wire::encode_copy_both()).await?;
+                        self.send_local_wal(&segment, lsn, end).await?;
+                        self.wait_for_stream_start().await?;
                     }
-                    _ => self.session.ask(&[text]).await?,
+                    _ => self.session.send_commands(&[text]).await?,
                 }
-                self.stream(timeline).await
+                self.forward_stream(timeline).await
             }
-            (_, None) => self.passed(text).await,
+            (_, None) => self.forward_command(text).await,
             // The pipelined `START_REPLICATION` is already streaming, so no other command can be
             // sent. The next connection does not prefetch.
             (_, Some(_)) => bail!(
@@ -276,71 +276,71 @@ where
         }
     }
 
-    async fn passed(&mut self, text: &str) -> anyhow::Result<bool> {
-        self.session.ask(&[text]).await?;
-        let answer = self.session.answer().await?;
-        self.receiver.write_all(&answer).await?;
+    async fn forward_command(&mut self, text: &str) -> anyhow::Result<bool> {
+        self.session.send_commands(&[text]).await?;
+        let response = self.session.read_response().await?;
+        self.receiver.write_all(&response).await?;
         Ok(true)
     }
 
-    async fn identified(&mut self) -> anyhow::Result<bool> {
-        let known = self
-            .ahead
+    async fn send_prefetched_identity(&mut self) -> anyhow::Result<bool> {
+        let prefetched = self
+            .prefetched
             .as_ref()
             .context("the relay has no cached IDENTIFY_SYSTEM response")?;
-        self.receiver.write_all(&known.identity).await?;
+        self.receiver.write_all(&prefetched.identity).await?;
         Ok(true)
     }
 
     /// Returns the path of the local segment that starts at `start_lsn`, if the local WAL ends in
     /// it.
-    fn file(&self, at: Lsn, end: Level) -> Option<PathBuf> {
-        let folder = self.data.join("pg_wal");
-        let size = wal::segment_size(&folder)?;
-        let held = end.at.checked_sub(at)?;
-        (at.is_multiple_of(size) && held <= size)
-            .then(|| folder.join(wal::segment_name(end.timeline, at, size)))
+    fn local_segment_path(&self, start_lsn: Lsn, end: LocalWalEnd) -> Option<PathBuf> {
+        let wal_dir = self.pgdata.join("pg_wal");
+        let segment_bytes = wal::segment_size(&wal_dir)?;
+        let local_bytes = end.lsn.checked_sub(start_lsn)?;
+        (start_lsn.is_multiple_of(segment_bytes) && local_bytes <= segment_bytes)
+            .then(|| wal_dir.join(wal::segment_name(end.timeline, start_lsn, segment_bytes)))
     }
 
     /// Sends the local WAL from `lsn`, the start of the segment at `path`, up to `end`.
-    async fn beginning(&mut self, path: &Path, mut at: Lsn, end: Lsn) -> anyhow::Result<()> {
-        if at == end {
+    async fn send_local_wal(&mut self, path: &Path, mut lsn: Lsn, end: Lsn) -> anyhow::Result<()> {
+        if lsn == end {
             return Ok(());
         }
         let name = path.display();
         let mut file = tokio::fs::File::open(path)
             .await
             .with_context(|| format!("failed to open {name}"))?;
-        let mut buffer = vec![0; wire::CHUNK];
-        while at < end {
-            let left = usize::try_from(end - at).unwrap_or(usize::MAX);
-            let chunk = buffer.get_mut(..left.min(wire::CHUNK)).unwrap_or_default();
+        let mut buffer = vec![0; wire::WAL_CHUNK_SIZE];
+        while lsn < end {
+            let remaining = usize::try_from(end - lsn).unwrap_or(usize::MAX);
+            let chunk = buffer.get_mut(..remaining.min(wire::WAL_CHUNK_SIZE)).unwrap_or_default();
             file.read_exact(chunk).await?;
             // Segments are recycled. Their stale content must not be sent as WAL.
             ensure!(
-                wal::in_place(chunk, at),
+                wal::has_valid_page_addresses(chunk, lsn),
                 "WAL segment {name} is incomplete before {}",
-                wal::show_lsn(end)
+                wal::format_lsn(end)
             );
             self.receiver
-                .write_all(&wire::piece(at, end, chunk))
+                .write_all(&wire::encode_xlog_data(lsn, end, chunk))
                 .await?;
-            at += chunk.len() as u64;
+            lsn += chunk.len() as u64;
         }
         Ok(())
     }
 
     /// Waits for the upstream's CopyBothResponse and drops it, because the receiver has already
     /// been sent one.
-    async fn begun(&mut self) -> anyhow::Result<()> {
+    async fn wait_for_stream_start(&mut self) -> anyhow::Result<()> {
         loop {
-            let frame = self.session.frame().await?;
+            let frame = self.session.read_frame().await?;
             match frame.kind() {
                 b'W' => return Ok(()),
                 b'S' | b'N' => {}
                 _ => {
-                    self.receiver.write_all(frame.whole()).await?;
-                    bail!("the upstream did not start streaming: {}", frame.words());
+                    self.receiver.write_all(frame.as_bytes()).await?;
+                    bail!("the upstream did not start streaming: {}", frame.error_message());
                 }
             }
         }
@@ -348,126 +348,126 @@ where
 
     /// Forwards WAL and standby feedback until `timeline` ends. Returns false if either side has
     /// disconnected.
-    async fn stream(&mut self, timeline: u32) -> anyhow::Result<bool> {
-        let (session, inbox) = (&mut self.session, &mut self.inbox);
-        let (mut from, mut to) = split(&mut session.stream);
-        let (mut said, mut tell) = split(&mut self.receiver);
-        let mut over = false;
+    async fn forward_stream(&mut self, timeline: u32) -> anyhow::Result<bool> {
+        let (session, receiver_buffer) = (&mut self.session, &mut self.receiver_buffer);
+        let (mut upstream_reader, mut upstream_writer) = split(&mut session.stream);
+        let (mut receiver_reader, mut receiver_writer) = split(&mut self.receiver);
+        let mut upstream_done = false;
         loop {
             tokio::select! {
-                frame = wire::next(&mut from, &mut session.buffer), if !over => {
+                frame = wire::read_frame(&mut upstream_reader, &mut session.buffer), if !upstream_done => {
                     let Some(frame) = frame? else { return Ok(false) };
-                    tell.write_all(frame.whole()).await?;
-                    over = frame.kind() == b'c';
+                    receiver_writer.write_all(frame.as_bytes()).await?;
+                    upstream_done = frame.kind() == b'c';
                     if frame.kind() == b'E' {
                         return Ok(false);
                     }
                 }
-                frame = wire::next(&mut said, inbox) => {
+                frame = wire::read_frame(&mut receiver_reader, receiver_buffer) => {
                     let Some(frame) = frame? else { return Ok(false) };
-                    if self.way.closed.load(Ordering::SeqCst) {
+                    if self.route.closed.load(Ordering::SeqCst) {
                         return Ok(false);
                     }
-                    to.write_all(frame.whole()).await?;
-                    to.flush().await?;
+                    upstream_writer.write_all(frame.as_bytes()).await?;
+                    upstream_writer.flush().await?;
                     if frame.kind() == b'c' {
                         break;
                     }
                 }
             }
         }
-        drop((from, to));
-        if !over {
+        drop((upstream_reader, upstream_writer));
+        if !upstream_done {
             // The receiver ended the stream first.
             return Ok(false);
         }
-        let answer = self.session.answer().await?;
-        let next = wire::row(&answer).and_then(|(next, at)| {
+        let response = self.session.read_response().await?;
+        let next_timeline = wire::parse_first_two_columns(&response).and_then(|(next_timeline, lsn)| {
             let text = |bytes: Vec<u8>| String::from_utf8(bytes).ok();
             Some((
-                text(next)?.parse::<u32>().ok()?,
-                wal::parse_lsn(&text(at)?)?,
+                text(next_timeline)?.parse::<u32>().ok()?,
+                wal::parse_lsn(&text(lsn)?)?,
             ))
         });
-        let Some((next, at)) = next else {
-            self.receiver.write_all(&answer).await?;
+        let Some((next_timeline, lsn)) = next_timeline else {
+            self.receiver.write_all(&response).await?;
             return Ok(true);
         };
         // Usually the upstream has just been promoted, and commits are waiting for the new
         // timeline's WAL.
-        ask_ahead(&mut self.session, self.way, at, next).await?;
-        self.receiver.write_all(&answer).await?;
-        let level = Level {
-            at,
+        pipeline_commands(&mut self.session, self.route, lsn, next_timeline).await?;
+        self.receiver.write_all(&response).await?;
+        let local_end = LocalWalEnd {
+            lsn,
             timeline,
-            begins: Some(next),
+            next_timeline: Some(next_timeline),
         };
-        self.ahead = Some(read_answers(&mut self.session, level, next).await?);
+        self.prefetched = Some(read_prefetched(&mut self.session, local_end, next_timeline).await?);
         Ok(true)
     }
 }
 
 /// Waits until the upstream serves. Returns the local WAL end and the upstream's timeline if that
 /// timeline starts there, but only once per route.
-async fn begins(way: &Way) -> Option<(Level, u32)> {
-    let level = (*way.level.wait().await)?;
-    let timeline = level.begins?;
-    (!way.spent.swap(true, Ordering::Relaxed)).then_some((level, timeline))
+async fn claim_timeline_switch(route: &RouteState) -> Option<(LocalWalEnd, u32)> {
+    let local_end = (*route.local_end.wait().await)?;
+    let timeline = local_end.next_timeline?;
+    (!route.local_end_used.swap(true, Ordering::Relaxed)).then_some((local_end, timeline))
 }
 
-fn start(way: &Way, at: Lsn, timeline: u32) -> String {
-    let slot = match way.slot.as_str() {
+fn start_replication_command(route: &RouteState, lsn: Lsn, timeline: u32) -> String {
+    let slot = match route.slot.as_str() {
         "" => String::new(),
         slot => format!("SLOT \"{slot}\" "),
     };
     format!(
         "START_REPLICATION {slot}{} TIMELINE {timeline}",
-        wal::show_lsn(at)
+        wal::format_lsn(lsn)
     )
 }
 
 /// Pipelines the commands that the receiver will send, which takes one round trip instead of four.
-async fn ask_ahead<S: AsyncRead + AsyncWrite + Unpin>(
+async fn pipeline_commands<S: AsyncRead + AsyncWrite + Unpin>(
     session: &mut RelaySession<S>,
-    way: &Way,
-    at: Lsn,
+    route: &RouteState,
+    lsn: Lsn,
     timeline: u32,
 ) -> anyhow::Result<()> {
     let history = format!("TIMELINE_HISTORY {timeline}");
-    let start = start(way, at, timeline);
-    let all = ["IDENTIFY_SYSTEM", &history, &start];
-    Ok(session.ask(&all).await?)
+    let start = start_replication_command(route, lsn, timeline);
+    let commands = ["IDENTIFY_SYSTEM", &history, &start];
+    Ok(session.send_commands(&commands).await?)
 }
 
 /// Reads the responses to the pipelined commands up to the stream, and verifies the upstream's
 /// switch point.
-async fn read_answers<S: AsyncRead + AsyncWrite + Unpin>(
+async fn read_prefetched<S: AsyncRead + AsyncWrite + Unpin>(
     session: &mut RelaySession<S>,
-    level: Level,
+    local_end: LocalWalEnd,
     timeline: u32,
-) -> anyhow::Result<Ahead> {
-    let identity = session.answer().await?;
-    let history = session.answer().await?;
-    let (_, text) = wire::row(&history).context("the upstream returned no timeline history")?;
-    let forks = wal::parse_history(&String::from_utf8_lossy(&text));
-    let fork = forks
+) -> anyhow::Result<PrefetchedResponses> {
+    let identity = session.read_response().await?;
+    let history = session.read_response().await?;
+    let (_, text) = wire::parse_first_two_columns(&history).context("the upstream returned no timeline history")?;
+    let switch_points = wal::parse_history(&String::from_utf8_lossy(&text));
+    let switch_point = switch_points
         .and_then(|mut f| f.pop())
         .context("the timeline history of the upstream has no switch point")?;
     // The failover protocol compared eras and found the local WAL to be a prefix of the upstream's.
     // PostgreSQL's own history must confirm that the upstream forked exactly where the local WAL
     // ends.
     ensure!(
-        fork == (level.timeline, level.at),
+        switch_point == (local_end.timeline, local_end.lsn),
         "the upstream forked from timeline {} at {}, but the local WAL ends on timeline {} at {}",
-        fork.0,
-        wal::show_lsn(fork.1),
-        level.timeline,
-        wal::show_lsn(level.at)
+        switch_point.0,
+        wal::format_lsn(switch_point.1),
+        local_end.timeline,
+        wal::format_lsn(local_end.lsn)
     );
-    Ok(Ahead {
+    Ok(PrefetchedResponses {
         timeline,
         identity,
         history,
-        level,
+        local_end,
     })
 }

@@ -31,27 +31,27 @@ pub struct RelaySession<S = TlsStream<TcpStream>> {
     pub buffer: BytesMut,
     /// The server's raw ParameterStatus messages.
     pub parameters: Vec<u8>,
-    pub system: String,
+    pub system_identifier: String,
 }
 
 /// Opens a TLS connection to PostgreSQL on `upstream`, ready for the startup packet.
 pub async fn connect_tls(
-    to: &Upstream,
+    upstream: &Upstream,
     tls: Arc<ClientConfig>,
-    silence: Duration,
+    connection_timeout: Duration,
 ) -> anyhow::Result<TlsStream<TcpStream>> {
-    let address = SocketAddr::new(to.address, to.port);
+    let address = SocketAddr::new(upstream.address, upstream.port);
     let socket = socket::socket_for(address)?;
-    socket::tune(&socket, silence)?;
+    socket::configure_keepalive(&socket, connection_timeout)?;
     let mut stream = socket.connect(address).await?;
     // No direct TLS, unlike a WAL receiver from PostgreSQL 17 on: the extra round trip rarely delays a failover here.
-    stream.write_all(&wire::TLS).await?;
+    stream.write_all(&wire::SSL_REQUEST).await?;
     ensure!(
         stream.read_u8().await? == b'S',
         "the server does not offer TLS"
     );
-    let server = ServerName::try_from(to.name.clone())?;
-    Ok(TlsConnector::from(tls).connect(server, stream).await?)
+    let server_name = ServerName::try_from(upstream.name.clone())?;
+    Ok(TlsConnector::from(tls).connect(server_name, stream).await?)
 }
 
 impl RelaySession {
@@ -59,43 +59,43 @@ impl RelaySession {
     /// upstream's `synchronous_standby_names`. The connection counts as dead after
     /// `connection_timeout` without traffic.
     pub async fn open(
-        to: &Upstream,
-        name: &str,
+        upstream: &Upstream,
+        application_name: &str,
         tls: Arc<ClientConfig>,
-        silence: Duration,
+        connection_timeout: Duration,
     ) -> anyhow::Result<Self> {
-        let mut stream = connect_tls(to, tls, silence).await?;
+        let mut stream = connect_tls(upstream, tls, connection_timeout).await?;
         stream
-            .write_all(&wire::startup(names::REPLICATION_ROLE, name))
+            .write_all(&wire::encode_startup(names::REPLICATION_ROLE, application_name))
             .await?;
         stream.flush().await?;
         let mut buffer = BytesMut::new();
         let mut parameters = Vec::new();
         loop {
-            let frame = wire::next(&mut stream, &mut buffer).await?;
+            let frame = wire::read_frame(&mut stream, &mut buffer).await?;
             let frame = frame.context("the upstream closed the connection during startup")?;
             match frame.kind() {
                 b'R' => ensure!(
                     frame.body() == [0; 4],
                     "the upstream requested a password instead of accepting the client certificate"
                 ),
-                b'S' => parameters.extend_from_slice(frame.whole()),
-                b'E' => bail!("the upstream rejected the connection: {}", frame.words()),
+                b'S' => parameters.extend_from_slice(frame.as_bytes()),
+                b'E' => bail!("the upstream rejected the connection: {}", frame.error_message()),
                 b'Z' => break,
                 _ => {}
             }
         }
         let mut session = Self {
-            address: to.address,
+            address: upstream.address,
             stream,
             buffer,
             parameters,
-            system: String::new(),
+            system_identifier: String::new(),
         };
-        session.ask(&["IDENTIFY_SYSTEM"]).await?;
-        let (system, _) = wire::row(&session.answer().await?)
+        session.send_commands(&["IDENTIFY_SYSTEM"]).await?;
+        let (system_identifier, _) = wire::parse_first_two_columns(&session.read_response().await?)
             .context("the upstream returned no system identifier")?;
-        session.system = String::from_utf8(system)?;
+        session.system_identifier = String::from_utf8(system_identifier)?;
         Ok(session)
     }
 }
@@ -103,7 +103,7 @@ impl RelaySession {
 impl<S: AsyncRead + AsyncWrite + Unpin> RelaySession<S> {
     /// Returns whether the connection is known to be closed, without blocking. On an idle session,
     /// the server only sends a message to terminate it.
-    pub fn ended(&mut self) -> bool {
+    pub fn is_closed(&mut self) -> bool {
         loop {
             match self.stream.read_buf(&mut self.buffer).now_or_never() {
                 None => return self.buffer.first() == Some(&b'E'),
@@ -114,32 +114,32 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RelaySession<S> {
     }
 
     /// Sends `commands` in one write, without waiting for responses.
-    pub async fn ask(&mut self, commands: &[&str]) -> std::io::Result<()> {
-        let all: Vec<u8> = commands.iter().flat_map(|c| wire::query(c)).collect();
-        self.stream.write_all(&all).await?;
+    pub async fn send_commands(&mut self, commands: &[&str]) -> std::io::Result<()> {
+        let bytes: Vec<u8> = commands.iter().flat_map(|c| wire::encode_query(c)).collect();
+        self.stream.write_all(&bytes).await?;
         self.stream.flush().await
     }
 
     /// Reads the next frame. Fails at EOF.
-    pub async fn frame(&mut self) -> anyhow::Result<Frame> {
-        wire::next(&mut self.stream, &mut self.buffer)
+    pub async fn read_frame(&mut self) -> anyhow::Result<Frame> {
+        wire::read_frame(&mut self.stream, &mut self.buffer)
             .await?
             .context("the upstream closed the connection")
     }
 
     /// Reads the raw response to one command, up to and including ReadyForQuery. An ErrorResponse
     /// is returned like any other response.
-    pub async fn answer(&mut self) -> anyhow::Result<Vec<u8>> {
-        let mut all = Vec::new();
+    pub async fn read_response(&mut self) -> anyhow::Result<Vec<u8>> {
+        let mut response = Vec::new();
         loop {
-            let frame = self.frame().await?;
-            all.extend_from_slice(frame.whole());
+            let frame = self.read_frame().await?;
+            response.extend_from_slice(frame.as_bytes());
             ensure!(
-                all.len() <= wire::LIMIT,
+                response.len() <= wire::MAX_FRAME_SIZE,
                 "the response of the upstream exceeds the size limit"
             );
             if frame.kind() == b'Z' {
-                return Ok(all);
+                return Ok(response);
             }
         }
     }

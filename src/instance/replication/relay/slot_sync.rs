@@ -10,28 +10,28 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 use tracing::info;
 
-use super::{Shared, session};
+use super::{RelayState, session};
 use crate::peers;
 use crate::postgres::conninfo::Upstream;
-use crate::postgres::proc::Proc;
-use crate::postgres::processes::{ProcessKind, kind};
+use crate::postgres::proc::ProcessId;
+use crate::postgres::processes::{ProcessKind, classify_process};
 
 /// Returns whether the client is the slot sync worker. The worker sets its process title before it
 /// connects.
 pub(super) fn is_worker(client: &UnixStream) -> bool {
     let pid = client.peer_cred().ok().and_then(|peer| peer.pid());
-    let process = pid.and_then(|pid| Proc::of(u32::try_from(pid).ok()?));
-    process.is_some_and(|process| kind(process, b"") == ProcessKind::SlotSync)
+    let process = pid.and_then(|pid| ProcessId::from_pid(u32::try_from(pid).ok()?));
+    process.is_some_and(|process| classify_process(process, b"") == ProcessKind::SlotSync)
 }
 
 /// Copies bytes in both directions until either side closes. After a failure PostgreSQL restarts the worker.
-pub(super) async fn forward(shared: Arc<Shared>, upstream: Upstream, mut worker: UnixStream) {
+pub(super) async fn forward(shared: Arc<RelayState>, upstream: Upstream, mut worker: UnixStream) {
     let forwarded = async {
         let certificate = shared.certificate.borrow().clone();
         let certificate = certificate.context("the certificate is not mounted yet")?;
-        let tls = Arc::new(peers::client_of(&certificate)?);
-        let connect = session::connect_tls(&upstream, tls, shared.silence());
-        let connected = timeout(shared.silence(), Box::pin(connect)).await;
+        let tls = Arc::new(peers::tls_client_config(&certificate)?);
+        let connect = session::connect_tls(&upstream, tls, shared.connection_timeout());
+        let connected = timeout(shared.connection_timeout(), Box::pin(connect)).await;
         let mut server = connected.context("timed out connecting")??;
         tokio::io::copy_bidirectional(&mut worker, &mut server).await?;
         anyhow::Ok(())
